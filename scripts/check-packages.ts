@@ -82,7 +82,7 @@ async function fromTarball(repository: string): Promise<void> {
   const clone = join(work, 'clone')
   execFileSync('git', ['clone', '--quiet', repository, clone])
   await run('npm pack in a clone with nothing installed', 'npm', ['pack', '--pack-destination', work], clone)
-  await run('npm pack of @holdfast/cli', 'npm', ['pack', '--pack-destination', work], join(clone, 'cli'))
+  await run('npm pack of @holdfast/cli', 'npm', ['pack', '--pack-destination', work], join(clone, 'packages/cli'))
   const packed = (name: string) => join(work, `${name}-${manifest(root).version}.tgz`)
 
   const user = project('user')

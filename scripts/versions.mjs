@@ -4,7 +4,7 @@
 //
 //   node scripts/versions.mjs            all, one after the other: about 20 minutes
 //   node scripts/versions.mjs mysql-9    only those
-//   node scripts/versions.mjs nats-2.15 -- npx tsx test/nats/revision-race.ts 120
+//   node scripts/versions.mjs nats-2.15 -- npx tsx test/stores/nats/leases/revision-race.ts 120
 //                                        a command instead of the suites, with the programs of that version first in PATH
 //
 // Needs a Debian on x86-64, root, and `debootstrap`.
@@ -17,21 +17,21 @@ const root = join(dirname(fileURLToPath(import.meta.url)), '..')
 const cache = join(root, '.cache/versions')
 
 /** What the paths of the suites have in them. */
-const REDIS = ['test/redis/', 'conformance/redis', 'idempotency/redis', 'test/cli/redis']
+const REDIS = ['stores/redis']
 const POSTGRES = [
-  'postgres/store',
-  'postgres/fence',
-  'postgres/cases',
-  'postgres/faults',
-  'postgres/listener',
-  'postgres/history',
-  'conformance/postgres.test',
-  'idempotency/postgres',
-  'test/cli/postgres',
+  'postgres/leases/store',
+  'postgres/fence/fence',
+  'postgres/leases/cases',
+  'postgres/leases/faults',
+  'postgres/driver/listener',
+  'postgres/leases/history',
+  'postgres/leases/conformance.test',
+  'postgres/idempotency',
+  'test/cli/stores/postgres',
 ]
-const MYSQL = ['test/mysql/', 'conformance/mysql', 'idempotency/mysql', 'test/cli/mysql', 'patterns/mysql']
-const NATS = ['test/nats/', 'conformance/nats', 'test/cli/nats']
-const ETCD = ['test/etcd/', 'conformance/etcd', 'test/cli/etcd']
+const MYSQL = ['stores/mysql']
+const NATS = ['stores/nats']
+const ETCD = ['stores/etcd']
 
 /** Debian releases, and what is taken from each. */
 const RELEASES = {

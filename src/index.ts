@@ -23,11 +23,7 @@ export {
 } from './core/errors.js'
 export type { EventListener, LeaseEvent, SkipReason } from './core/events.js'
 export { type Random, systemRandom } from './core/random.js'
-export type { LeaderWork } from './election/elect.js'
 export { createLeases, type LeaseClient } from './leases.js'
-export { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from './partitions/types.js'
-export type { ScheduledRun, ScheduleOptions } from './schedule/schedule.js'
-export type { Schedule } from './schedule/times.js'
 export type {
   AcquireRequest,
   CallOptions,
@@ -48,6 +44,10 @@ export type {
   StoreLostReason,
   WakeUps,
   WatchOptions,
-} from './store/contract.js'
-export type { Held, Hints, Turn } from './store/deprecated.js'
+} from './protocol/contract.js'
+export type { Held, Hints, Turn } from './protocol/deprecated.js'
+export type { LeaderWork } from './tasks/election/elect.js'
+export { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from './tasks/partitions/types.js'
+export type { ScheduledRun, ScheduleOptions } from './tasks/schedule/schedule.js'
+export type { Schedule } from './tasks/schedule/times.js'
 export type { Task } from './tasks/task.js'

@@ -1,12 +1,12 @@
 // The public client: the lock client of `client/`, extended by the tasks that are built on it.
 import { Client, type LockClient } from './client/create-leases.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
-import { elect, type LeaderWork } from './election/elect.js'
-import { groupOf } from './partitions/group.js'
-import { LocalPartitions } from './partitions/partitions.js'
-import type { PartitionLease, PartitionOptions, Partitions } from './partitions/types.js'
-import { type ScheduledRun, type ScheduleOptions, schedule } from './schedule/schedule.js'
-import type { Schedule } from './schedule/times.js'
+import { elect, type LeaderWork } from './tasks/election/elect.js'
+import { groupOf } from './tasks/partitions/group.js'
+import { LocalPartitions } from './tasks/partitions/partitions.js'
+import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
+import { type ScheduledRun, type ScheduleOptions, schedule } from './tasks/schedule/schedule.js'
+import type { Schedule } from './tasks/schedule/times.js'
 import type { Task, TaskHost } from './tasks/task.js'
 
 /** The client that `createLeases` returns. Code that only takes locks can ask for the smaller type `Leases`. */

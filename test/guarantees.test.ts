@@ -5,7 +5,7 @@ import { basename, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect, it } from 'vitest'
 import { conformance } from '../src/testing/index.js'
-import { mutations } from './simulation/mutations.js'
+import { mutations } from './testing/simulation/mutations.js'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
 

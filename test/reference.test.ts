@@ -15,7 +15,7 @@ const MARK = /<!-- members: (.+) -->\n[\s\S]*?<!-- end -->/g
 
 const parse = (path: string) => ts.createSourceFile(path, read(path), ts.ScriptTarget.Latest, true).statements
 const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: 'utf8' })
-  .filter((path) => /^(leases|(client|tasks|schedule|partitions)\/.*)\.ts$/.test(path))
+  .filter((path) => /^(leases|(client|tasks)\/.*)\.ts$/.test(path))
   .flatMap((path) => parse(`src/${path}`).filter(ts.isInterfaceDeclaration))
 const exported = parse('src/index.ts')
   .filter(ts.isExportDeclaration)

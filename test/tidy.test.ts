@@ -48,7 +48,7 @@ function codeOf(path: string): string {
 /** Parses only the files that have the words somewhere. */
 const hasCode = (path: string, pattern: RegExp) => pattern.test(read(path)) && pattern.test(codeOf(path))
 
-const stores = readdirSync(join(root, 'src/stores'))
+const stores = readdirSync(join(root, 'src/stores')).filter((name) => name !== 'shared')
 const exported: Record<string, { types: string; default: string } | string> = JSON.parse(read('package.json')).exports
 const entries = Object.entries(exported).flatMap(([name, target]) =>
   typeof target === 'string' ? [] : [{ name, ...target }],
@@ -58,33 +58,30 @@ const sourceOf = (built: string) => built.replace('./dist/', 'src/').replace(/\.
 describe('layers', () => {
   const rules = [
     { of: 'core', may: ['core'] },
-    { of: 'store', may: ['store', 'core'] },
-    { of: 'client', may: ['client', 'store', 'core'] },
-    { of: 'fence', may: ['fence', 'store/contract', 'core'] },
-    ...stores.map((name) => ({
+    { of: 'protocol', may: ['protocol', 'core'] },
+    { of: 'client', may: ['client', 'protocol', 'core'] },
+    { of: 'fence', may: ['fence', 'protocol/contract', 'core'] },
+    ...[...stores, 'shared'].map((name) => ({
       of: `stores/${name}`,
       may: [
         `stores/${name}`,
-        'store',
+        'stores/shared',
+        'protocol',
         'fence',
         'idempotency/contract',
         'idempotency/protocol',
         'idempotency/sha256',
-        'cache/contract',
+        'cache/backend/contract',
         'cache/follow',
-        'cache/journal',
+        'cache/write/journal',
         'cache/lists',
         'core',
       ],
     })),
-    ...['tasks', 'election', 'schedule'].map((of) => ({
-      of,
-      may: [of, 'tasks', 'client', 'store/contract', 'core'],
-    })),
-    { of: 'partitions', may: ['partitions', 'election', 'tasks', 'client', 'store/contract', 'core'] },
-    { of: 'cache', may: ['cache', 'partitions/types', 'core'] },
-    { of: 'idempotency', may: ['idempotency', 'client', 'store/contract', 'core'] },
-    { of: 'http', may: ['http', 'idempotency', 'fence', 'client', 'store/contract', 'core'] },
+    { of: 'tasks', may: ['tasks', 'client', 'protocol/contract', 'core'] },
+    { of: 'cache', may: ['cache', 'tasks/partitions/types', 'core'] },
+    { of: 'idempotency', may: ['idempotency', 'client', 'protocol/contract', 'core'] },
+    { of: 'http', may: ['http', 'idempotency', 'fence', 'client', 'protocol/contract', 'core'] },
   ]
   it.each(rules)('$of imports only from $may', ({ of, may }) => {
     const src = 'src/'
@@ -103,7 +100,7 @@ describe('layers', () => {
 
   it('the core and the memory store import nothing from Node, so that they run anywhere', () => {
     const portable = inLibrary.filter((path) =>
-      /src\/(index\.|leases\.|core\/|client\/|tasks\/|election\/|schedule\/|partitions\/|store\/|fence\/|idempotency\/|http\/|stores\/memory\/|testing\/)/.test(
+      /src\/(index\.|leases\.|core\/|client\/|tasks\/|protocol\/|stores\/shared\/|fence\/|idempotency\/|http\/|stores\/memory\/|testing\/(?!proxy))/.test(
         path,
       ),
     )
@@ -224,7 +221,7 @@ describe('docs', () => {
         name,
       ).toEqual(common)
       expect(read('README.md'), name).toContain(`(docs/stores/${name}.md)`)
-      expect(read(`test/conformance/${name}.test.ts`), name).toMatch(/Conformance\(/)
+      expect(read(`test/stores/${name}/leases/conformance.test.ts`), name).toMatch(/Conformance\(/)
     }
   })
 

@@ -2,7 +2,7 @@
 import { type Cache, createCache, type Namespace } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis5'
-import { RedisServer } from '../../test/redis/servers.js'
+import { RedisServer } from '../../test/servers/redis.js'
 import type { Benchmark, Subject } from '../harness/benchmark.js'
 
 const ENTRIES = 1_000_000

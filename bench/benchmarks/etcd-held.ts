@@ -3,7 +3,7 @@
 import { performance } from 'node:perf_hooks'
 import { createLeases, type Leases } from 'holdfast'
 import { type EtcdStore, etcdStore } from 'holdfast/etcd'
-import { EtcdServer, post } from '../../test/etcd/servers.js'
+import { EtcdServer, post } from '../../test/servers/etcd.js'
 import type { Benchmark, Metrics, Subject } from '../harness/benchmark.js'
 import { cpuTime } from '../measure/cpu.js'
 

@@ -3,7 +3,7 @@
 import { createRequire } from 'node:module'
 import { createLeases, type Leases } from 'holdfast'
 import { type EtcdStore, etcdStore } from 'holdfast/etcd'
-import { EtcdServer, post } from '../../test/etcd/servers.js'
+import { EtcdServer, post } from '../../test/servers/etcd.js'
 import type { Benchmark, Metrics, Subject } from '../harness/benchmark.js'
 import { pairsInFlight } from '../measure/pairs.js'
 

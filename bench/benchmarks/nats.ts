@@ -6,7 +6,7 @@ import { type KV, Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { createLeases, type Leases } from 'holdfast'
 import { type NatsKv, type NatsStore, natsStore } from 'holdfast/nats'
-import { NatsServer } from '../../test/nats/servers.js'
+import { NatsServer } from '../../test/servers/nats.js'
 import type { Benchmark, Metrics, Subject } from '../harness/benchmark.js'
 import { pairsInFlight } from '../measure/pairs.js'
 

@@ -7,7 +7,7 @@ import { createLeases, type LeaseStore, type Leases } from 'holdfast'
 import { quorumStore } from 'holdfast/quorum'
 import { redisStore } from 'holdfast/redis'
 import { Redis } from 'ioredis5'
-import { Masters } from '../../test/quorum/masters.js'
+import { Masters } from '../../test/stores/quorum/masters.js'
 import type { Benchmark, Metrics, Subject } from '../harness/benchmark.js'
 import { pairsInFlight } from '../measure/pairs.js'
 

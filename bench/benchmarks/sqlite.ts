@@ -2,7 +2,7 @@
 // and one delete, each its own transaction. Between them stand the store's own statements, issued straight, and its operations.
 import { createLeases, type Leases } from 'holdfast'
 import { type SqliteDatabase, type SqliteStore, sqliteStore } from 'holdfast/sqlite'
-import { FastPath } from '../../src/stores/sqlite/fast-path.js'
+import { FastPath } from '../../src/stores/sqlite/leases/fast-path.js'
 import type { Benchmark, Subject, Target } from '../harness/benchmark.js'
 import { type Driver, drivers } from '../measure/drivers.js'
 import { pairsFor } from '../measure/pairs.js'

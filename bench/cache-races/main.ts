@@ -1,7 +1,7 @@
 // `npm run cache-races`: prints what each cache library returns after its own invalidation has returned. It fails only
 // if Holdfast returns an old value.
-import { PostgresServer } from '../../test/postgres/servers.js'
-import { cli, RedisServer } from '../../test/redis/servers.js'
+import { PostgresServer } from '../../test/servers/postgres.js'
+import { cli, RedisServer } from '../../test/servers/redis.js'
 import { cachePeers } from '../peers/caches.js'
 import { areInstalled, install, versionOf } from '../peers/load.js'
 import { holdfast } from './holdfast.js'

@@ -1,8 +1,8 @@
 // The races. In each, a row changes from 'old' to 'new' and the invalidation returns. The result is what a read that
 // begins after that returns. Two processes share a real Redis and a real Postgres.
 import { Remote } from '../../test/cache/remote.js'
-import type { PostgresServer } from '../../test/postgres/servers.js'
-import type { RedisServer } from '../../test/redis/servers.js'
+import type { PostgresServer } from '../../test/servers/postgres.js'
+import type { RedisServer } from '../../test/servers/redis.js'
 import { pass } from '../../test/servers/waiting.js'
 import type { CacheLibrary } from './library.js'
 import type { Worker } from './worker.js'

@@ -1,7 +1,7 @@
 // A MariaDB server of its own for the samples of a benchmark, which waits for the disk at each commit, and pools for it.
 import { readFileSync } from 'node:fs'
 import type { Pool } from 'mysql2/promise'
-import { MysqlServer } from '../../test/mysql/servers.js'
+import { MysqlServer } from '../../test/servers/mysql.js'
 
 let server: Promise<MysqlServer> | undefined
 

@@ -1,6 +1,6 @@
 // A PostgreSQL server of its own for the samples of a benchmark, which waits for the disk at each commit, and pools for it.
 import pg from 'pg'
-import { PostgresServer } from '../../test/postgres/servers.js'
+import { PostgresServer } from '../../test/servers/postgres.js'
 
 let server: Promise<PostgresServer> | undefined
 

@@ -1,6 +1,6 @@
 // A Redis server of its own for the samples of a benchmark, and clients for it.
 import { Redis } from 'ioredis5'
-import { RedisServer } from '../../test/redis/servers.js'
+import { RedisServer } from '../../test/servers/redis.js'
 
 let server: Promise<RedisServer> | undefined
 

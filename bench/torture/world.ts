@@ -2,7 +2,7 @@
 // cleared away at the end, whatever happened.
 import { type TcpProxy, tcpProxy } from 'holdfast/testing/proxy'
 import { Redis } from 'ioredis5'
-import { RedisServer } from '../../test/redis/servers.js'
+import { RedisServer } from '../../test/servers/redis.js'
 import { countSent } from '../measure/sent.js'
 import type { Library, Locks, OpenOptions } from '../peers/library.js'
 import { KEY } from './fault.js'

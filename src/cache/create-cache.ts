@@ -2,12 +2,12 @@
 import { checkKey } from '../core/keys.js'
 import { Context } from './context.js'
 import { follow } from './follow/follow.js'
-import type { Change } from './invalidator.js'
 import { listOf } from './lists.js'
 import { tagName, tagText } from './names.js'
 import { CacheNamespace } from './namespace.js'
 import { checkCacheOptions, checkFunction, checkNamespaceOptions } from './options.js'
 import type { Cache, CacheKey, CacheOptions, NamespaceOptions } from './types.js'
+import type { Change } from './write/invalidator.js'
 
 /**
  * Makes a cache that does not return the old value after an invalidation, even if a slow load was still running. One

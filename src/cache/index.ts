@@ -1,9 +1,8 @@
 // `holdfast/cache`: a cache for the results of database queries that returns no old value after an invalidation.
-export type { CacheStore } from './contract.js'
+export type { CacheStore } from './backend/contract.js'
 export { createCache } from './create-cache.js'
 export { LoadTimeoutError, NotCacheableError } from './errors.js'
 export type { ChangedRow, ChangeHandlers, ChangeMessage, ChangeSource, Follower } from './follow/types.js'
-export type { Journal } from './journal.js'
 export type {
   Cache,
   CacheCodec,
@@ -16,3 +15,4 @@ export type {
   NamespaceStats,
   WriteContext,
 } from './types.js'
+export type { Journal } from './write/journal.js'

@@ -1,19 +1,19 @@
 // The methods of a namespace. They check their arguments and choose the way for the namespace's consistency level.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
-import { BATCH_MAX } from './connection.js'
+import { BATCH_MAX } from './backend/connection.js'
 import type { Context } from './context.js'
-import type { Change } from './invalidator.js'
 import { chunks, listOf } from './lists.js'
-import { LocalReader } from './local-reader.js'
+import { LocalReader } from './local/local-reader.js'
+import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'
 import { checkFunction } from './options.js'
-import { OwnedKeys } from './owned-keys.js'
-import { type Answer, Reader } from './reader.js'
-import { type Loader, Source, type Target } from './source.js'
+import { type Answer, Reader } from './read/reader.js'
+import { type Loader, Source, type Target } from './read/source.js'
 import type { CacheKey, Load, Namespace, NamespaceOptions, NamespaceStats, WriteContext } from './types.js'
-import { WriteBehind } from './write-behind.js'
-import type { Hold } from './write-locks.js'
+import type { Change } from './write/invalidator.js'
+import { WriteBehind } from './write/write-behind.js'
+import type { Hold } from './write/write-locks.js'
 
 /** How many keys are reloaded at once if the namespace has no `loadMany`. */
 const RELOADS_MAX = 20

@@ -1,10 +1,10 @@
 // The public interfaces of the cache.
 import type { Clock } from '../core/clock.js'
 import type { Random } from '../core/random.js'
-import type { Partitions } from '../partitions/types.js'
-import type { CacheStore } from './contract.js'
+import type { Partitions } from '../tasks/partitions/types.js'
+import type { CacheStore } from './backend/contract.js'
 import type { ChangeHandlers, ChangeMessage, ChangeSource, Follower } from './follow/types.js'
-import type { Journal } from './journal.js'
+import type { Journal } from './write/journal.js'
 
 declare global {
   interface SymbolConstructor {

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import type { SqliteDatabaseClass } from '../stores/sqlite/index.js'
 import { CliError, EXIT, messageOf } from './exit.js'
-import type { KubernetesClient } from './stores/kubernetes-cluster.js'
+import type { KubernetesClient } from './stores/kubernetes/client.js'
 
 /** The packages that the command can use. */
 interface Packages {

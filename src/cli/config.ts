@@ -2,7 +2,7 @@
 import { lstatSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { usageError } from './exit.js'
-import { homeDirectory } from './stores/sqlite-url.js'
+import { homeDirectory } from './stores/sqlite/url.js'
 import { quote } from './text.js'
 
 const EXAMPLE = '{ "store": "postgres://user:password@host/database" }'

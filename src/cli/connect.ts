@@ -6,7 +6,7 @@ import { configFiles, readConfig } from './config.js'
 import { CliError, EXIT } from './exit.js'
 import { openUrl } from './stores/index.js'
 import type { Connection, OpenOptions } from './stores/scheme.js'
-import { defaultPath, sqlitePath, sqliteUrl } from './stores/sqlite-url.js'
+import { defaultPath, sqlitePath, sqliteUrl } from './stores/sqlite/url.js'
 import { log } from './text.js'
 
 export interface StoreChoice {

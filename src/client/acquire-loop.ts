@@ -3,7 +3,7 @@
 
 import { StoreError } from '../core/errors.js'
 import { mayHaveBeenApplied } from '../core/store-call.js'
-import type { AcquireRequest, CallOptions, Granted, Refused } from '../store/contract.js'
+import type { AcquireRequest, CallOptions, Granted, Refused } from '../protocol/contract.js'
 import { type Acquired, Claim } from './claim.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'

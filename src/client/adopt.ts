@@ -2,7 +2,7 @@
 
 import { ClosedError, InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
-import type { CallOptions, Grant } from '../store/contract.js'
+import type { CallOptions, Grant } from '../protocol/contract.js'
 import { type Acquired, Claim } from './claim.js'
 import type { Context } from './context.js'
 import { LeaseHandle } from './lease-handle.js'

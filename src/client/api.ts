@@ -1,6 +1,6 @@
 // The public methods of a client.
 
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 import type { Holder, LeaseInfo, ListLeasesOptions, RevokeOptions } from './inspect.js'
 import type { Lease, LeaseSet } from './lease.js'
 import type { AcquireOptions, LeaseOptions, TryOptions } from './options.js'

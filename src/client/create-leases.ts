@@ -3,7 +3,7 @@
 import { ClosedError, InvalidArgumentError, LeaseHeldError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
 import type { LockClient, TryHeld, Work } from './api.js'
 import { close } from './close.js'

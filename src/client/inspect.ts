@@ -3,7 +3,7 @@
 
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
-import type { Json, LeaseRecord } from '../store/contract.js'
+import type { Json, LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import { flag } from './options.js'
 

@@ -5,7 +5,7 @@
 
 import { LeaseLostError, type LostReason } from '../core/errors.js'
 import type { Alarm } from '../core/timers.js'
-import type { CallOptions, Grant, RenewRequest } from '../store/contract.js'
+import type { CallOptions, Grant, RenewRequest } from '../protocol/contract.js'
 import type { Acquired, Claim } from './claim.js'
 import type { Context } from './context.js'
 import type { Lease, Released } from './lease.js'

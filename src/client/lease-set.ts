@@ -3,7 +3,7 @@
 
 import type { LeaseLostError } from '../core/errors.js'
 import { byText } from '../core/keys.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseSet } from './lease.js'
 import type { LeaseHandle } from './lease-handle.js'

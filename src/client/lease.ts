@@ -1,7 +1,7 @@
 // The public types of a lease.
 
 import type { LostReason } from '../core/errors.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 
 declare global {
   // Lets `await using` compile whatever `lib` setting the application has.

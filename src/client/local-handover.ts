@@ -4,7 +4,7 @@
 // It is safe for two reasons. The store never issues the token after a granted one, so the new lease can use it (G2).
 // And until the store confirms the handover, the new lease keeps the old one's expiry, which keeps others out (G5).
 
-import type { HandoverRequest, RenewRequest } from '../store/contract.js'
+import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
 import { Claim } from './claim.js'
 import type { Context } from './context.js'
 import type { Released } from './lease.js'

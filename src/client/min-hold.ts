@@ -3,7 +3,7 @@
 
 import { isPermanent, StoreError } from '../core/errors.js'
 import type { Alarm } from '../core/timers.js'
-import type { CallOptions } from '../store/contract.js'
+import type { CallOptions } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import { unknownOutcomeError } from './renewals.js'

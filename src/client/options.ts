@@ -6,7 +6,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
 import { checkHolder } from '../core/keys.js'
 import type { Random } from '../core/random.js'
-import { type Json, type LeaseStore, LIMIT_MAX } from '../store/contract.js'
+import { type Json, type LeaseStore, LIMIT_MAX } from '../protocol/contract.js'
 import type { RetryPolicy } from './retry.js'
 
 /** How a lease is held. Each option can be set for a client and for a single call. */

@@ -2,7 +2,7 @@
 // and each lease has at most one renewal in flight.
 
 import { StoreError } from '../core/errors.js'
-import type { CallOptions, RenewOutcome, RenewRequest } from '../store/contract.js'
+import type { CallOptions, RenewOutcome, RenewRequest } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'

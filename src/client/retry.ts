@@ -3,7 +3,7 @@
 
 import { InvalidArgumentError, type StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
-import type { QueueRequest } from '../store/contract.js'
+import type { QueueRequest } from '../protocol/contract.js'
 import { duration } from './options.js'
 
 /** The input of a retry policy. */

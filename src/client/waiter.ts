@@ -3,7 +3,7 @@
 import { InvalidArgumentError, StoreError } from '../core/errors.js'
 import type { Place } from '../core/fifo.js'
 import type { Alarm } from '../core/timers.js'
-import type { Refused } from '../store/contract.js'
+import type { Refused } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'

@@ -3,7 +3,7 @@
 
 import { isPermanent } from '../core/errors.js'
 import { JobQueue } from '../core/job-queue.js'
-import type { CallOptions } from '../store/contract.js'
+import type { CallOptions } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseSettings } from './options.js'
 import { backoffMs } from './retry.js'

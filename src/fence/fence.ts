@@ -4,7 +4,7 @@
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 
 /** The token and claim of a write. A fence stores those of the last write that it admitted. */
 export interface Admission {

@@ -1,7 +1,7 @@
 // The steps of `fence.transaction` that Postgres and MySQL share. A holder's first transaction locks the fence's row
 // exclusively and raises the token. Its later ones share the lock, so they run side by side, and the next holder waits
 // for all of them.
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 import { withGuardedConnection } from './connection-guard.js'
 import { inKeyOrder } from './fence.js'
 

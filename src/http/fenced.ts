@@ -4,7 +4,7 @@
 import { checkFunction } from '../client/options.js'
 import { InvalidArgumentError, StaleTokenError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 import { checkHeaderName } from './fenced-fetch.js'
 import { GRANT_HEADER, parseGrant } from './grant-header.js'
 import { type Problem, problemAnswer, responseOf } from './problem.js'

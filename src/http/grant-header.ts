@@ -9,7 +9,7 @@
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkGrant } from '../fence/fence.js'
 import { sha256 } from '../idempotency/sha256.js'
-import type { Grant } from '../store/contract.js'
+import type { Grant } from '../protocol/contract.js'
 
 /** The default name of the header. */
 export const GRANT_HEADER = 'Fencing-Grant'

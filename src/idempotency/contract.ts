@@ -1,7 +1,7 @@
 // The contract between `once` and a store of idempotency records. A record says whether the work of a key is running,
 // is done, or has an unknown outcome. Each store call is one atomic step on the store's clock. Waiting, renewing and
 // the handling of failures are in `once`.
-import type { CallOptions } from '../store/contract.js'
+import type { CallOptions } from '../protocol/contract.js'
 
 /** The stored outcome of a run. The codec produces `text`. */
 export interface StoredEnd {

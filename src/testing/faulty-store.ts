@@ -12,7 +12,7 @@ import type {
   ListOptions,
   RenewRequest,
   WakeUps,
-} from '../store/contract.js'
+} from '../protocol/contract.js'
 
 /** The arguments of each operation, as `calls` logs them. */
 export interface FaultyRequests {

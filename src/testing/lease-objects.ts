@@ -1,7 +1,7 @@
 // Lease objects in memory, as an API server keeps them, for the simulation: each write only over the uid and the
 // version that were read; creations are dated to the second.
-import type { KubernetesLease } from '../stores/kubernetes/client.js'
-import { toMicroTime } from '../stores/kubernetes/micro-time.js'
+import type { KubernetesLease } from '../stores/kubernetes/driver/client.js'
+import { toMicroTime } from '../stores/kubernetes/leases/micro-time.js'
 
 /** An error response, with the fields that errors of Kubernetes clients have. */
 class Refused extends Error {

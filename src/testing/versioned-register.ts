@@ -1,6 +1,6 @@
 // An engine in memory that has versions and no clock, for the tests and the simulation of observed expiry: records are
 // written only over the version that was read, and a grant's token is the number of its write.
-import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../store/versioned/entries.js'
+import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
 
 /** The engine's data, which several handles share. */
 export class VersionedRegister {

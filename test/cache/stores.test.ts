@@ -2,15 +2,15 @@
 // with every client and topology.
 import { randomUUID } from 'node:crypto'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { type Backend, ticketOf } from '../../src/cache/contract.js'
+import { type Backend, ticketOf } from '../../src/cache/backend/contract.js'
+import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
 import type { CacheKey, CacheStore, NamespaceOptions } from '../../src/cache/index.js'
-import { MemoryBudget } from '../../src/cache/memory-budget.js'
-import { MemoryCacheStore } from '../../src/cache/memory-store.js'
+import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../src/core/clock.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
-import { type Connected, clientKind, clientKinds } from '../redis/clients.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../redis/servers.js'
+import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
+import { type Connected, clientKind, clientKinds } from '../stores/redis/clients.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
 
 let server: RedisServer

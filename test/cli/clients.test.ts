@@ -107,7 +107,7 @@ describe('the installed command', () => {
     const at = place()
     installHoldfast(at.file('.pnpm/holdfast/node_modules'))
     const own = '.pnpm/@holdfast+cli/node_modules'
-    cpSync(join(ROOT, 'cli'), at.file(`${own}/@holdfast/cli`), { recursive: true })
+    cpSync(join(ROOT, 'packages/cli'), at.file(`${own}/@holdfast/cli`), { recursive: true })
     link(at, `${own}/holdfast`, '.pnpm/holdfast/node_modules/holdfast')
     link(at, `${own}/pg`, join(ROOT, 'node_modules/pg'))
     link(at, 'node_modules/@holdfast/cli', `${own}/@holdfast/cli`)

@@ -6,7 +6,7 @@ import { chooseStore } from '../../src/cli/connect.js'
 import { CliError } from '../../src/cli/exit.js'
 import { durations } from '../../src/cli/run/durations.js'
 import { openUrl } from '../../src/cli/stores/index.js'
-import { sqlitePath } from '../../src/cli/stores/sqlite-url.js'
+import { sqlitePath } from '../../src/cli/stores/sqlite/url.js'
 import { exactDuration, parseDuration, printable, roughDuration, shownName, table } from '../../src/cli/text.js'
 
 const usage = (message: RegExp) => expect.objectContaining({ exitCode: 64, message: expect.stringMatching(message) })

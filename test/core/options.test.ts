@@ -25,7 +25,7 @@ import { quorumStore } from '../../src/stores/quorum/index.js'
 import * as redis from '../../src/stores/redis/index.js'
 import * as sqlite from '../../src/stores/sqlite/index.js'
 import { faultyStore, simulate, VirtualClock } from '../../src/testing/index.js'
-import { tcpProxy } from '../../src/testing-node/proxy.js'
+import { tcpProxy } from '../../src/testing/proxy.js'
 
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-options-'))
 afterAll(() => rmSync(folder, { recursive: true }))

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
-import { type TcpProxy, tcpProxy } from '../../src/testing-node/proxy.js'
+import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 
 /** Longer runs of the same tests: `node scripts/test.mjs --soak`. */
 export const SOAK = process.env.HOLDFAST_SOAK === '1'

@@ -1,7 +1,7 @@
 // The tests of `fence.transaction` that run for each client library of Postgres and MySQL.
 import { expect, it } from 'vitest'
 import { StaleTokenError } from '../../src/core/errors.js'
-import type { Grant } from '../../src/store/contract.js'
+import type { Grant } from '../../src/protocol/contract.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 
 export type Query = (sql: string) => Promise<unknown>

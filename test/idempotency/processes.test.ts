@@ -14,10 +14,10 @@ import { postgresRecords } from '../../src/stores/postgres/index.js'
 import { redisRecords } from '../../src/stores/redis/index.js'
 import { sqliteRecords } from '../../src/stores/sqlite/index.js'
 import { folder, Program, type Said } from '../faults/harness.js'
-import { MysqlServer } from '../mysql/servers.js'
-import { pgPool } from '../postgres/clients.js'
-import { PostgresServer } from '../postgres/servers.js'
-import { RedisServer } from '../redis/servers.js'
+import { MysqlServer } from '../servers/mysql.js'
+import { PostgresServer } from '../servers/postgres.js'
+import { RedisServer } from '../servers/redis.js'
+import { pgPool } from '../stores/postgres/clients.js'
 
 vi.setConfig({ testTimeout: 120_000 })
 

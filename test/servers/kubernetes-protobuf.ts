@@ -3,7 +3,7 @@
 // left out, and dropped when they come. An elector of client-go 0.20.2 has led, followed and released over the stand-in
 // in this form.
 import protobuf from 'protobufjs'
-import { fromMicroTime, toMicroTime } from '../../src/stores/kubernetes/micro-time.js'
+import { fromMicroTime, toMicroTime } from '../../src/stores/kubernetes/leases/micro-time.js'
 
 const { root } = protobuf.parse(
   `syntax = "proto2";

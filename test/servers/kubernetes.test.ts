@@ -1,8 +1,8 @@
 // What the stand-in has in common with kube-apiserver 1.32, line by line.
 import { request } from 'node:https'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { waitUntil } from '../redis/servers.js'
 import { KubernetesServer } from './kubernetes.js'
+import { waitUntil } from './redis.js'
 
 let server: KubernetesServer
 beforeAll(async () => {

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, type TestContext, vi } from 'vitest'
 import { ofPages, root } from '../../scripts/examples/found.js'
 import { createDatabase } from '../../scripts/examples/servers.js'
-import { freePort, PostgresServer } from '../postgres/servers.js'
+import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
 const OPTIONS = process.env.HOLDFAST_SOAK === '1' ? '' : 'ttlMs: 5_000, callTimeoutMs: 1_500,'

@@ -1,7 +1,7 @@
 // The simulation of tasks finds no violation in the library, and finds one in each copy that lacks a guard.
 import { createRequire } from 'node:module'
 import { expect, it } from 'vitest'
-import { makeMutant } from '../simulation/mutants.js'
+import { makeMutant } from '../testing/simulation/mutants.js'
 import { SCENARIOS, simulate } from './simulation.js'
 
 type Scenario = keyof typeof SCENARIOS
@@ -23,40 +23,40 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
   ['waiting for the work', 'election', 'work overlaps',
     'tasks/task.js', 'await work()', 'work().catch(() => {})'],
   ['the release after a term', 'election', 'a candidate never leads',
-    'election/elect.js', 'await lease.release()', ''],
+    'tasks/election/elect.js', 'await lease.release()', ''],
   ['standing again', 'election', 'a candidate never leads',
-    'election/elect.js', 'while (!task.stopped)', 'if (!task.stopped)'],
+    'tasks/election/elect.js', 'while (!task.stopped)', 'if (!task.stopped)'],
   ['stopping tasks at close', 'election', 'a closed process stays alive',
     'leases.js', 'task.abort()', 'void 0'],
   ['recording the time before the run', 'schedule', 'a time starts too often',
-    'schedule/scheduler.js', 'Math.max(progress.last, run.time)', 'progress.last'],
+    'tasks/schedule/scheduler.js', 'Math.max(progress.last, run.time)', 'progress.last'],
   ['replacing only the note that was read', 'schedule', 'a time starts too often',
-    'tasks/note.js', 'context.store.acquire(request, call)',
+    'tasks/cas-register.js', 'context.store.acquire(request, call)',
     'this.read().then(({ claim }) => context.store.acquire({ ...request, replaces: claim || undefined }, call))'],
   ['giving up after a refused write', 'schedule', 'a time starts too often',
-    'schedule/scheduler.js', 'if (started === undefined)', 'if (false)'],
+    'tasks/schedule/scheduler.js', 'if (started === undefined)', 'if (false)'],
   ['checking the lease after the write', 'schedule', 'work starts without the lease',
-    'schedule/scheduler.js', 'if (!lease.held)', 'if (false)'],
+    'tasks/schedule/scheduler.js', 'if (!lease.held)', 'if (false)'],
   ['treating an aborted run as unfinished', 'restarts', DROPPED,
-    'schedule/scheduler.js', 'restartInterrupted && lease.signal.aborted', 'false'],
+    'tasks/schedule/scheduler.js', 'restartInterrupted && lease.signal.aborted', 'false'],
   ['recording that a run is unfinished', 'restarts', DROPPED,
-    'schedule/scheduler.js', 'unfinished: run', ''],
+    'tasks/schedule/scheduler.js', 'unfinished: run', ''],
   ['recording the end of a run', 'restarts', NOT_ONCE,
-    'schedule/scheduler.js', '&& !restartInterrupted', ''],
+    'tasks/schedule/scheduler.js', '&& !restartInterrupted', ''],
   ['the limit of three starts', 'restarts', 'a time starts too often',
-    'schedule/progress.js', 'unfinished.starts < STARTS_MAX', 'true'],
+    'tasks/schedule/progress.js', 'unfinished.starts < STARTS_MAX', 'true'],
   ['waiting for prepare', 'partitions', 'a call starts before prepare has ended',
-    'partitions/partition.js', 'await prepare', 'void prepare'],
+    'tasks/partitions/partition.js', 'await prepare', 'void prepare'],
   ['waiting for running calls', 'partitions', 'the lease is released under running work',
-    'partitions/partition.js', 'Promise.allSettled(this.calls)', '0'],
+    'tasks/partitions/partition.js', 'Promise.allSettled(this.calls)', '0'],
   ['checking the lease for each call', 'partitions', 'work starts without the lease',
-    'partitions/partition.js', '?.signal.aborted === false', ''],
+    'tasks/partitions/partition.js', '?.signal.aborted === false', ''],
   ['one call per id', 'partitions', 'work overlaps',
-    'partitions/partitions.js', 'this.#lastCalls.set(id, call)', ''],
+    'tasks/partitions/partitions.js', 'this.#lastCalls.set(id, call)', ''],
   ['joining again', 'partitions', 'shares stay uneven',
-    'partitions/member.js', '?.signal.aborted === false', ''],
+    'tasks/partitions/member.js', '?.signal.aborted === false', ''],
   ['following the plan', 'partitions', 'shares stay uneven',
-    'partitions/member.js', 'plan[partition.number] === token', 'true'],
+    'tasks/partitions/member.js', 'plan[partition.number] === token', 'true'],
 ]
 
 it.each(MUTATIONS)(

@@ -1,7 +1,7 @@
 // The proxy against a plain echo server: each fault, and that healing ends it.
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
-import { type TcpProxy, tcpProxy } from '../../src/testing-node/proxy.js'
+import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 import { waitUntil } from '../faults/harness.js'
 
 const closers: (() => unknown)[] = []

@@ -1,9 +1,9 @@
 // Turns changed rows into invalidations by calling the application's handlers.
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { Context } from '../context.js'
-import type { Change } from '../invalidator.js'
 import { CACHE_EPOCH, keyText } from '../names.js'
 import { checkFunction } from '../options.js'
+import type { Change } from '../write/invalidator.js'
 import type { ChangeHandlers, RowChange } from './types.js'
 
 export const CLEAR_ALL: Change = { invalidation: { kind: 'epoch', name: CACHE_EPOCH }, namespace: '' }

@@ -2,11 +2,11 @@
 // invalidations. If the store goes back to a backup, so does the position, and the lost invalidations are repeated.
 // The process that wrote the position last goes on reading. The others join in when it stands still, and the first to
 // move it takes over. Two readers at once only repeat work, so no lock is needed.
-import { BATCH_MAX } from '../connection.js'
+import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
-import type { Change } from '../invalidator.js'
 import { chunks } from '../lists.js'
 import { Loop } from '../loop.js'
+import type { Change } from '../write/invalidator.js'
 import { CLEAR_ALL, type Handlers } from './handlers.js'
 import type { ChangeLog } from './types.js'
 

@@ -1,11 +1,11 @@
 // Follows an async iterable of change messages. The next message is requested only when the store has the invalidations
 // of this one, so a generator can acknowledge a message after its `yield`. An iterable cannot be read again, so the
 // follower counts its commands in the store, and clears the cache if the store has lost some.
-import { BATCH_MAX } from '../connection.js'
+import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
-import type { Change } from '../invalidator.js'
 import { chunks } from '../lists.js'
 import { Loop } from '../loop.js'
+import type { Change } from '../write/invalidator.js'
 import { changesIn } from './formats.js'
 import { CLEAR_ALL, checkpointName, type Handlers } from './handlers.js'
 

@@ -1,6 +1,6 @@
 // Formats leases for `ls`, `show`, `watch` and `revoke`.
 import type { LeaseRecord } from '../../index.js'
-import type { HolderRecord } from '../../store/contract.js'
+import type { HolderRecord } from '../../protocol/contract.js'
 import { roughDuration, shownName } from '../text.js'
 
 const NAMES_MAX = 3

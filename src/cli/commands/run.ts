@@ -1,7 +1,7 @@
 // `holdfast run KEY -- COMMAND…`: acquires a lease, runs the command once, and releases the lease.
 import type { Command } from 'commander'
 import { createLeases, type Lease, type LeaseEvent, LeaseHeldError } from '../../index.js'
-import { LIMIT_MAX } from '../../store/contract.js'
+import { LIMIT_MAX } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
 import { CliError, EXIT, messageOf, usageError } from '../exit.js'
 import { type Job, type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'

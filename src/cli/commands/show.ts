@@ -1,7 +1,7 @@
 // `holdfast show KEY`: prints the holders and waiters of a key, or the owners of partitions.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
-import type { HolderRecord } from '../../store/contract.js'
+import type { HolderRecord } from '../../protocol/contract.js'
 import { CliError, EXIT } from '../exit.js'
 import { printable, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'

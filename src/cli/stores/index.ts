@@ -4,7 +4,7 @@ import type { Connection, OpenOptions, Scheme } from './scheme.js'
 import { schemeOf } from './url.js'
 
 export const SCHEMES: readonly Scheme[] = [
-  { names: ['sqlite'], forms: ['sqlite:PATH'], load: () => import('./sqlite.js') },
+  { names: ['sqlite'], forms: ['sqlite:PATH'], load: () => import('./sqlite/open.js') },
   {
     names: ['redis', 'rediss', 'redis+sentinel', 'rediss+sentinel', 'redis+cluster', 'rediss+cluster'],
     forms: [
@@ -12,34 +12,34 @@ export const SCHEMES: readonly Scheme[] = [
       'redis+sentinel://HOST,HOST,HOST/NAME',
       'redis+cluster://HOST,HOST,HOST',
     ],
-    load: () => import('./redis.js'),
+    load: () => import('./redis/open.js'),
   },
   {
     names: ['postgres', 'postgresql'],
     forms: ['postgres://[USER:PASSWORD@]HOST[:PORT]/DATABASE'],
-    load: () => import('./postgres.js'),
+    load: () => import('./postgres/open.js'),
   },
   {
     names: ['etcd', 'etcds'],
     forms: ['etcd://[USER:PASSWORD@]HOST[:PORT],HOST,HOST, etcds:// with TLS'],
-    load: () => import('./etcd.js'),
+    load: () => import('./etcd/open.js'),
   },
   {
     names: ['mysql', 'mariadb'],
     forms: ['mysql://[USER:PASSWORD@]HOST[:PORT]/DATABASE'],
-    load: () => import('./mysql.js'),
+    load: () => import('./mysql/open.js'),
   },
   {
     names: ['nats'],
     forms: ['nats://[USER:PASSWORD@|TOKEN@]HOST[:PORT],HOST,HOST[/BUCKET]'],
-    load: () => import('./nats.js'),
+    load: () => import('./nats/open.js'),
   },
   {
     names: ['kubernetes'],
     forms: ['kubernetes:NAMESPACE'],
-    load: () => import('./kubernetes.js'),
+    load: () => import('./kubernetes/open.js'),
   },
-  { names: ['quorum'], forms: ['quorum:URL,URL,URL'], load: () => import('./quorum.js') },
+  { names: ['quorum'], forms: ['quorum:URL,URL,URL'], load: () => import('./quorum/open.js') },
 ]
 
 /** Opens the store that a URL names. Throws `CliError` 64 for an invalid URL. */

@@ -7,8 +7,8 @@ import { join } from 'node:path'
 import { type Clock, systemClock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import type { KubernetesLease, KubernetesLeaseList, KubernetesLeases, KubernetesWatch } from './client.js'
-import { ApiError, type Body, readLines, readText } from './http.js'
+import type { KubernetesLease, KubernetesLeaseList, KubernetesLeases, KubernetesWatch } from './driver/client.js'
+import { ApiError, type Body, readLines, readText } from './driver/http.js'
 
 /** Options of `inClusterLeases`. In a pod, none is needed. */
 export interface InClusterOptions {

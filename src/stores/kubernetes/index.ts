@@ -7,6 +7,6 @@ export type {
   KubernetesLeases,
   KubernetesMetadata,
   KubernetesWatch,
-} from './client.js'
-export { type KubernetesRoleOptions, kubernetesRole } from './role.js'
-export { type KubernetesStoreOptions, kubernetesCapabilities, kubernetesStore } from './store.js'
+} from './driver/client.js'
+export { type KubernetesRoleOptions, kubernetesRole } from './leases/role.js'
+export { type KubernetesStoreOptions, kubernetesCapabilities, kubernetesStore } from './leases/store.js'

@@ -1,7 +1,8 @@
 // `holdfast/mysql`: leases and idempotency records in MySQL and MariaDB, and fences for the application's tables.
 export type { AdmitOptions } from '../../fence/fence.js'
-export { type MysqlChangesOptions, mysqlChanges } from './changes.js'
-export type { MysqlConnection, MysqlPool, MysqlStatement } from './client.js'
+export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'
+export type { MysqlConnection, MysqlPool, MysqlStatement } from './driver/client.js'
+export type { MysqlNames } from './driver/names.js'
 export {
   type MysqlFence,
   type MysqlFenceConnection,
@@ -9,16 +10,15 @@ export {
   type MysqlFencePredicate,
   type MysqlFenceStatement,
   mysqlFence,
-} from './fence.js'
-export type { MysqlFencePool, MysqlFencePoolConnection } from './fence-transaction.js'
+} from './fence/fence.js'
+export type { MysqlFencePool, MysqlFencePoolConnection } from './fence/transaction.js'
 export {
   type MysqlRecords,
   type MysqlRecordsOptions,
   type MysqlTransaction,
   mysqlRecords,
   mysqlRecordsCapabilities,
-} from './idempotency.js'
-export { type MysqlRecordsNames, mysqlRecordsSchema } from './idempotency-sql.js'
-export type { MysqlNames } from './names.js'
-export { mysqlSchema } from './schema.js'
-export { type MysqlStore, type MysqlStoreOptions, mysqlCapabilities, mysqlStore } from './store.js'
+} from './idempotency/records.js'
+export { type MysqlRecordsNames, mysqlRecordsSchema } from './idempotency/sql.js'
+export { mysqlSchema } from './leases/schema.js'
+export { type MysqlStore, type MysqlStoreOptions, mysqlCapabilities, mysqlStore } from './leases/store.js'

@@ -1,2 +1,2 @@
 // `holdfast/quorum`: leases over several independent stores.
-export { type QuorumStoreOptions, quorumStore } from './store.js'
+export { type QuorumStoreOptions, quorumStore } from './leases/store.js'

@@ -1,7 +1,8 @@
 // `holdfast/sqlite`: leases in an SQLite file, and fences for an application's own SQLite database.
 export type { AdmitOptions } from '../../fence/fence.js'
-export type { SqliteTransactionDatabase } from './application.js'
-export type { SqliteDatabase, SqliteDatabaseClass, SqliteStatement, SqliteValue } from './client.js'
+export type { SqliteTransactionDatabase } from './driver/application.js'
+export type { SqliteDatabase, SqliteDatabaseClass, SqliteStatement, SqliteValue } from './driver/client.js'
+export { sqliteCanLoseWrites } from './driver/version.js'
 export {
   type SqliteFence,
   type SqliteFenceDatabase,
@@ -9,12 +10,11 @@ export {
   type SqliteFencePredicate,
   type SqliteFenceStatement,
   sqliteFence,
-} from './fence.js'
-export { type SqliteRecordsOptions, sqliteRecords, sqliteRecordsCapabilities } from './idempotency.js'
+} from './fence/fence.js'
 export {
   type SqliteTransactionRecords,
   type SqliteTransactionRecordsOptions,
   sqliteTransactionRecords,
-} from './idempotency-in-transaction.js'
-export { type SqliteStore, type SqliteStoreOptions, sqliteCapabilities, sqliteStore } from './store.js'
-export { sqliteCanLoseWrites } from './version.js'
+} from './idempotency/in-transaction.js'
+export { type SqliteRecordsOptions, sqliteRecords, sqliteRecordsCapabilities } from './idempotency/records.js'
+export { type SqliteStore, type SqliteStoreOptions, sqliteCapabilities, sqliteStore } from './leases/store.js'

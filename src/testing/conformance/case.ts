@@ -1,5 +1,5 @@
 // The types of the conformance suite. Cases are data, so that any test runner can run them on any store.
-import type { LeaseStore } from '../../store/contract.js'
+import type { LeaseStore } from '../../protocol/contract.js'
 import type { ConformanceWorld } from './world.js'
 
 /** The guarantees of the contract that cases cite (docs/guarantees.md). */

@@ -1,5 +1,5 @@
 // G1: by the store's clock at most one claim holds a key.
-import type { Granted, Refused } from '../../store/contract.js'
+import type { Granted, Refused } from '../../protocol/contract.js'
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 

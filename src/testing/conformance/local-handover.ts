@@ -1,5 +1,5 @@
 // Local handovers: a process passes its lease to its next waiter, and informs the store afterwards with a renewal.
-import type { Granted } from '../../store/contract.js'
+import type { Granted } from '../../protocol/contract.js'
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 import type { ConformanceWorld } from './world.js'

@@ -12,8 +12,8 @@ import type {
   RenewOutcome,
   RenewRequest,
   WakeUps,
-} from '../../store/contract.js'
-import type { Turn } from '../../store/deprecated.js'
+} from '../../protocol/contract.js'
+import type { Turn } from '../../protocol/deprecated.js'
 import type { ConformanceTarget } from './case.js'
 import { check, equal, show } from './check.js'
 

@@ -1,9 +1,9 @@
 // The network between the processes and the store. Requests and replies are delayed by up to many ttls, lost or
 // duplicated, or end in an error with an unknown outcome. A request still arrives after its caller has given up.
 import { StoreError } from '../../core/errors.js'
-import type { Grant, LeaseStore, WatchOptions } from '../../store/contract.js'
-import type { VersionedRecords } from '../../store/versioned/entries.js'
-import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/client.js'
+import type { Grant, LeaseStore, WatchOptions } from '../../protocol/contract.js'
+import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/driver/client.js'
+import type { VersionedRecords } from '../../stores/shared/versioned/entries.js'
 import { Draws } from './draws.js'
 import type { Fact } from './history.js'
 import type { SimulatedProcess } from './process.js'

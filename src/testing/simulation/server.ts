@@ -1,8 +1,8 @@
 // The machine with the store, and beside it the resource that the leases protect: for every key a plain register, which takes
 // any write, and a fenced one, which compares tokens. Every step that is taken here goes into the history.
 import type { Clock } from '../../core/clock.js'
-import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../store/contract.js'
-import { type MemoryStore, memoryStore } from '../../stores/memory/store.js'
+import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../protocol/contract.js'
+import { type MemoryStore, memoryStore } from '../../stores/memory/leases/store.js'
 import { LeaseObjects } from '../lease-objects.js'
 import { VersionedRegister } from '../versioned-register.js'
 import type { Fact, Served } from './history.js'

@@ -1,11 +1,11 @@
 // The store of a scenario: one server with a clock, one with versions and no clock, or a quorum of servers whose clocks
 // are far apart. Each server is behind its own network.
-import type { Grant, LeaseRecord, LeaseStore } from '../../store/contract.js'
-import { observedStore } from '../../store/versioned/store.js'
-import { kubernetesStore } from '../../stores/kubernetes/store.js'
-import { memoryCapabilities } from '../../stores/memory/store.js'
-import { quorumStore } from '../../stores/quorum/store.js'
-import { majorityOf } from '../../stores/quorum/vote.js'
+import type { Grant, LeaseRecord, LeaseStore } from '../../protocol/contract.js'
+import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
+import { memoryCapabilities } from '../../stores/memory/leases/store.js'
+import { quorumStore } from '../../stores/quorum/leases/store.js'
+import { majorityOf } from '../../stores/quorum/leases/vote.js'
+import { observedStore } from '../../stores/shared/versioned/store.js'
 import { seededRandom } from '../random.js'
 import { Draws, hash } from './draws.js'
 import type { Fact, History } from './history.js'

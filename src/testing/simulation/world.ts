@@ -1,6 +1,6 @@
 // The world of one run: processes, network, store, and the plan that is carried out in it. First the safety phase, in which
 // anything may fail and nothing bad may happen; then the faults stop, and within a bound everything must come to rest.
-import type { Grant, LeaseStore } from '../../store/contract.js'
+import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { Draws } from './draws.js'
 import type { Fact, History } from './history.js'
 import { Node, type Surroundings } from './node.js'

@@ -2,9 +2,9 @@
 import { Redis } from 'ioredis5'
 import { afterAll, beforeAll, onTestFinished } from 'vitest'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
-import { pgPool } from '../../postgres/clients.js'
-import { PostgresServer } from '../../postgres/servers.js'
-import { RedisServer } from '../../redis/servers.js'
+import { PostgresServer } from '../../servers/postgres.js'
+import { RedisServer } from '../../servers/redis.js'
+import { pgPool } from '../../stores/postgres/clients.js'
 import { LONG_MS, openCache } from '../helpers.js'
 
 export const isSoak = process.env.HOLDFAST_SOAK === '1'

@@ -1,5 +1,5 @@
 // One simulated process of an application: it reads and writes rows through the real cache, in all the ways it offers.
-import type { Backend } from '../../../src/cache/contract.js'
+import type { Backend } from '../../../src/cache/backend/contract.js'
 import type { Cache, CacheEvent, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
 import type { History } from './history.js'
 import type { Library } from './library.js'

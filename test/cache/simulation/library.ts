@@ -7,8 +7,8 @@ import { compileFunction } from 'node:vm'
 import ts from 'typescript'
 
 export type Library = typeof import('../../../src/cache/create-cache.js') &
-  typeof import('../../../src/cache/memory-budget.js') &
-  typeof import('../../../src/cache/memory-store.js')
+  typeof import('../../../src/cache/local/memory-budget.js') &
+  typeof import('../../../src/cache/backend/memory-store.js')
 
 /** A change of one file of src/cache. */
 export type Patch = readonly [file: string, find: string, replace: string]
@@ -38,7 +38,7 @@ export function loadLibrary(patch?: Patch): Library {
     return exports
   }
 
-  const files = ['create-cache.ts', 'memory-budget.ts', 'memory-store.ts']
+  const files = ['create-cache.ts', 'local/memory-budget.ts', 'backend/memory-store.ts']
   return Object.assign({}, ...files.map((file) => load(join(FOLDER, file))))
 }
 

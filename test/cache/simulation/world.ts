@@ -1,6 +1,6 @@
 // The surroundings of simulated caches: a store that loses data, processes that pause and crash, and a network that
 // delays, reorders and drops. Everything follows from one seed.
-import type { Backend, MessageListener } from '../../../src/cache/contract.js'
+import type { Backend, MessageListener } from '../../../src/cache/backend/contract.js'
 import type { Clock, Timer } from '../../../src/core/clock.js'
 import type { Random } from '../../../src/core/random.js'
 import { VirtualClock } from '../../../src/testing/clock.js'

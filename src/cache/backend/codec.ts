@@ -1,0 +1,136 @@
+// Turns values into text and back, exactly or not at all. Plain data is stored as JSON. If a value contains types that
+// JSON lacks, a list of their paths is stored with it, so that decoding is one JSON.parse and a few assignments.
+import { Buffer } from 'node:buffer'
+import { isPlainObject } from '../../core/options.js'
+import { NotCacheableError } from '../errors.js'
+import type { CacheCodec } from '../types.js'
+
+type Path = (string | number)[]
+type Conversion = [type: keyof typeof RESTORE, ...path: Path]
+
+/** The first character of a text with conversions, and of a text from the user's codec. JSON begins with neither. */
+const CONVERTED = '!'
+const CUSTOM = '~'
+const DEPTH_MAX = 200
+
+const bytesOf = (base64: string): Uint8Array => new Uint8Array(Buffer.from(base64, 'base64'))
+
+const RESTORE = {
+  undefined: () => undefined,
+  number: (text: string) => Number(text),
+  bigint: (text: string) => BigInt(text),
+  Date: (ms: number | null) => new Date(ms ?? Number.NaN),
+  Map: (pairs: [unknown, unknown][]) => new Map(pairs),
+  Set: (items: unknown[]) => new Set(items),
+  Buffer: (base64: string) => Buffer.from(base64, 'base64'),
+  Uint8Array: bytesOf,
+  ArrayBuffer: (base64: string) => bytesOf(base64).buffer,
+  dictionary: (members: object): unknown => Object.setPrototypeOf(members, null),
+}
+
+export function encode(value: unknown, codec?: CacheCodec): string {
+  if (codec !== undefined && value !== null && value !== undefined) return CUSTOM + encodeWith(codec, value)
+  const encoder = new Encoder()
+  const json = encoder.toJson(value)
+  return encoder.conversions.length === 0 ? json : `${CONVERTED}[${json},${JSON.stringify(encoder.conversions)}]`
+}
+
+/** Throws if the text is damaged, or needs a codec that is missing. */
+export function decode(text: string, codec?: CacheCodec): unknown {
+  if (text[0] === CUSTOM && codec !== undefined) return codec.decode(text.slice(1))
+  if (text[0] !== CONVERTED) return JSON.parse(text)
+  const root = JSON.parse(text.slice(1)) as [unknown, Conversion[]]
+  for (const [type, ...path] of root[1]) {
+    let parent = root as unknown as Record<string | number, unknown>
+    let member: string | number = 0
+    for (const step of path) {
+      parent = parent[member] as typeof parent
+      member = step
+      if (!Object.hasOwn(parent, member)) throw new SyntaxError(`the cached value has no member ${member}`)
+    }
+    parent[member] = RESTORE[type](parent[member] as never)
+  }
+  return root[0]
+}
+
+function encodeWith(codec: CacheCodec, value: unknown): string {
+  let text: unknown
+  try {
+    text = codec.encode(value)
+  } catch (cause) {
+    throw new NotCacheableError('', `codec.encode threw ${String(cause)}`, { cause })
+  }
+  if (typeof text === 'string' && !/\p{Cs}/u.test(text)) return text
+  throw new NotCacheableError('', 'codec.encode must return a well-formed string; use base64 for bytes')
+}
+
+class Encoder {
+  /** Inner values come first, so that a Map or a Set is built from members that are already restored. */
+  readonly conversions: Conversion[] = []
+  readonly #path: Path = []
+  readonly #parents: object[] = []
+
+  toJson(value: unknown): string {
+    if (value === null || typeof value === 'string' || typeof value === 'boolean') return JSON.stringify(value)
+    if (value === undefined) return this.#converted('undefined', '0')
+    if (typeof value === 'bigint') return this.#converted('bigint', `"${value}"`)
+    if (Object.is(value, -0)) return '-0'
+    if (typeof value === 'number') return Number.isFinite(value) ? `${value}` : this.#converted('number', `"${value}"`)
+    if (typeof value !== 'object') this.#refuse(`it is a ${typeof value}`)
+    if (this.#parents.includes(value)) this.#refuse('it contains itself')
+    if (this.#parents.length === DEPTH_MAX) this.#refuse(`it is nested deeper than ${DEPTH_MAX} levels`)
+    this.#parents.push(value)
+    const json = isPlainObject(value) ? this.#object(value) : this.#instance(value)
+    this.#parents.pop()
+    return json
+  }
+
+  #object(value: object): string {
+    const isEnumerable = (symbol: symbol) => Object.prototype.propertyIsEnumerable.call(value, symbol)
+    if (Object.getOwnPropertySymbols(value).some(isEnumerable)) this.#refuse('it has a symbol as a property name')
+    const members = Object.entries(value).map(([name, item]) => `${JSON.stringify(name)}:${this.#member(name, item)}`)
+    const json = `{${members.join()}}`
+    return Object.getPrototypeOf(value) === null ? this.#converted('dictionary', json) : json
+  }
+
+  /** Goes by names, because `instanceof` accepts subclasses and fails in the sandbox of a test runner. */
+  #instance(value: object): string {
+    if (Buffer.isBuffer(value)) return this.#converted('Buffer', `"${value.toString('base64')}"`)
+    const type = value.constructor?.name
+    if (Object.prototype.toString.call(value) === `[object ${type}]`) {
+      if (type === 'Array') return this.#array(value as unknown[])
+      if (type === 'Date') return this.#converted(type, JSON.stringify((value as Date).getTime()))
+      if (type === 'Map' || type === 'Set') return this.#converted(type, this.#array([...(value as Set<unknown>)]))
+      if (type === 'Uint8Array' || type === 'ArrayBuffer') {
+        return this.#converted(type, `"${Buffer.from(value as Uint8Array).toString('base64')}"`)
+      }
+    }
+    const advice = Array.isArray(value) ? 'copy it with [...rows]' : 'convert it to plain data'
+    return this.#refuse(`it is an instance of ${type || 'a class'}; ${advice} in the loader, or pass a codec`)
+  }
+
+  #array(items: readonly unknown[]): string {
+    const names = Object.keys(items)
+    if (names.length !== items.length || (names.length > 0 && names.at(-1) !== `${items.length - 1}`)) {
+      this.#refuse('it is an array with holes or named properties; copy it with [...rows]')
+    }
+    return `[${items.map((item, i) => this.#member(i, item)).join()}]`
+  }
+
+  #member(step: string | number, value: unknown): string {
+    this.#path.push(step)
+    const json = this.toJson(value)
+    this.#path.pop()
+    return json
+  }
+
+  #converted(type: Conversion[0], json: string): string {
+    this.conversions.push([type, ...this.#path])
+    return json
+  }
+
+  #refuse(reason: string): never {
+    const steps = this.#path.map((step) => (/^[a-z_$][\w$]*$/i.test(`${step}`) ? `.${step}` : JSON.stringify([step])))
+    throw new NotCacheableError(steps.join(''), reason)
+  }
+}

@@ -1,0 +1,159 @@
+// The way to the store, with a circuit breaker. After a failure the store counts as down: calls fail at once, and
+// invalidations are kept. It counts as up again only when all of them have been delivered, so a process never reads a
+// value that it has invalidated itself.
+import type { Timer } from '../../core/clock.js'
+import { StoreError } from '../../core/errors.js'
+import { chunks } from '../lists.js'
+import { CACHE_EPOCH } from '../names.js'
+import type { Time } from '../time.js'
+import type { CacheEvent } from '../types.js'
+import type { Backend, Invalidation } from './contract.js'
+import { Watchdog } from './watchdog.js'
+
+const RETRY_MS = 100
+/** The most names in one call, so that the timeout suits every call. */
+export const BATCH_MAX = 1_000
+/** More delayed invalidations than this are replaced by one that clears the whole cache. */
+const DELAYED_MAX = 100_000
+
+type Texts = Map<string, string | undefined>
+
+export class Connection {
+  readonly #store: Backend
+  readonly #time: Time
+  readonly #watchdog: Watchdog
+  readonly #emit: (event: CacheEvent) => void
+  readonly #delayed = new Map<string, Invalidation>()
+  #outage: { readonly sinceMs: number; readonly error: StoreError } | undefined
+  #nextRead: { readonly texts: Texts; readonly answer: Promise<Texts> } | undefined
+  #retry: Timer | undefined
+  #closed = false
+
+  constructor(store: Backend, time: Time, timeoutMs: number, emit: (event: CacheEvent) => void) {
+    this.#store = store
+    this.#time = time
+    this.#watchdog = new Watchdog(time.clock, timeoutMs)
+    this.#emit = emit
+  }
+
+  /** Why the store counts as down. Undefined while it is up. */
+  get failure(): StoreError | undefined {
+    return this.#outage?.error
+  }
+
+  call<Answer>(operation: (store: Backend) => Promise<Answer>): Promise<Answer> {
+    return new Promise((resolve, reject) => this.#send(operation, resolve, reject))
+  }
+
+  /** Reads of the same tick share a command. A read never joins one that was sent: its answer could be too old. */
+  read(names: readonly string[]): Promise<ReadonlyMap<string, string | undefined>> {
+    if (this.#nextRead === undefined || this.#nextRead.texts.size >= BATCH_MAX) {
+      const texts: Texts = new Map()
+      this.#nextRead = { texts, answer: this.#readSoon(texts) }
+    }
+    for (const name of names) this.#nextRead.texts.set(name, undefined)
+    return this.#nextRead.answer
+  }
+
+  /** Ends tickets without waiting. If this fails, they expire. */
+  abandon(names: readonly string[], token: string): void {
+    if (names.length > 0) this.#store.abandon(names, token).catch(() => {})
+  }
+
+  /** Sends invalidations. If that fails, keeps them for later and throws the cause. */
+  async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
+    try {
+      // Other processes may still read from a store that is down for this one, so a write tries as long as it can.
+      if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
+      for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
+    } catch (cause) {
+      for (const invalidation of invalidations) this.#delay(invalidation)
+      this.#markDown(cause)
+      if (this.#closed) this.#emit({ type: 'invalidations-lost', count: invalidations.length, cause })
+      throw cause
+    }
+  }
+
+  async close(): Promise<void> {
+    this.#closed = true
+    this.#retry?.cancel()
+    await this.#sendDelayed().catch((cause) => {
+      this.#emit({ type: 'invalidations-lost', count: this.#delayed.size, cause })
+    })
+  }
+
+  /** Whether the first retry has timed out too. More commands would only pile up in the client. */
+  get #isSilent(): boolean {
+    return this.#watchdog.timeoutsInARow >= 2
+  }
+
+  /** Every hit comes this way, so it takes callbacks and saves the promises of async functions. */
+  #send<Answer>(
+    operation: (store: Backend) => Promise<Answer>,
+    resolve: (answer: Answer) => void,
+    reject: (error: unknown) => void,
+  ): void {
+    if (this.#outage !== undefined) reject(this.#outage.error)
+    else {
+      this.#watchdog.forward(operation(this.#store), resolve, (error) => {
+        this.#markDown(error)
+        reject(error)
+      })
+    }
+  }
+
+  #readSoon(texts: Texts): Promise<Texts> {
+    return new Promise((resolve, reject) => {
+      void Promise.resolve().then(() => {
+        this.#nextRead = undefined
+        const names = [...texts.keys()]
+        const receive = (answers: readonly (string | undefined)[]) => {
+          for (let i = 0; i < names.length; i++) texts.set(names[i] as string, answers[i])
+          resolve(texts)
+        }
+        this.#send((store) => store.read(names), receive, reject)
+      })
+    })
+  }
+
+  #delay(invalidation: Invalidation): void {
+    const { kind, name } = invalidation
+    if (this.#delayed.size >= DELAYED_MAX) {
+      this.#delayed.clear()
+      this.#delayed.set(CACHE_EPOCH, { kind: 'epoch', name: CACHE_EPOCH })
+    }
+    if (kind === 'end-write') this.#delayed.set(`${name} ${invalidation.token}`, invalidation)
+    else this.#delayed.set(name, { kind: kind === 'replace' ? 'entry' : kind, name })
+  }
+
+  async #sendDelayed(): Promise<void> {
+    for (const part of chunks([...this.#delayed], BATCH_MAX)) {
+      await this.#watchdog.watch(this.#store.invalidate(part.map(([, invalidation]) => invalidation)))
+      // A name that was invalidated again meanwhile has to be sent again.
+      for (const [id, sent] of part) if (this.#delayed.get(id) === sent) this.#delayed.delete(id)
+    }
+  }
+
+  #markDown(cause: unknown): void {
+    if (this.#outage !== undefined) return
+    const reason = cause instanceof Error ? cause.message : String(cause)
+    const error = new StoreError(`the cache's store is down: ${reason}`, { outcome: 'none', cause })
+    this.#outage = { sinceMs: this.#time.now(), error }
+    this.#retryLater(this.#outage.sinceMs)
+    this.#emit({ type: 'store-down', cause })
+  }
+
+  #retryLater(sinceMs: number): void {
+    if (this.#closed) return
+    this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover(sinceMs).catch(() => this.#retryLater(sinceMs)))
+  }
+
+  async #recover(sinceMs: number): Promise<void> {
+    // A store that is out of memory fails the probe, but accepts invalidations.
+    if (!this.#isSilent) await this.#sendDelayed()
+    await this.#watchdog.watch(this.#store.probe())
+    while (this.#delayed.size > 0) await this.#sendDelayed()
+    this.#outage = undefined
+    this.#emit({ type: 'store-up', downMs: this.#time.now() - sinceMs })
+  }
+}

@@ -1,0 +1,190 @@
+// The store of a cache that lives in one process. It follows the same rules as the Redis scripts.
+import type { Clock, Timer } from '../../core/clock.js'
+import { Timeline } from '../../core/timeline.js'
+import { bytesFor, type Item, type MemoryBudget } from '../local/memory-budget.js'
+import {
+  type Backend,
+  type CheckpointMove,
+  type Claim,
+  type ClaimAnswer,
+  type Fill,
+  type Invalidation,
+  type MessageListener,
+  type Replacement,
+  type StoreStatus,
+  type TagVersions,
+  ticketOf,
+  type Write,
+} from './contract.js'
+import { formatEntry, parseEntry } from './entry.js'
+
+interface Expiring {
+  readonly text: string
+  readonly expiresAtMs: number
+}
+
+interface Marker {
+  lock: boolean
+  readonly expiry: Timer
+}
+
+export class MemoryCacheStore implements Backend {
+  readonly kind = 'cache-store'
+  /** Entries and tags. Only these are evicted. */
+  protected readonly texts = new Map<string, Expiring & Item>()
+  protected readonly tickets = new Map<string, Expiring>()
+  /** By the name of the entry, then by the token of the write. */
+  protected readonly markers = new Map<string, Map<string, Marker>>()
+  protected readonly epochs = new Map<string, string>()
+  protected sequence = 0
+  protected tagCounter = 0
+  readonly #checkpoints = new Map<string, string>()
+  readonly #listeners = new Set<MessageListener>()
+  readonly #clock: Clock
+  readonly #timeline: Timeline
+  readonly #budget: MemoryBudget
+  #lastEpoch = 0
+
+  constructor(clock: Clock, budget: MemoryBudget) {
+    this.#clock = clock
+    this.#timeline = new Timeline(clock)
+    this.#budget = budget
+  }
+
+  async read(names: readonly string[]): Promise<(string | undefined)[]> {
+    return names.map((name) => this.#get(name)?.text ?? this.#checkpoints.get(name))
+  }
+
+  async status(epochNames: readonly string[]): Promise<StoreStatus> {
+    for (const name of epochNames) if (!this.epochs.has(name)) this.epochs.set(name, `${++this.#lastEpoch}.`)
+    const epochs = epochNames.map((name) => this.epochs.get(name) as string)
+    return { epochs, sequence: this.sequence, nowMs: this.#now() }
+  }
+
+  async claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
+    const atMs = this.#now()
+    return claims.map(({ name, unusable }) => {
+      const text = this.#get(name)?.text
+      if (text !== undefined && (unusable === '' || !text.startsWith(unusable))) return { is: 'cached', text }
+      if (this.markers.has(name)) return { is: 'writing' }
+      const ticket = this.#ticket(name)
+      if (ticket !== undefined && !ticket.startsWith(`${token} `)) return { is: 'loading', ticket }
+      this.tickets.set(name, { text: ticketOf(token, atMs), expiresAtMs: atMs + timeoutMs })
+      return { is: 'granted', atMs }
+    })
+  }
+
+  async fill(fills: readonly Fill[]): Promise<boolean[]> {
+    return fills.map(({ name, ticket, text, expiresAtMs }) => {
+      if (this.#ticket(name) !== ticket) return false
+      this.tickets.delete(name)
+      this.#set(name, text, expiresAtMs)
+      return expiresAtMs > this.#now()
+    })
+  }
+
+  async abandon(names: readonly string[], token: string): Promise<void> {
+    for (const name of names) if (this.#ticket(name)?.startsWith(`${token} `)) this.tickets.delete(name)
+  }
+
+  async tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions> {
+    const versions = names.map((name) => {
+      const { text = String(this.tagCounter), expiresAtMs = 0 } = this.#get(name) ?? {}
+      this.#set(name, text, Math.max(expiresAtMs, this.#now() + keepMs))
+      return Number(text)
+    })
+    return { counter: this.tagCounter, versions }
+  }
+
+  async beginWrite({ name, token, timeoutMs, lock }: Write): Promise<boolean> {
+    const markers = this.markers.get(name) ?? new Map<string, Marker>()
+    if (lock && [...markers].some(([other, marker]) => marker.lock && other !== token)) return false
+    markers.get(token)?.expiry.cancel()
+    const expiry = this.#clock.setTimer(timeoutMs, () => this.#endWrite(name, token, false))
+    expiry.keepAlive(false)
+    this.markers.set(name, markers.set(token, { lock, expiry }))
+    this.#drop(name)
+    return true
+  }
+
+  async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
+    for (const one of invalidations) {
+      if (one.kind === 'epoch') this.epochs.delete(one.name)
+      else if (one.kind === 'tag') this.#set(one.name, String(++this.tagCounter), this.#get(one.name)?.expiresAtMs ?? 0)
+      else if (one.kind === 'replace') this.#replace(one)
+      else this.#drop(one.name)
+      if (one.kind === 'end-write') this.#endWrite(one.name, one.token, one.keepMarker)
+    }
+    this.sequence++
+    const names = invalidations.map(({ name }) => name)
+    for (const listener of this.#listeners) listener(this.sequence, names)
+  }
+
+  async advance(invalidations: readonly Invalidation[], { name, from, to }: CheckpointMove): Promise<void> {
+    if ((this.#checkpoints.get(name) ?? '') === from) this.#checkpoints.set(name, to)
+    if (invalidations.length > 0) await this.invalidate(invalidations)
+  }
+
+  async clusterEpoch(): Promise<string> {
+    return ''
+  }
+
+  subscribe(onMessage: MessageListener): () => void {
+    this.#listeners.add(onMessage)
+    return () => this.#listeners.delete(onMessage)
+  }
+
+  async probe(): Promise<void> {}
+
+  #replace({ name, version, tags, ttlMs, payload }: Replacement): void {
+    const stored = this.#get(name)
+    const old = parseEntry(stored?.text)
+    this.#drop(name)
+    if (stored === undefined || old === undefined || old.version === '' || old.version === version) return
+    if (BigInt(old.version) > BigInt(version)) this.#set(name, stored.text, stored.expiresAtMs)
+    else if (old.tags.join() === tags.join() && old.freshUntilMs <= this.#now() + ttlMs) {
+      this.#set(name, formatEntry({ ...old, version, payload }), stored.expiresAtMs)
+    }
+  }
+
+  #endWrite(name: string, token: string, keepMarker: boolean): void {
+    const markers = this.markers.get(name)
+    const marker = markers?.get(token)
+    if (markers === undefined || marker === undefined) return
+    marker.lock = false
+    if (keepMarker) return
+    marker.expiry.cancel()
+    markers.delete(token)
+    if (markers.size === 0) this.markers.delete(name)
+  }
+
+  #drop(name: string): void {
+    this.#budget.remove(this.texts.get(name))
+    this.tickets.delete(name)
+  }
+
+  #ticket(name: string): string | undefined {
+    if ((this.tickets.get(name)?.expiresAtMs ?? 0) <= this.#now()) this.tickets.delete(name)
+    return this.tickets.get(name)?.text
+  }
+
+  #get(name: string): Expiring | undefined {
+    const item = this.texts.get(name)
+    if (item === undefined) return undefined
+    item.wasRead = true
+    if (item.expiresAtMs > this.#now()) return item
+    this.#budget.remove(item)
+    return undefined
+  }
+
+  #set(name: string, text: string, expiresAtMs: number): void {
+    this.#budget.remove(this.texts.get(name))
+    const onRemoved = () => this.texts.delete(name)
+    const item = { text, expiresAtMs, bytes: bytesFor(name, text), wasRead: false, onRemoved }
+    if (expiresAtMs > this.#now() && this.#budget.add(item)) this.texts.set(name, item)
+  }
+
+  #now(): number {
+    return Math.floor(this.#timeline.now())
+  }
+}

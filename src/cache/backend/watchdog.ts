@@ -1,0 +1,75 @@
+// Fails calls that the store does not answer. One timer serves all calls, and time is counted in its ticks. A blocked
+// event loop therefore counts as one tick, and is not mistaken for a store that is down.
+import type { Clock, Timer } from '../../core/clock.js'
+import { StoreError } from '../../core/errors.js'
+import { Fifo, type Place } from '../../core/fifo.js'
+
+const TICKS_PER_TIMEOUT = 5
+/** While the store works through a burst of earlier calls, a call may wait this many timeouts for its turn. */
+const TIMEOUTS_IN_BURST = 4
+
+interface Call {
+  readonly sentAtTick: number
+  reject(error: unknown): void
+}
+
+export class Watchdog {
+  /** How many times calls have timed out since the store last answered or refused one. */
+  timeoutsInARow = 0
+  readonly #clock: Clock
+  readonly #timeoutMs: number
+  readonly #calls = new Fifo<Call>()
+  #timer: Timer | undefined
+  #ticks = 0
+  #oldest: Call | undefined
+  #oldestSinceTick = 0
+
+  constructor(clock: Clock, timeoutMs: number) {
+    this.#clock = clock
+    this.#timeoutMs = timeoutMs
+  }
+
+  watch<Answer>(answer: Promise<Answer>): Promise<Answer> {
+    return new Promise((resolve, reject) => this.forward(answer, resolve, reject))
+  }
+
+  /** Calls one of the two functions, once. */
+  forward<Answer>(answer: Promise<Answer>, resolve: (answer: Answer) => void, reject: (error: unknown) => void): void {
+    const place = this.#calls.push({ sentAtTick: this.#ticks, reject })
+    answer.then(
+      (value) => this.#end(place) && resolve(value),
+      (error) => this.#end(place) && reject(error),
+    )
+    if (this.#timer === undefined) this.#tick()
+  }
+
+  /** Returns false if the call has timed out before. */
+  #end(place: Place<Call>): boolean {
+    if (!place.isQueued) return false
+    this.timeoutsInARow = 0
+    this.#calls.remove(place)
+    return true
+  }
+
+  #tick(): void {
+    this.#timer = undefined
+    this.#ticks++
+    const [oldest] = this.#calls
+    if (oldest !== this.#oldest) this.#oldestSinceTick = this.#ticks
+    this.#oldest = oldest
+    if (oldest === undefined) return
+    const isStuck = this.#ticks - this.#oldestSinceTick >= TICKS_PER_TIMEOUT
+    if (isStuck || this.#ticks - oldest.sentAtTick > TICKS_PER_TIMEOUT * TIMEOUTS_IN_BURST) this.#failAll()
+    else {
+      this.#timer = this.#clock.setTimer(this.#timeoutMs / TICKS_PER_TIMEOUT, () => this.#tick())
+      this.#timer.keepAlive(false) // the connection keeps the process alive while it waits for an answer
+    }
+  }
+
+  #failAll(): void {
+    this.timeoutsInARow++
+    const message = `the cache's store did not answer within ${this.#timeoutMs} ms (storeTimeoutMs)`
+    const error = new StoreError(message, { outcome: 'unknown' })
+    while (this.#calls.size > 0) this.#calls.shift()?.reject(error)
+  }
+}

@@ -1,0 +1,79 @@
+// Answers the reads of an 'eventual' namespace from copies in process memory, and makes copies of what it has to read
+// from the store. A copy never outlives the ttl of its entry.
+import type { Context } from '../context.js'
+import { tagName } from '../names.js'
+import type { Epoch, Status } from '../read/epoch.js'
+import type { Answer, Reader } from '../read/reader.js'
+import type { Loader, Source, Target } from '../read/source.js'
+import type { CacheKey } from '../types.js'
+import { deepFreeze } from './freeze.js'
+import { bytesFor, type Item } from './memory-budget.js'
+
+interface Copy<Value> {
+  readonly item: Item
+  readonly epoch: string
+  readonly expiresAtMs: number
+  /** The value for all callers; or its text, if it cannot be frozen and each caller needs its own. */
+  readonly content: Promise<Value> | string
+}
+
+export class LocalReader<Key extends CacheKey, Value> {
+  readonly #context: Context
+  readonly #source: Source<Key, Value>
+  readonly #reader: Reader<Key, Value>
+  readonly #epoch: Epoch
+  /** Simple keys are used as they are, because building a name takes longer than all the rest of a hit. */
+  readonly #byKey = new Map<CacheKey, Copy<Value>>()
+  readonly #byName = new Map<CacheKey, Copy<Value>>()
+
+  constructor(context: Context, source: Source<Key, Value>, reader: Reader<Key, Value>) {
+    this.#context = context
+    this.#source = source
+    this.#reader = reader
+    this.#epoch = context.epochOf(source.namespace)
+  }
+
+  /** The value of a valid copy, if there is one. */
+  get(key: Key): Promise<Value> | undefined {
+    const copy = typeof key === 'object' ? this.#byName.get(this.#source.nameOf(key)) : this.#byKey.get(key)
+    if (copy === undefined) return undefined
+    const nowMs = this.#context.time.roughNow()
+    if (copy.epoch !== this.#epoch.known(nowMs)?.epoch) return undefined
+    if (nowMs >= copy.expiresAtMs || nowMs >= this.#context.messages.trustedUntilMs) return undefined
+    copy.item.wasRead = true
+    this.#source.stats.memoryHits++
+    if (typeof copy.content !== 'string') return copy.content
+    const value = this.#source.decode(copy.content)
+    deepFreeze(value)
+    return Promise.resolve(value)
+  }
+
+  async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const { copies, messages, time } = this.#context
+    // After an idle time, the answer makes the copies usable again.
+    const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
+    if (status !== undefined) messages.listen()
+    const local = targets.map(({ key }) => this.get(key))
+    const missing = targets.filter((_, i) => local[i] === undefined)
+    const since = copies.generation
+    const fetched = missing.length === 0 ? [] : await this.#reader.read(missing, loader)
+    for (const [i, target] of missing.entries()) this.#keep(target, fetched[i] as Answer<Value>, status, since)
+    const answers: Answer<Value>[] = []
+    for (const value of local) answers.push(value ? { value: await value } : (fetched.shift() as Answer<Value>))
+    return answers
+  }
+
+  #keep({ key, name }: Target<Key>, { value, entry }: Answer<Value>, status: Status | undefined, since: number): void {
+    const isShareable = deepFreeze(value)
+    if (entry === undefined || entry.epoch !== status?.epoch) return
+    const { copies } = this.#context
+    const [map, id] = typeof key === 'object' ? [this.#byName, name] : [this.#byKey, key]
+    copies.remove(map.get(id)?.item)
+    const names = [name, ...entry.tags.map(tagName)]
+    const item = copies.add(names, since, bytesFor(name, entry.payload), () => map.delete(id))
+    if (item === undefined) return
+    const expiresAtMs = status.askedMs + entry.freshUntilMs - status.storeMs
+    const content = isShareable ? Promise.resolve(value) : entry.payload
+    map.set(id, { item, epoch: status.epoch, expiresAtMs, content })
+  }
+}

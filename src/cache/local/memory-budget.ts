@@ -1,0 +1,47 @@
+// Bounds the memory of the entries that a cache keeps in its process. Eviction follows the CLOCK algorithm: a read only
+// sets a flag, and the oldest item without that flag is evicted.
+import { Fifo, type Place } from '../../core/fifo.js'
+
+export interface Item {
+  readonly bytes: number
+  wasRead: boolean
+  /** Removes the item from the maps in which its owner keeps it. */
+  onRemoved(): void
+}
+
+/** An estimate: two bytes for each character, and the objects around them. */
+export const bytesFor = (name: string, text: string): number => 2 * (name.length + text.length) + 400
+
+export class MemoryBudget {
+  readonly #maxBytes: number
+  readonly #queue = new Fifo<Item>()
+  readonly #places = new Map<Item, Place<Item>>()
+  #bytes = 0
+
+  constructor(maxBytes: number) {
+    this.#maxBytes = maxBytes
+  }
+
+  /** Makes room for an item. Returns false if it is larger than the whole budget. */
+  add(item: Item): boolean {
+    if (item.bytes > this.#maxBytes) return false
+    while (this.#bytes + item.bytes > this.#maxBytes) {
+      const oldest = this.#queue.shift() as Item
+      if (oldest.wasRead) this.#places.set(oldest, this.#queue.push(oldest))
+      else this.remove(oldest)
+      oldest.wasRead = false
+    }
+    this.#bytes += item.bytes
+    this.#places.set(item, this.#queue.push(item))
+    return true
+  }
+
+  remove(item: Item | undefined): void {
+    const place = item && this.#places.get(item)
+    if (item === undefined || place === undefined) return
+    this.#queue.remove(place)
+    this.#places.delete(item)
+    this.#bytes -= item.bytes
+    item.onRemoved()
+  }
+}

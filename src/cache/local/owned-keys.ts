@@ -1,0 +1,149 @@
+// The reads and writes of a namespace with `owners`. The owner of a key answers from its memory, and other processes
+// read the database. A copy is valid only under the lease that was held before its load began: during any break in the
+// ownership, another process may have written the row.
+import { InvalidArgumentError } from '../../core/errors.js'
+import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
+import type { Context } from '../context.js'
+import { chunks } from '../lists.js'
+import { tagName } from '../names.js'
+import type { Epoch } from '../read/epoch.js'
+import type { Answer } from '../read/reader.js'
+import type { Loader, Source, Target } from '../read/source.js'
+import type { CacheKey } from '../types.js'
+import { bytesFor, type Item } from './memory-budget.js'
+
+/** The commit of a failed write can still land, until the database ends the idle `fence.transaction`. */
+const FAILED_WRITE_MS = 30_000
+/** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
+const SINGLE_LOADS_MAX = 100
+
+interface Copy {
+  readonly item: Item
+  readonly lease: PartitionLease
+  readonly epoch: string
+  readonly expiresAtMs: number
+  readonly payload: string
+}
+
+export class OwnedKeys<Key extends CacheKey, Value> {
+  readonly #context: Context
+  readonly #source: Source<Key, Value>
+  readonly #owners: KeyOwners
+  readonly #epoch: Epoch
+  readonly #copies = new Map<string, Copy>()
+  /** The running loads that have not been invalidated. Each gives the text of its value. */
+  readonly #loads = new Map<string, Promise<string>>()
+  /** How many writes of each entry are running. */
+  readonly #writes = new Map<string, number>()
+
+  constructor(context: Context, source: Source<Key, Value>, owners: Partitions) {
+    this.#context = context
+    this.#source = source
+    this.#owners = owners as KeyOwners
+    this.#epoch = context.epochOf(source.namespace)
+  }
+
+  async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const { messages, time } = this.#context
+    // The store has no values of this namespace, but it carries the invalidations of other processes.
+    const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
+    if (status !== undefined) messages.listen()
+    const payloads = new Map(targets.map((target) => [target.name, this.#cached(target, status?.epoch)]))
+    const misses = targets.filter(({ name }) => payloads.get(name) === undefined)
+    this.#source.stats.memoryHits += targets.length - misses.length
+    this.#source.stats.misses += misses.length
+    for (const part of chunks(misses, loader.takesMany ? misses.length : SINGLE_LOADS_MAX)) {
+      const loaded = await this.#resolve(part, loader, status?.epoch)
+      for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
+    }
+    return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as string) }))
+  }
+
+  /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it stops owning one. */
+  async checkOwner(keys: readonly Key[]): Promise<AbortSignal> {
+    const signals = new Set<AbortSignal>()
+    for (const id of keys.map(idOf)) {
+      // Without a lease `run` rejects, and its error names the owner.
+      signals.add((this.#owners.leaseForWrite(id) ?? (await this.#owners.run(id, (lease) => lease))).signal)
+    }
+    return signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals])
+  }
+
+  /** Keeps entries out of memory until the caller's transaction has ended. Other processes see its commit at once. */
+  suspend(names: readonly string[]): void {
+    const { copies, time, transactions } = this.#context
+    const count = (change: number): void => {
+      for (const name of names) {
+        const writes = (this.#writes.get(name) ?? 0) + change
+        if (writes === 0) this.#writes.delete(name)
+        else this.#writes.set(name, writes)
+        copies.drop(name)
+      }
+    }
+    count(1)
+    transactions.atEnd((hasFailed) => (hasFailed ? time.inBackground(FAILED_WRITE_MS, () => count(-1)) : count(-1)))
+  }
+
+  #cached({ key, name }: Target<Key>, epoch: string | undefined): string | undefined {
+    const lease = this.#owners.leaseOf(idOf(key))
+    const copy = this.#copies.get(name)
+    if (copy === undefined || copy.lease !== lease || copy.epoch !== epoch) return undefined
+    if (this.#context.time.now() >= Math.min(copy.expiresAtMs, this.#context.messages.trustedUntilMs)) return undefined
+    copy.item.wasRead = true
+    return copy.payload
+  }
+
+  /** A load that began before this read counts only if it leaves a valid copy. Any later load can be shared. */
+  async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<string[]> {
+    if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
+    await Promise.all(misses.map(({ name }) => this.#loads.get(name)))
+    const payloads = new Map(misses.map((miss) => [miss.name, this.#cached(miss, epoch) ?? this.#loads.get(miss.name)]))
+    const distinct = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
+    const left = distinct.filter(({ name }) => payloads.get(name) === undefined)
+    for (const part of chunks(left, loader.takesMany ? left.length : 1)) {
+      const loading = this.#load(part, loader, epoch)
+      for (const [i, { name }] of part.entries()) {
+        const payload = loading.then((all) => all[i] as string)
+        payloads.set(name, this.#share(name, payload))
+      }
+    }
+    return Promise.all(misses.map(({ name }) => payloads.get(name) as string | Promise<string>))
+  }
+
+  /** The load is registered like a copy, so that reads after an invalidation do not wait for it. */
+  #share(name: string, payload: Promise<string>): Promise<string> {
+    const { copies } = this.#context
+    const item = copies.add([name], copies.generation, 0, () => this.#loads.delete(name))
+    const shared = payload.finally(() => copies.remove(item))
+    this.#loads.set(name, shared)
+    return shared
+  }
+
+  async #load(targets: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<string[]> {
+    const { connection, copies, loadLimit, time } = this.#context
+    const source = this.#source
+    const leases = targets.map(({ key }) => this.#owners.leaseOf(idOf(key)))
+    const since = copies.generation
+    const startMs = time.now()
+    const load = () => source.load(targets, loader)
+    const isLimited = connection.failure !== undefined && !loadLimit.isInsideLoad
+    const values = await (isLimited ? loadLimit.run(source.namespace, connection.failure, load) : load())
+    return targets.map(({ key, name }, i) => {
+      const { payload, tags, ttlMs } = source.prepare(key, values[i] as Value)
+      const lease = leases[i]
+      if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#writes.has(name)) return payload
+      copies.remove(this.#copies.get(name)?.item)
+      const item = copies.add([name, ...tags.map(tagName)], since, bytesFor(name, payload), () =>
+        this.#copies.delete(name),
+      )
+      if (item === undefined) source.stats.discardedLoads++
+      else this.#copies.set(name, { item, lease, epoch, expiresAtMs: startMs + ttlMs, payload })
+      return payload
+    })
+  }
+}
+
+function idOf(key: CacheKey): string {
+  if (typeof key !== 'object') return String(key)
+  throw new InvalidArgumentError('key', key, 'must be a string or a number with owners: it is the id for owners.run')
+}

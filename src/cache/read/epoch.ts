@@ -1,0 +1,70 @@
+// The epoch of a namespace, as this process knows it. An entry is valid only in the epoch in which its load began, and
+// `clear` begins a new one. A process trusts an answer for a limited time, and `clear` waits for longer than that, so
+// most reads need no command for the epoch. Only reads cause requests: an idle cache sends nothing.
+import type { Context } from '../context.js'
+import { CACHE_EPOCH } from '../names.js'
+
+/** How long an answer is trusted. It counts from the request, because the process may have been paused since. */
+export const TRUST_MS = 800
+export const REFRESH_MS = TRUST_MS / 2
+export const CLEAR_MS = 1_000
+
+export interface Status {
+  readonly epoch: string
+  /** The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs` of this process. */
+  readonly storeMs: number
+  readonly askedMs: number
+  readonly answeredMs: number
+}
+
+export class Epoch {
+  readonly #context: Context
+  readonly #name: string
+  #status: Status | undefined
+  #request: { readonly askedMs: number; readonly answer: Promise<Status> } | undefined
+  #cacheEpoch: string | undefined
+
+  constructor(context: Context, name: string) {
+    this.#context = context
+    this.#name = name
+  }
+
+  /** The status for a read that begins now, if it is known. */
+  known(nowMs: number): Status | undefined {
+    const status = this.#status
+    if (status === undefined || nowMs - status.askedMs >= TRUST_MS) return undefined
+    if (nowMs - status.askedMs >= REFRESH_MS && this.#request === undefined) this.ask()
+    return status
+  }
+
+  /** Gets the status for a read that begins now from the store. */
+  ask(): Promise<Status> {
+    const askedMs = this.#context.time.now()
+    if (this.#request !== undefined && askedMs - this.#request.askedMs < TRUST_MS) return this.#request.answer
+    const request = { askedMs, answer: this.#read(askedMs) }
+    this.#request = request
+    const end = (status: Status | undefined) => {
+      if (this.#request !== request) return
+      this.#request = undefined
+      this.#status = status
+    }
+    request.answer.then(end, () => end(this.#status))
+    return request.answer
+  }
+
+  /** Makes the next read ask the store. */
+  forget(): void {
+    this.#status = undefined
+    this.#request = undefined
+  }
+
+  async #read(askedMs: number): Promise<Status> {
+    const { connection, messages, loadLimit, time } = this.#context
+    const receivedBefore = messages.received
+    const { epochs, sequence, nowMs } = await connection.call((store) => store.status([CACHE_EPOCH, this.#name]))
+    messages.compare({ sequence, askedMs }, receivedBefore)
+    if (this.#cacheEpoch !== undefined && this.#cacheEpoch !== epochs[0]) loadLimit.warmUp()
+    this.#cacheEpoch = epochs[0]
+    return { epoch: epochs.join(''), storeMs: nowMs, askedMs, answeredMs: time.now() }
+  }
+}

@@ -1,0 +1,72 @@
+// Stores loaded values, unless an invalidation has overtaken their load. For a key, the store checks the ticket. Tags
+// come from the value and are unknown before the load, so they are compared with the counter of all tags from then.
+
+import { isSameCounter } from '../backend/contract.js'
+import { type Entry, formatEntry } from '../backend/entry.js'
+import type { Context } from '../context.js'
+import { tagName } from '../names.js'
+import type { CacheKey } from '../types.js'
+import type { Prepared, Source } from './source.js'
+
+/** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
+const JITTER = 0.1
+/** A tag outlives its entries by this long. The next load then finds it, even if other tags change all the time. */
+const TAG_EXTRA_MS = 600_000
+
+export interface Loaded extends Prepared {
+  readonly name: string
+  readonly ticket: string
+  readonly grantedAtMs: number
+}
+
+/** The state of the store before the load began. */
+interface Before {
+  readonly epoch: string
+  readonly tagCounter: number
+}
+
+/** Returns the entries that were stored, by name. Returns none if the store fails. */
+export async function storeLoaded<Key extends CacheKey, Value>(
+  context: Context,
+  { staleMs, stats }: Source<Key, Value>,
+  loaded: readonly Loaded[],
+  { epoch, tagCounter }: Before,
+): Promise<Map<string, Entry>> {
+  try {
+    const versions = await unchangedTags(context, loaded, tagCounter, staleMs)
+    const fills = loaded
+      .filter(({ tags }) => tags.every((tag) => versions.has(tag)))
+      .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload }) => {
+        // The ttl counts from before the load, so a slow or paused process cannot make a value older than its ttl.
+        const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
+        const tagVersions = tags.map((tag) => String(versions.get(tag)))
+        const entry: Entry = { epoch, freshUntilMs, version, tags, tagVersions, payload }
+        // A value that must not be cached expires at once, and so still removes the expired value before it.
+        if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
+        return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleMs }
+      })
+    const accepted = await context.connection.call((store) => store.fill(fills))
+    const entries = new Map(fills.filter((_, i) => accepted[i]).map(({ name, entry }) => [name, entry]))
+    stats.discardedLoads += loaded.filter(({ ttlMs }) => ttlMs > 0).length - entries.size
+    return entries
+  } catch {
+    return new Map()
+  }
+}
+
+/** The versions of those tags that were certainly not invalidated since the counter had the value `before`. */
+async function unchangedTags(
+  { connection }: Context,
+  loaded: readonly Loaded[],
+  before: number,
+  staleMs: number,
+): Promise<Map<string, number>> {
+  const tags = [...new Set(loaded.flatMap((one) => one.tags))]
+  if (tags.length === 0) return new Map()
+  const keepMs = Math.ceil(Math.max(...loaded.map(({ ttlMs }) => ttlMs))) + staleMs + TAG_EXTRA_MS
+  const { counter, versions } = await connection.call((store) => store.tagVersions(tags.map(tagName), keepMs))
+  if (counter < before || !isSameCounter(counter, before)) return new Map()
+  // A version above the counter comes from an earlier counter, which the store lost before the load.
+  const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)
+  return new Map(pairs.filter(([, version]) => version <= before || version > counter))
+}

@@ -1,0 +1,57 @@
+// Protects the database while the cache cannot: only `maxFallbackLoads` loads run at once, and the others wait.
+
+import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
+import { Fifo } from '../../core/fifo.js'
+import { AsyncSlot } from '../async-slot.js'
+import type { Time } from '../time.js'
+
+const WAITING_MAX = 1_000
+/** How long the limit stays after an outage or a loss of all entries, when nearly every read is a miss. */
+const WARM_UP_MS = 10_000
+
+export class LoadLimit {
+  readonly #max: number
+  readonly #time: Time
+  readonly #waiting = new Fifo<() => void>()
+  readonly #current = new AsyncSlot<{ running: boolean }>()
+  #running = 0
+  #warmAtMs = Number.NEGATIVE_INFINITY
+
+  constructor(max: number, time: Time) {
+    this.#max = max
+    this.#time = time
+  }
+
+  /** Whether the caller is a limited load. It must not wait for other loads, which may be waiting for it to end. */
+  get isInsideLoad(): boolean {
+    return this.#running > 0 && this.#current.get()?.running === true
+  }
+
+  get isWarmingUp(): boolean {
+    return this.#time.now() < this.#warmAtMs
+  }
+
+  warmUp(): void {
+    this.#warmAtMs = this.#time.now() + WARM_UP_MS
+  }
+
+  /** Runs a load when it is its turn. Loads are refused only during an outage, whose error is `failure`. */
+  async run<Result>(name: string, failure: StoreError | undefined, load: () => Promise<Result>): Promise<Result> {
+    if (this.#max === 0) return failure === undefined ? load() : Promise.reject(failure)
+    if (failure !== undefined && this.#waiting.size >= WAITING_MAX) {
+      const message = `${WAITING_MAX} loads already wait for their turn (maxFallbackLoads), because ${failure.message}`
+      throw new TooManyWaitersError(name, WAITING_MAX, message)
+    }
+    if (this.#running < this.#max) this.#running++
+    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+    const state = { running: true }
+    try {
+      return await this.#current.run(state, load)
+    } finally {
+      state.running = false
+      const next = this.#waiting.shift()
+      if (next === undefined) this.#running--
+      else next()
+    }
+  }
+}

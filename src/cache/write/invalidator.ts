@@ -1,0 +1,115 @@
+// Carries out invalidations: in the store first, then in this process. They never fail, because the write that caused
+// them has already happened. If the store is down, the connection delivers them later.
+import type { Timer } from '../../core/clock.js'
+import { BATCH_MAX } from '../backend/connection.js'
+import type { CheckpointMove, Invalidation } from '../backend/contract.js'
+import type { Context } from '../context.js'
+import { chunks, groupBy } from '../lists.js'
+import { CLEAR_MS } from '../read/epoch.js'
+import type { CacheKey } from '../types.js'
+
+/** A commit whose connection broke can still land, so the invalidations of a failed write are repeated after this. */
+const REPEAT_MS = 10_000
+
+/** An invalidation, with what the user has asked for. */
+export interface Change {
+  readonly invalidation: Invalidation
+  /** Empty for a tag. */
+  readonly namespace: string
+  /** The key or the tag. */
+  readonly key?: CacheKey
+  /** Loads keys again, and never rejects. All changes of a namespace have the same function. */
+  readonly reload?: ((keys: readonly CacheKey[]) => Promise<void>) | undefined
+  wasCached?: boolean
+}
+
+export class Invalidator {
+  readonly #context: Context
+  readonly #sending = new Set<Promise<unknown>>()
+  readonly #repeats = new Map<Timer, readonly Change[]>()
+
+  constructor(context: Context) {
+    this.#context = context
+  }
+
+  async send(changes: readonly Change[]): Promise<void> {
+    if (changes.length === 0) return
+    const sending = this.#deliver(changes)
+    this.#sending.add(sending)
+    const isDelivered = await sending
+    this.#sending.delete(sending)
+    const clears = changes.some(({ invalidation }) => invalidation.kind === 'epoch')
+    if (clears && isDelivered && this.#context.isShared) await this.#context.time.sleep(CLEAR_MS)
+  }
+
+  /** Sends a follower's invalidations with its checkpoint. Rejects if the store fails: the follower tries again. */
+  async advance(changes: readonly Change[], move: CheckpointMove): Promise<void> {
+    const invalidations = changes.map(({ invalidation }) => invalidation)
+    await this.noteCached(changes)
+    await this.#context.connection.call((store) => store.advance(invalidations, move))
+    this.#applyLocally(invalidations)
+  }
+
+  /** Notes which of the keys that are to be reloaded have an entry. It has to run before they are deleted. */
+  async noteCached(changes: readonly Change[]): Promise<void> {
+    const unknown = changes.filter(({ reload, wasCached }) => reload !== undefined && !wasCached)
+    for (const part of chunks(unknown, BATCH_MAX)) {
+      const names = part.map(({ invalidation }) => invalidation.name)
+      const texts = await this.#context.connection.read(names).catch(() => undefined)
+      for (const change of part) change.wasCached = texts?.get(change.invalidation.name) !== undefined
+    }
+  }
+
+  async reload(changes: readonly Change[]): Promise<void> {
+    const cached = changes.filter(({ wasCached }) => wasCached)
+    for (const [reload, group] of groupBy(cached, (change) => change.reload)) await reload?.(keysOf(group))
+  }
+
+  repeatLater(changes: readonly Change[]): void {
+    if (changes.length === 0) return
+    const timer = this.#context.time.inBackground(REPEAT_MS, () => this.#repeat(timer))
+    this.#repeats.set(timer, changes)
+  }
+
+  /** Sends the repeats early, and waits for all invalidations that are under way. */
+  async flush(): Promise<void> {
+    for (const timer of this.#repeats.keys()) this.#repeat(timer)
+    await Promise.all(this.#sending)
+  }
+
+  #repeat(timer: Timer): void {
+    timer.cancel()
+    void this.send(this.#repeats.get(timer) ?? [])
+    this.#repeats.delete(timer)
+  }
+
+  async #deliver(changes: readonly Change[]): Promise<boolean> {
+    const { connection, events } = this.#context
+    const invalidations = changes.map(({ invalidation }) => invalidation)
+    if (changes.some(({ reload }) => reload !== undefined)) await this.noteCached(changes)
+    try {
+      await connection.invalidate(invalidations)
+      return true
+    } catch (cause) {
+      const written = changes.filter(({ invalidation }) => invalidation.kind !== 'end-write')
+      for (const [namespace, group] of groupBy(written, (change) => change.namespace)) {
+        events.emit({ type: 'invalidation-delayed', namespace, keys: keysOf(group), cause })
+      }
+      return false
+    } finally {
+      this.#applyLocally(invalidations)
+    }
+  }
+
+  #applyLocally(invalidations: readonly Invalidation[]): void {
+    const { copies, flights } = this.#context
+    for (const { kind, name } of invalidations) {
+      if (kind === 'epoch') this.#context.forgetEpochs()
+      copies.drop(name)
+      flights.delete(name) // later reads could not use its outcome, so they should not wait for it
+    }
+  }
+}
+
+const keysOf = (changes: readonly Change[]): CacheKey[] =>
+  changes.map(({ key }) => key).filter((key) => key !== undefined)

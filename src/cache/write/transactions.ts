@@ -1,0 +1,149 @@
+// Holds invalidations back until the database transaction around them has ended. Before the commit they would be
+// useless: another request could read the old row and cache it again. Each call of `transaction`, `update` and `set` is
+// a scope. An inner scope may be a savepoint or a transaction of its own, so its invalidations are sent when it ends,
+// and again when the scope around it ends.
+import { AsyncSlot } from '../async-slot.js'
+import type { Context } from '../context.js'
+import type { Change } from './invalidator.js'
+import type { Hold } from './write-locks.js'
+
+/** What an outermost scope shares with all scopes inside it. */
+interface Family {
+  openScopes: number
+  /** Whether a write has failed, so that its commit may still land. */
+  hasFailed: boolean
+  /** By the name of the entry. They are kept until the last scope has ended. */
+  readonly locks: Map<string, Promise<Hold[]>>
+  readonly markers: Map<string, Promise<Hold[]>>
+  readonly atEnd: ((hasFailed: boolean) => void)[]
+}
+
+interface Scope {
+  readonly parent: Scope | undefined
+  readonly family: Family
+  readonly changes: Map<string, Change>
+  isOpen: boolean
+}
+
+type Collection = Pick<Scope, 'changes' | 'isOpen'>
+
+export class Transactions {
+  readonly #context: Context
+  readonly #current = new AsyncSlot<Scope>()
+  readonly #collection = new AsyncSlot<Collection>()
+  #openScopes = 0
+
+  constructor(context: Context) {
+    this.#context = context
+  }
+
+  get isInside(): boolean {
+    return this.#scope() !== undefined
+  }
+
+  get isCollecting(): boolean {
+    return this.#collection.get()?.isOpen === true
+  }
+
+  /** Returns the invalidations that `work` asks for outside of transactions, instead of carrying them out. */
+  async collect(work: () => Promise<void>): Promise<Change[]> {
+    const collection: Collection = { changes: new Map(), isOpen: true }
+    try {
+      await this.#collection.run(collection, work)
+      return [...collection.changes.values()]
+    } finally {
+      collection.isOpen = false
+    }
+  }
+
+  /** Calls back when the outermost scope has ended. Outside of a scope, at once. */
+  atEnd(callback: (hasFailed: boolean) => void): void {
+    const family = this.#scope()?.family
+    if (family === undefined) callback(false)
+    else family.atEnd.push(callback)
+  }
+
+  async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
+    const parent = this.#scope()
+    const family: Family = parent?.family ?? {
+      openScopes: 0,
+      hasFailed: false,
+      locks: new Map(),
+      markers: new Map(),
+      atEnd: [],
+    }
+    const scope: Scope = { parent, family, changes: new Map(), isOpen: true }
+    family.openScopes++
+    this.#openScopes++
+    try {
+      // Query builders start when they are awaited, and that has to happen inside the scope.
+      return await this.#current.run(scope, async () => await work())
+    } catch (error) {
+      family.hasFailed = true
+      throw error
+    } finally {
+      await this.#end(scope)
+    }
+  }
+
+  /** Leaves changes to the scope of the caller. Outside of a scope, carries them out. */
+  async submit(changes: readonly Change[]): Promise<void> {
+    const scope = this.#scope()
+    if (scope !== undefined) return addTo(scope, changes)
+    if (this.isCollecting) return addTo(this.#collection.get() as Collection, changes)
+    await this.#context.invalidator.send(changes)
+    await this.#context.invalidator.reload(changes)
+  }
+
+  /** Marks or locks entries until the outermost scope has ended. Does nothing outside of a scope. */
+  async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
+    const family = this.#scope()?.family
+    if (family === undefined) return []
+    const held = lock ? family.locks : family.markers
+    const missing = [...new Set(names)].filter((name) => !held.has(name))
+    const acquiring = this.#context.writeLocks.acquire(missing, timeoutMs, lock)
+    for (const name of missing) held.set(name, acquiring)
+    acquiring.catch(() => {
+      for (const name of missing) held.delete(name)
+    })
+    return (await Promise.all(new Set(names.map((name) => held.get(name) ?? [])))).flat()
+  }
+
+  #scope(): Scope | undefined {
+    return this.#openScopes === 0 ? undefined : nearestOpen(this.#current.get())
+  }
+
+  async #end(scope: Scope): Promise<void> {
+    const { invalidator, writeLocks } = this.#context
+    const { family } = scope
+    scope.isOpen = false
+    this.#openScopes--
+    const changes = [...scope.changes.values()]
+    const outer = nearestOpen(scope.parent)
+    if (outer !== undefined) addTo(outer, changes)
+    else if (family.hasFailed) invalidator.repeatLater(changes)
+
+    const holds: Hold[] = []
+    if (--family.openScopes === 0) {
+      for (const callback of family.atEnd) callback(family.hasFailed)
+      for (const acquiring of new Set([...family.locks.values(), ...family.markers.values()])) {
+        for (const hold of await acquiring.catch(() => [])) holds.push(hold)
+      }
+    }
+    await writeLocks.release(holds, changes, family.hasFailed)
+    if (outer === undefined) await invalidator.reload(changes)
+  }
+}
+
+/** Code that was not awaited can outlive its scope. It then belongs to the scope around that one, or to none. */
+function nearestOpen(scope: Scope | undefined): Scope | undefined {
+  return scope === undefined || scope.isOpen ? scope : nearestOpen(scope.parent)
+}
+
+/** The last change of a name counts, unless an earlier one asks for a reload. */
+function addTo(scope: Collection, changes: readonly Change[]): void {
+  for (const change of changes) {
+    const { name } = change.invalidation
+    if (scope.changes.get(name)?.reload === undefined) scope.changes.set(name, change)
+  }
+}

@@ -1,0 +1,106 @@
+// The markers and locks of strong writes. While a key has a marker, its reads go to the database. A lock is a marker
+// that also excludes other locks. It is taken in two stages: writers queue in their own process, and only the first of
+// each process asks the store.
+import { StoreError } from '../../core/errors.js'
+import type { Write } from '../backend/contract.js'
+import type { Context } from '../context.js'
+import type { Change } from './invalidator.js'
+
+const POLL_MS_MAX = 20
+const ATTEMPTS_MAX = 3
+
+/** A marker or a lock that this process has set. */
+export interface Hold extends Write {
+  readonly sinceMs: number
+  /** Aborts when the store may have let it expire. */
+  readonly signal: AbortSignal
+  /** Lets the next writer of this process ask the store. */
+  leaveQueue(): void
+}
+
+export class WriteLocks {
+  readonly #context: Context
+  /** For each key, resolves when the last writer in its queue has left. */
+  readonly #queues = new Map<string, Promise<void>>()
+
+  constructor(context: Context) {
+    this.#context = context
+  }
+
+  /** Marks or locks all of these entries, or none. The fixed order keeps two calls from waiting for each other. */
+  async acquire(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
+    for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
+      const holds: Hold[] = []
+      try {
+        for (const name of names.toSorted()) holds.push(await this.#acquireOne(name, timeoutMs, lock))
+      } catch (error) {
+        void this.release(holds)
+        throw error
+      }
+      // Waiting for a later key uses up the time of the first. The write gets at least half of its timeout.
+      const nowMs = this.#context.time.now()
+      if (holds.every(({ sinceMs }) => nowMs - sinceMs <= timeoutMs / 2)) return holds
+      await this.release(holds)
+    }
+    const message = `the write was not run: locking its keys took more than half of writeTimeoutMs (${timeoutMs} ms)`
+    throw new StoreError(message, { outcome: 'none' })
+  }
+
+  /** Ends holds, in one call to the store with the invalidations of their write. */
+  async release(holds: readonly Hold[], changes: readonly Change[] = [], keepMarker = false): Promise<void> {
+    await this.#context.invalidator.send([...changes, ...holds.map((hold) => endOf(hold, keepMarker))])
+    for (const hold of holds) hold.leaveQueue()
+  }
+
+  async #acquireOne(name: string, timeoutMs: number, lock: boolean): Promise<Hold> {
+    const { connection, invalidator, random, time } = this.#context
+    const write: Write = { name, token: random.claim(), timeoutMs, lock }
+    const leave = lock ? await this.#queue(name) : () => {}
+    const wasDown = connection.failure !== undefined
+    try {
+      for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, POLL_MS_MAX)) {
+        const sinceMs = time.now()
+        if (await connection.call((store) => store.beginWrite(write))) return this.#hold(write, sinceMs, leave)
+        await time.sleep(pauseMs)
+      }
+    } catch (cause) {
+      if (!wasDown) void invalidator.send([endOf(write, false)]) // the store may have set it without answering
+      leave()
+      throw connection.failure ?? cause
+    }
+  }
+
+  #hold(write: Write, sinceMs: number, leave: () => void): Hold {
+    const { time } = this.#context
+    const controller = new AbortController()
+    const expiry = time.clock.setTimer(sinceMs + write.timeoutMs - time.now(), () => {
+      const message = `the write took longer than ${write.timeoutMs} ms (writeTimeoutMs)`
+      controller.abort(new DOMException(message, 'TimeoutError'))
+      leave()
+    })
+    const leaveQueue = () => {
+      expiry.cancel()
+      leave()
+    }
+    return { ...write, sinceMs, signal: controller.signal, leaveQueue }
+  }
+
+  /** Waits for the earlier writers of this process. Returns the function that admits the next one. */
+  async #queue(name: string): Promise<() => void> {
+    const earlier = this.#queues.get(name)
+    let admitNext: () => void
+    const left = new Promise<void>((resolve) => {
+      admitNext = resolve
+    })
+    this.#queues.set(name, left)
+    await earlier
+    return () => {
+      if (this.#queues.get(name) === left) this.#queues.delete(name)
+      admitNext()
+    }
+  }
+}
+
+function endOf({ name, token }: Write, keepMarker: boolean): Change {
+  return { invalidation: { kind: 'end-write', name, token, keepMarker }, namespace: '' }
+}

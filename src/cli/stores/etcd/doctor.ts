@@ -1,0 +1,136 @@
+// `doctor` on etcd: checks the members, their leader and space, and this user's permissions. Clocks are not compared,
+// because only etcd's leader measures ttls, and tokens are revisions.
+import { systemClock } from '../../../core/clock.js'
+import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
+import { Gateway } from '../../../stores/etcd/driver/gateway.js'
+import { get, isModifiedAt, put } from '../../../stores/etcd/driver/wire.js'
+import { run } from '../../../stores/etcd/leases/key.js'
+import { namesOf } from '../../../stores/etcd/leases/names.js'
+import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
+import { rightsFinding } from '../../doctor/rights.js'
+import { CONNECT_MS } from '../unreachable.js'
+
+/** The default of --quota-backend-bytes, for versions that do not report their quota. */
+const QUOTA_BYTES = 2 * 1024 ** 3
+
+interface Status {
+  readonly version?: string
+  readonly leader?: string
+  readonly dbSize?: string
+  readonly dbSizeQuota?: string
+  readonly header?: { readonly cluster_id?: string; readonly member_id?: string }
+}
+
+/** One request to one member. */
+export async function askEtcd<Answer>(endpoint: string, path: string, body: unknown): Promise<Answer> {
+  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_MS) }
+  const response = await fetch(endpoint + path, init)
+  const text = await response.text()
+  if (response.status !== 200) throw new Error(`HTTP ${response.status}: ${text.slice(0, 200)}`)
+  return JSON.parse(text) as Answer
+}
+
+export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfast/'): Promise<Finding[]> {
+  const { endpoints } = connection
+  const asked = await Promise.allSettled(
+    endpoints.map((endpoint) => askEtcd<Status>(endpoint, '/v3/maintenance/status', {})),
+  )
+  const answered = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
+  const first = endpoints.find((_, i) => asked[i]?.status === 'fulfilled') ?? endpoints[0] ?? ''
+  return [
+    endpointsFinding(endpoints, answered.length),
+    versionFinding(answered),
+    clusterFinding(answered),
+    leaderFinding(answered),
+    await membersFinding(first, endpoints.length),
+    await alarmsFinding(first),
+    spaceFinding(answered),
+    await rightsFinding('rights of this user', () => tryWrite(connection, prefix)),
+  ]
+}
+
+/**
+ * Sends all of the store's reads and writes in a transaction whose condition is never true. etcd checks permissions
+ * before conditions.
+ */
+async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
+  const gateway = new Gateway(connection, systemClock)
+  const { held, record, last, ended, wanted } = namesOf(prefix, 'holdfast doctor')
+  const success = [get(wanted), ...[held, record, last, ended('')].map((key) => put(key, ''))]
+  const never = isModifiedAt(held, String(Number.MAX_SAFE_INTEGER))
+  try {
+    await run(gateway, 'a write', { compare: [never], success }, gateway.limits(undefined))
+  } finally {
+    gateway.close()
+  }
+}
+
+function endpointsFinding({ length }: readonly string[], answered: number): Finding {
+  const advice = 'a request to a member that is down must time out before the next member is tried'
+  return finding('endpoints', `${answered} of ${length} answer`, [], answered < length && warning(advice))
+}
+
+/** These releases can lose acknowledged writes in a crash, and etcd advises against them. */
+const losesWrites = (version: string): boolean => isOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
+
+export function versionFinding(answered: readonly Status[]): Finding {
+  const versions = [...new Set(answered.flatMap(({ version }) => version ?? []))]
+  return finding(
+    'version',
+    `etcd ${versions.join(', ') || 'unknown'}`,
+    ['G1', 'A3'],
+    versions.some((version) => isOlder(version, '3.4')) && problem('Holdfast needs etcd 3.4 or newer'),
+    versions.some(losesWrites) && problem('a crash can lose held leases: update to 3.4.22, 3.5.6 or newer'),
+  )
+}
+
+function clusterFinding(answered: readonly Status[]): Finding {
+  const { size } = new Set(answered.map(({ header }) => header?.cluster_id))
+  return finding('clusters', String(size), ['G1'], size > 1 && problem('all endpoints must belong to the same cluster'))
+}
+
+function leaderFinding(answered: readonly Status[]): Finding {
+  const leaders = new Set(answered.map(({ leader = '0' }) => leader))
+  if (leaders.size === 1 && !leaders.has('0')) return finding('leader', 'one')
+  const read = leaders.has('0') ? 'not known to all' : 'the members do not agree'
+  return finding('leader', read, [], problem('leases need a leader: check that a majority is running and connected'))
+}
+
+async function membersFinding(endpoint: string, listed: number): Promise<Finding> {
+  const touches = ['A3', 'holdSurvives']
+  type Members = { members?: { isLearner?: boolean }[] }
+  const answer = await askEtcd<Members>(endpoint, '/v3/cluster/member/list', {}).catch(() => undefined)
+  if (answer === undefined) return finding('members', 'unknown: not permitted', touches, note())
+  const voting = (answer.members ?? []).filter(({ isLearner }) => isLearner !== true).length
+  return finding(
+    'members',
+    `${voting} that vote, ${listed} named here`,
+    touches,
+    voting < 3 && note('the cluster stops if one member fails: run three'),
+    voting % 2 === 0 && note(`${voting} members survive no more failures than ${voting - 1}`),
+    listed < voting && note('list all members in the URL, so that the store can switch to any of them'),
+  )
+}
+
+async function alarmsFinding(endpoint: string): Promise<Finding> {
+  type Alarms = { alarms?: { alarm?: string }[] }
+  const answer = await askEtcd<Alarms>(endpoint, '/v3/maintenance/alarm', { action: 'GET' }).catch(() => undefined)
+  if (answer === undefined) return finding('alarms', 'unknown: not permitted', [], note())
+  const alarms = [...new Set((answer.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
+  return finding(
+    'alarms',
+    alarms.join(', ') || 'none',
+    [],
+    alarms.includes('NOSPACE') && problem('etcd refuses writes: compact, defragment, then run etcdctl alarm disarm'),
+    alarms.length > 0 && problem("see etcd's documentation on disaster recovery"),
+  )
+}
+
+function spaceFinding(answered: readonly Status[]): Finding {
+  const used = Math.max(0, ...answered.map(({ dbSize }) => Number(dbSize ?? 0)))
+  const quota = Math.min(...answered.map(({ dbSizeQuota }) => Number(dbSizeQuota ?? QUOTA_BYTES)), QUOTA_BYTES * 64)
+  const assumed = answered.some(({ dbSizeQuota }) => dbSizeQuota === undefined) ? ' (assuming the default quota)' : ''
+  const read = `${Math.ceil(used / 1024 ** 2)} MiB of ${Math.ceil(quota / 1024 ** 2)} MiB${assumed}`
+  const advice = 'a full etcd refuses writes: set --auto-compaction-retention, defragment, or raise the quota'
+  return finding('space', read, [], used >= 0.8 * quota && warning(advice))
+}

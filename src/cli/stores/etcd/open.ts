@@ -1,0 +1,56 @@
+// `etcd:` and `etcds:`: leases in an etcd cluster, through its JSON gateway.
+import { type EtcdStore, etcdStore } from '../../../stores/etcd/index.js'
+import { usageError } from '../../exit.js'
+import type { Open } from '../scheme.js'
+import { type Advice, unreachable } from '../unreachable.js'
+import { defined, readServerUrl, shownHosts, wholeParameter } from '../url.js'
+import { askEtcd, doctorOfEtcd } from './doctor.js'
+
+const PORT = 2_379
+
+export const open: Open = (url) => {
+  const given = readServerUrl(url, {
+    example: `etcd://user:password@host:${PORT},host:${PORT}`,
+    defaultPort: PORT,
+    manyHosts: true,
+    parameters: ['prefix', 'endedRetentionMs'],
+  })
+  const { scheme, user, password, hosts, path, query } = given
+  if (path.length > 0) throw usageError(`an ${scheme}: URL has no path: give the prefix of the keys as ?prefix=…`)
+  if ((user === undefined) !== (password === undefined)) {
+    throw usageError(`an ${scheme}: URL names both user and password, or none`)
+  }
+  const http = scheme === 'etcds' ? 'https' : 'http'
+  const endpoints = hosts.map((host) => `${http}://${shownHosts([host])}`)
+  const connection = { endpoints, ...defined({ user, password }) }
+  const endedRetentionMs = wholeParameter(given, 'endedRetentionMs')
+  const store = etcdStore({ ...connection, ...defined({ prefix: query.prefix, endedRetentionMs }) })
+  const shown = `${scheme}://${shownHosts(hosts)}`
+  return {
+    store,
+    shown,
+    ready: () => reached(endpoints, store, shown),
+    doctor: () => doctorOfEtcd(connection, query.prefix),
+  }
+}
+
+const ADVICE: readonly Advice[] = [
+  [/user name is empty/, 'the server wants a user and a password: etcd://USER:PASSWORD@HOST', 'instead'],
+  [/authentication failed/, 'check the user name and the password in the URL', 'instead'],
+  [/authentication is not enabled/, 'this server has no users: leave out USER:PASSWORD@', 'instead'],
+  [
+    /ECONNRESET|wrong version number|Parse Error|socket/i,
+    'one side speaks TLS and the other does not: etcds: is with, etcd: without',
+  ],
+  [/certificate|self-signed/i, 'name the file of its authority in NODE_EXTRA_CA_CERTS'],
+]
+
+/** Succeeds when at least one member responds and accepts the user. */
+async function reached(endpoints: readonly string[], store: EtcdStore, shown: string): Promise<void> {
+  try {
+    await Promise.any(endpoints.map((endpoint) => askEtcd(endpoint, '/v3/maintenance/status', {})))
+    await store.serverId()
+  } catch (error) {
+    throw unreachable(shown, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
+  }
+}

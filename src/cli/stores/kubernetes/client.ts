@@ -1,0 +1,121 @@
+// Connects to a Kubernetes API server, with the service account of a pod or with a kubeconfig.
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { inClusterLeases } from '../../../stores/kubernetes/in-cluster.js'
+import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernetes/index.js'
+import { importClient } from '../../clients.js'
+import { messageOf, usageError } from '../../exit.js'
+import { quote } from '../../text.js'
+
+export interface Cluster {
+  readonly api: KubernetesLeases
+  readonly watch?: KubernetesWatch
+  /** The default namespace. */
+  readonly namespace: string
+  /** The address of the API server, for messages. */
+  readonly server: string
+  /** The source of the credentials, for messages. */
+  readonly way: string
+  version(): Promise<string>
+  /** Asks the API server whether this account has an RBAC verb on Leases. */
+  may(verb: string, namespace: string): Promise<boolean>
+  close(): void
+}
+
+const MOUNT = '/var/run/secrets/kubernetes.io/serviceaccount'
+
+/** Whether this process runs in a pod with a service account. */
+export const isInPod = (): boolean =>
+  (process.env.KUBERNETES_SERVICE_HOST ?? '') !== '' && existsSync(join(mountFolder(), 'token'))
+
+const mountFolder = (): string => process.env.HOLDFAST_KUBERNETES_MOUNT || MOUNT
+
+export function clusterOfPod(): Cluster {
+  const api = inClusterLeases({ folder: mountFolder() })
+  return {
+    api,
+    namespace: api.namespace,
+    server: `the cluster of this pod`,
+    way: 'the service account of this pod',
+    version: async () => ((await api.ask('GET', '/version')) as { gitVersion: string }).gitVersion,
+    async may(verb, namespace) {
+      const body = reviewOf(verb, namespace)
+      const answer = await api.ask('POST', '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', body)
+      return (answer as Review).status?.allowed === true
+    },
+    close: () => api.close(),
+  }
+}
+
+export async function clusterByKubeconfig(file: string | undefined, context: string | undefined): Promise<Cluster> {
+  const { module: client } = await importClient('outside of a pod a kubernetes: URL', ['@kubernetes/client-node'])
+  const config = new client.KubeConfig()
+  try {
+    if (file === undefined) config.loadFromDefault()
+    else config.loadFromFile(file)
+  } catch (error) {
+    throw usageError(`the kubeconfig cannot be read: ${messageOf(error)}`)
+  }
+  if (context !== undefined) {
+    const names = config.getContexts().map(({ name }) => name)
+    if (!names.includes(context))
+      throw usageError(
+        `the kubeconfig has no context ${quote(context)}; it has ${names.map(quote).join(', ') || 'none'}`,
+      )
+    config.setCurrentContext(context)
+  }
+  const current = config.getCurrentContext()
+  const server = config.getCurrentCluster()?.server
+  if (server === undefined)
+    throw usageError('the kubeconfig names no cluster: give ?kubeconfig=FILE, ?context=NAME, or set KUBECONFIG')
+  const reviews = config.makeApiClient(client.AuthorizationV1Api)
+  const versions = config.makeApiClient(client.VersionApi)
+  return {
+    api: config.makeApiClient(client.CoordinationV1Api),
+    watch: new client.Watch(config),
+    namespace: config.getContextObject(current)?.namespace ?? 'default',
+    server,
+    way: `context ${quote(current)} of the kubeconfig`,
+    version: async () => (await versions.getCode()).gitVersion,
+    async may(verb, namespace) {
+      const answer = await reviews.createSelfSubjectAccessReview({ body: reviewOf(verb, namespace) })
+      return answer.status?.allowed === true
+    },
+    close() {},
+  }
+}
+
+interface Review {
+  readonly status?: { readonly allowed?: boolean }
+}
+
+const reviewOf = (verb: string, namespace: string) => ({
+  apiVersion: 'authorization.k8s.io/v1',
+  kind: 'SelfSubjectAccessReview',
+  spec: { resourceAttributes: { verb, namespace, group: 'coordination.k8s.io', resource: 'leases' } },
+})
+
+/** The parts of @kubernetes/client-node that are used here. */
+export interface KubernetesClient {
+  readonly KubeConfig: new () => Config
+  readonly CoordinationV1Api: Api<KubernetesLeases>
+  readonly AuthorizationV1Api: Api<{ createSelfSubjectAccessReview(what: { body: object }): Promise<Review> }>
+  readonly VersionApi: Api<{ getCode(): Promise<{ gitVersion: string }> }>
+  readonly Watch: new (config: Config) => KubernetesWatch
+}
+
+/** An API class of the client. `makeApiClient` returns an instance of it. */
+interface Api<Calls> {
+  readonly prototype: Calls
+}
+
+interface Config {
+  loadFromDefault(): void
+  loadFromFile(file: string): void
+  getContexts(): readonly { readonly name: string }[]
+  getCurrentContext(): string
+  setCurrentContext(name: string): void
+  getContextObject(name: string): { readonly namespace?: string } | null
+  getCurrentCluster(): { readonly server: string } | null
+  makeApiClient<Calls>(api: Api<Calls>): Calls
+}

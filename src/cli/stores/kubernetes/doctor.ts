@@ -1,0 +1,57 @@
+// `doctor` on Kubernetes: asks the API server for its version and for the account's permissions. It writes nothing.
+
+import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
+import type { Cluster } from './client.js'
+
+/** The RBAC verbs that the store uses, and the consequence if one is missing. */
+const VERBS = {
+  get: problem('the store cannot work without it'),
+  create: problem('new keys cannot be acquired'),
+  update: problem('the store cannot work without it'),
+  list: warning('holdfast ls fails'),
+  watch: warning('waiting clients notice a release only at their next poll'),
+}
+const VERB_NAMES = Object.keys(VERBS) as (keyof typeof VERBS)[]
+
+export async function doctorOfKubernetes(cluster: Cluster, namespace: string): Promise<Finding[]> {
+  return [
+    finding('way', cluster.way),
+    await versionFinding(cluster),
+    ...(await Promise.all(VERB_NAMES.map((verb) => permissionFinding(cluster, namespace, verb)))),
+    await leasesFinding(cluster, namespace),
+    finding('clocks', 'not compared', ['A1', 'A2']),
+  ]
+}
+
+async function versionFinding(cluster: Cluster): Promise<Finding> {
+  const version = await cluster.version().catch(() => undefined)
+  if (version === undefined) return finding('version', 'unknown', [], note('this account may not read it'))
+  const advice = 'Holdfast needs Kubernetes 1.14 or newer'
+  return finding('version', `Kubernetes ${version}`, [], isOlder(version, '1.14') && problem(advice))
+}
+
+async function permissionFinding(cluster: Cluster, namespace: string, verb: keyof typeof VERBS): Promise<Finding> {
+  const what = `right to ${verb} leases`
+  const { level, advice } = VERBS[verb]
+  const touches = level === 'problem' ? [] : ['G8']
+  const allowed = await cluster.may(verb, namespace).catch(() => undefined)
+  if (allowed === undefined) return finding(what, 'unknown: this account may not ask', touches, note())
+  if (allowed) return finding(what, 'yes', touches)
+  const role = `kubectl create role holdfast -n ${namespace} --verb=${VERB_NAMES} --resource=leases.coordination.k8s.io`
+  return finding(what, 'no', touches, {
+    level,
+    advice: `${advice}; create a Role (${role}) and bind it to the account`,
+  })
+}
+
+/** A missing namespace looks empty here. Kubernetes reports it only on a write. */
+async function leasesFinding({ api }: Cluster, namespace: string): Promise<Finding> {
+  try {
+    const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })
+    const ours = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length
+    const more = metadata?._continue === undefined ? '' : ' or more'
+    return finding('leases', `${items.length}${more}, of which ${ours} are or were held by Holdfast`)
+  } catch {
+    return finding('leases', 'unknown: they may not be listed', [], note())
+  }
+}

@@ -1,0 +1,60 @@
+// `kubernetes:`: leases as Lease objects. A pod uses its service account, other machines use a kubeconfig.
+import { kubernetesStore } from '../../../stores/kubernetes/index.js'
+import { usageError } from '../../exit.js'
+import { type Open, owning } from '../scheme.js'
+import { CONNECT_MS, unreachable } from '../unreachable.js'
+import { decoded, readQuery } from '../url.js'
+import { type Cluster, clusterByKubeconfig, clusterOfPod, isInPod } from './client.js'
+import { doctorOfKubernetes } from './doctor.js'
+
+const LABEL = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
+
+export const open: Open = async (url) => {
+  const { namespace: named, kubeconfig, context } = readKubernetesUrl(url)
+  const cluster: Cluster =
+    isInPod() && kubeconfig === undefined && context === undefined
+      ? clusterOfPod()
+      : await clusterByKubeconfig(kubeconfig, context)
+  const namespace = named ?? cluster.namespace
+  const { api, watch, server } = cluster
+  const store = owning(kubernetesStore(api, { namespace, ...(watch === undefined ? {} : { watch }) }), () =>
+    cluster.close(),
+  )
+  const shown = `kubernetes:${namespace} (${server})`
+  return {
+    store,
+    shown,
+    ready: () => reached(cluster, shown),
+    doctor: () => doctorOfKubernetes(cluster, namespace),
+  }
+}
+
+/** Any HTTP response counts as success. The store reports missing permissions itself. */
+async function reached(cluster: Cluster, shown: string): Promise<void> {
+  const timeout = AbortSignal.timeout(CONNECT_MS)
+  const late = new Promise<never>((_, reject) =>
+    timeout.addEventListener('abort', () => reject(new Error(`no answer within ${CONNECT_MS} ms`))),
+  )
+  try {
+    await Promise.race([cluster.version(), late])
+  } catch (cause) {
+    if (typeof (cause as { code?: unknown }).code === 'number') return
+    throw unreachable(shown, cause)
+  }
+}
+
+/** Throws `CliError` 64 for an invalid URL. */
+export function readKubernetesUrl(url: string): {
+  namespace: string | undefined
+  kubeconfig: string | undefined
+  context: string | undefined
+} {
+  const [, text = '', search] = /^[^:]*:([^?]*)(?:\?(.*))?$/su.exec(url) ?? []
+  const namespace = decoded(text, 'the namespace in the kubernetes: URL')
+  if (namespace !== '' && !LABEL.test(namespace))
+    throw usageError(
+      'a kubernetes: URL names a namespace, of at most 63 lower-case letters, digits and hyphens: kubernetes:jobs, or kubernetes:jobs?context=NAME',
+    )
+  const { kubeconfig, context } = readQuery(search, 'kubernetes', ['kubeconfig', 'context'])
+  return { namespace: namespace === '' ? undefined : namespace, kubeconfig, context }
+}

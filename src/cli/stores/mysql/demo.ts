@@ -1,0 +1,41 @@
+// The demo's registers in MySQL: two rows and a fence. The tables are named after the run and dropped at its end.
+
+import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { mysqlFence } from '../../../stores/mysql/index.js'
+import { type Registers, written } from '../../demo/registers.js'
+
+/** Leaves room for a suffix within MySQL's limit of 64 characters. */
+const NAME_LENGTH_MAX = 50
+
+export async function mysqlRegisters(pool: Pool, name: string): Promise<Registers> {
+  const begin = name.slice(-NAME_LENGTH_MAX)
+  const fenceTable = `${begin} fence`
+  const fence = mysqlFence({ table: fenceTable })
+  await fence.install(pool)
+  const quoted = (text: string) => `\`${text.replaceAll('`', '``')}\``
+  const table = quoted(`${begin} registers`)
+  await pool.query(
+    `CREATE TABLE IF NOT EXISTS ${table} (name VARCHAR(20) PRIMARY KEY, text MEDIUMTEXT NOT NULL) DEFAULT CHARACTER SET utf8mb4`,
+  )
+  await pool.query(`INSERT IGNORE INTO ${table} VALUES ('plain', ''), ('fenced', '')`)
+  return {
+    write(register, text, grant) {
+      const update = `UPDATE ${table} SET text = ? WHERE name = ?`
+      return written(() =>
+        register === 'fenced'
+          ? fence.transaction(pool, grant, (tx) => tx.query(update, [text, register]))
+          : pool.query(update, [text, register]),
+      )
+    },
+    async read(register) {
+      // A locking read is never served by a cache or a replica.
+      const [[row]] = await pool.query<RowDataPacket[]>(`SELECT text FROM ${table} WHERE name = ? FOR UPDATE`, [
+        register,
+      ])
+      return row?.text ?? ''
+    },
+    async close() {
+      await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
+    },
+  }
+}

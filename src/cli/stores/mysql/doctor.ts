@@ -1,0 +1,145 @@
+// `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
+import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { namesOf } from '../../../stores/mysql/driver/names.js'
+import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
+import { type ClockReading, readClock } from '../../doctor/clock.js'
+import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
+import { rightsFinding, tryLease } from '../../doctor/rights.js'
+import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+
+/** Server variables by name. */
+type Settings = ReadonlyMap<string, string>
+
+export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding[]> {
+  const settings = await read(pool, 'SHOW VARIABLES')
+  const status = await read(pool, 'SHOW GLOBAL STATUS')
+  const clock = await clockOfMysql(pool)
+  const readOnly = settings.get('read_only') === 'ON'
+  return [
+    versionFinding(settings),
+    finding('read_only', readOnly ? 'ON' : 'OFF', ['G1'], readOnly && problem('only the primary can grant leases')),
+    readOnly ? undefined : await privilegesFinding(pool, store, names),
+    isolationFinding(settings),
+    finding('sql_mode', settings.get('sql_mode') || 'none'),
+    finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
+    commitFinding(settings),
+    ...binaryLogFindings(settings),
+    replicasFinding(settings, status),
+    galeraFinding(status),
+    ...timeoutFindings(settings),
+    clockFinding(clock),
+    roundTripFinding(clock),
+  ].filter((found) => found !== undefined)
+}
+
+async function read(pool: Pool, sql: string): Promise<Settings> {
+  const [rows] = await pool.query<RowDataPacket[]>(sql)
+  return new Map(rows.map((row) => [String(row.Variable_name), String(row.Value)]))
+}
+
+export const clockOfMysql = (pool: Pool): Promise<ClockReading> =>
+  readClock(async () => {
+    const [[row]] = await pool.query<RowDataPacket[]>(
+      // The random value keeps a proxy from answering out of its cache.
+      "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1 AS us, ? AS asked",
+      [crypto.randomUUID()],
+    )
+    return Number(row?.us) / 1000
+  })
+
+const isMariaDB = (settings: Settings) => /mariadb/i.test(settings.get('version') ?? '')
+
+function versionFinding(settings: Settings): Finding {
+  const version = settings.get('version') ?? 'unknown'
+  const isMaria = isMariaDB(settings)
+  return finding(
+    'version',
+    isMaria ? version : `MySQL ${version}`,
+    [],
+    isOlder(version, isMaria ? '10.6' : '8.0') && problem('Holdfast needs MariaDB 10.6 or MySQL 8.0, or newer'),
+    isOlder(version, '9') && note('MySQL 8 is supported, but only MySQL 9 and MariaDB are tested'),
+  )
+}
+
+async function privilegesFinding(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding> {
+  const what = 'rights of this user'
+  const [tables] = await pool.query<RowDataPacket[]>(
+    'SELECT 1 FROM information_schema.tables WHERE table_schema = coalesce(?, database()) AND table_name = ?',
+    [names.database ?? null, names.table ?? 'holdfast_lease'],
+  )
+  // MySQL cannot roll back CREATE TABLE, so `doctor` does not try it.
+  if (tables.length === 0) {
+    const advice = 'the first acquire creates them, which needs CREATE, INDEX and CREATE ROUTINE'
+    return finding(what, 'unknown: there are no tables yet', ['G1'], note(advice))
+  }
+  return rightsFinding(what, async () => {
+    const key = Buffer.from(await tryLease(store))
+    const { leases, ended } = namesOf(names)
+    for (const table of [ended, leases]) await pool.query(`DELETE FROM ${table} WHERE lease_key = ?`, [key])
+  })
+}
+
+/** The store sets its own isolation level. A fence runs in the application's transactions. */
+function isolationFinding(settings: Settings): Finding {
+  const read = settings.get('transaction_isolation') ?? settings.get('tx_isolation') ?? 'unknown'
+  const advice = "leases and fences are safe, but the application's own reads can see uncommitted data"
+  return finding('transaction_isolation', read, ['G7'], read === 'READ-UNCOMMITTED' && note(advice))
+}
+
+function commitFinding(settings: Settings): Finding {
+  const what = 'innodb_flush_log_at_trx_commit'
+  const read = settings.get(what) ?? 'unknown'
+  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still hold: set it to 1`
+  return finding(what, read, ['A3', 'holdSurvives'], read !== '1' && warning(advice))
+}
+
+function binaryLogFindings(settings: Settings): Finding[] {
+  if (settings.get('log_bin') !== 'ON') return []
+  const [format = 'unknown', sync = 'unknown'] = [settings.get('binlog_format'), settings.get('sync_binlog')]
+  const refused = problem("the server refuses the store's READ COMMITTED transactions: set it to ROW or MIXED")
+  const unsynced = warning('after a machine crash the replicas can lack the latest leases: set it to 1')
+  return [
+    finding('binlog_format', format, ['G1'], format === 'STATEMENT' && refused),
+    finding('sync_binlog', sync, ['A3', 'holdSurvives'], sync !== '1' && unsynced),
+  ]
+}
+
+/** The replication mode decides whether leases survive a failover. */
+function replicasFinding(settings: Settings, status: Settings): Finding {
+  const touches = ['A3', 'G2', 'holdSurvives']
+  // MariaDB and older versions of MySQL say "master" in these names.
+  const get = (from: Settings, name: string) => from.get(name) ?? from.get(name.replace('source', 'master'))
+  if (get(status, 'Rpl_semi_sync_source_status') === 'ON') {
+    const read = `semi-synchronous, ${get(status, 'Rpl_semi_sync_source_clients') ?? 0} connected`
+    const timeoutMs = Number(get(settings, 'rpl_semi_sync_source_timeout') ?? 0)
+    const advice = `the server stops waiting for replicas after ${timeoutMs} ms; a failover can then lose leases`
+    return finding('replicas', read, touches, timeoutMs < 3_600_000 && note(advice))
+  }
+  if (settings.get('log_bin') !== 'ON')
+    return finding('replicas', 'none, there is no binary log', touches, note('no server can take over from this one'))
+  // MySQL writes a binary log by default, so only in MariaDB does the log suggest that replicas exist.
+  const rate = isMariaDB(settings) ? warning : note
+  const advice = 'a failover can lose the latest leases, though fences still hold: use semi-synchronous replication'
+  return finding('replicas', 'asynchronous, if there are any', touches, rate(advice))
+}
+
+function galeraFinding(status: Settings): Finding | undefined {
+  const size = Number(status.get('wsrep_cluster_size') ?? 0)
+  if (status.get('wsrep_ready') !== 'ON' || size < 2) return undefined
+  const advice = 'Galera detects conflicts between nodes only at commit: connect all processes to the same node'
+  return finding('Galera', `${size} nodes`, ['G1', 'G13'], warning(advice))
+}
+
+function timeoutFindings(settings: Settings): Finding[] {
+  const wait = Number(settings.get('wait_timeout'))
+  const closed = warning("calls can hit connections that the server has closed: keep it above the pool's idleTimeout")
+  const findings = [finding('wait_timeout', `${wait} s`, ['G13'], wait < 30 && closed)]
+  const statement = Number(settings.get('max_statement_time') ?? 0)
+  if (statement > 0) {
+    const advice = 'under load, calls can be cancelled with an unknown outcome: raise it'
+    findings.push(finding('max_statement_time', `${statement} s`, ['G13'], statement < 1 && warning(advice)))
+  }
+  if (settings.get('innodb_rollback_on_timeout') === 'ON')
+    findings.push(finding('innodb_rollback_on_timeout', 'ON', [], note('one locked row makes the whole batch retry')))
+  return findings
+}

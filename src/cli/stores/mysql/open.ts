@@ -1,0 +1,44 @@
+// `mysql:` and `mariadb:`: leases as rows of a database.
+import { mysqlStore } from '../../../stores/mysql/index.js'
+import { importClient } from '../../clients.js'
+import { type Open, owning } from '../scheme.js'
+import { readSqlUrl } from '../sql-url.js'
+import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
+import { defined } from '../url.js'
+import { mysqlRegisters } from './demo.js'
+import { clockOfMysql, doctorOfMysql } from './doctor.js'
+
+export const open: Open = async (url) => {
+  const { config, query, retention, shown } = readSqlUrl(url, 'mysql', 3_306, ['database', 'table'])
+  const options = { ...defined({ database: query.database, table: query.table }), ...retention }
+  const { module } = await importClient('a mysql: URL', ['mysql2/promise'])
+  const pool = module.createPool({ ...config, connectionLimit: 5, connectTimeout: CONNECT_MS })
+  const store = owning(mysqlStore(pool, options), () => {
+    void pool.end().catch(() => {})
+  })
+  return {
+    store,
+    shown,
+    async ready() {
+      await pool.query('SELECT 1').catch((cause) => {
+        throw unreachable(shown, cause, ADVICE)
+      })
+    },
+    registers: ({ name }) => mysqlRegisters(pool, name),
+    doctor: () => doctorOfMysql(pool, store, options),
+    clock: () => clockOfMysql(pool),
+  }
+}
+
+const ADVICE: readonly Advice[] = [
+  [/using password: NO/, 'the server wants a password, and the URL has none: mysql://USER:PASSWORD@HOST/DATABASE'],
+  [/to database/, 'check the name of the database at the end of the URL, and the rights of this user'],
+  [
+    /using password: YES/,
+    'check the user name and the password in the URL; a user who has to use TLS needs ?sslmode=require',
+  ],
+  [/Unknown database/, 'check the name of the database at the end of the URL, or create it'],
+  [/insecure transport/, 'the server wants TLS: add ?sslmode=require'],
+  [/does not support secure/, 'leave out sslmode'],
+  [/certificate|self-signed/i, 'name the file of its authority in NODE_EXTRA_CA_CERTS'],
+]

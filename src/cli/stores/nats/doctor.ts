@@ -1,0 +1,141 @@
+// `doctor` on NATS: checks the version, the bucket's settings and this user's permissions.
+import type { KV, Kvm, KvStatus } from '@nats-io/kv'
+import type { NatsConnection } from '@nats-io/transport-node'
+import type { LeaseStore } from '../../../index.js'
+import { mayReplicate } from '../../../stores/nats/driver/bucket.js'
+import { failure, isConflict } from '../../../stores/nats/driver/failure.js'
+import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
+import { rightsFinding } from '../../doctor/rights.js'
+import { messageOf } from '../../exit.js'
+import { isMissing } from './open.js'
+
+const DAY_MS = 86_400_000
+const RECORD_BYTES = 16_384
+
+type Config = KvStatus['streamInfo']['config']
+
+export async function doctorOfNats(
+  connection: NatsConnection,
+  kvm: Kvm,
+  bucket: string,
+  store: Pick<LeaseStore, 'inspect'>,
+): Promise<Finding[]> {
+  const version = connection.info?.version ?? ''
+  const first = [versionFinding(version), await roundTripFinding(connection)]
+  let kv: KV
+  let status: KvStatus
+  try {
+    kv = await kvm.open(bucket)
+    status = await kv.status()
+  } catch (error) {
+    if (!isMissing(error))
+      return [...first, finding('bucket', 'unknown', [], problem(`cannot read its status: ${messageOf(error)}`))]
+    const advice = 'the first acquire creates it, with one replica and file storage'
+    return [...first, finding('bucket', 'not there yet', [], note(advice))]
+  }
+  const { config, cluster } = status.streamInfo
+  return [
+    ...first,
+    replicasFinding(config),
+    storageFinding(config),
+    ageFinding(config),
+    finding('history', String(config.max_msgs_per_subject)),
+    discardFinding(config),
+    valueFinding(config),
+    keyTtlFinding(config, version),
+    mirrorFinding(config),
+    leaderFinding(cluster?.name, cluster?.leader),
+    syncFinding(),
+    await rightsFinding('rights of this user', () => tryWrite(kv, store)),
+  ]
+}
+
+/** Reads, then writes with an impossible revision. A conflict in reply shows that the write is permitted. */
+async function tryWrite(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
+  await store.inspect('holdfast doctor')
+  await kv.put('holdfast-doctor', new Uint8Array(), { previousSeq: Number.MAX_SAFE_INTEGER }).catch((error) => {
+    if (!isConflict(error)) throw failure(error, 'a write')
+  })
+}
+
+export function versionFinding(version: string): Finding {
+  const losesBuckets = !isOlder(version, '2.10.20') && isOlder(version, '2.10.23')
+  return finding(
+    'version',
+    `nats-server ${version || 'unknown'}`,
+    losesBuckets ? ['G1', 'G2', 'A3'] : [],
+    isOlder(version, '2.9') && problem('Holdfast needs nats-server 2.9 or newer'),
+    losesBuckets && problem('a cluster whose servers are killed can lose the whole bucket: update to 2.10.23 or newer'),
+    !isOlder(version, '2.16') && note('Holdfast is tested with 2.9 to 2.15'),
+  )
+}
+
+async function roundTripFinding(connection: NatsConnection): Promise<Finding> {
+  const ms = await connection.rtt().catch(() => undefined)
+  return ms === undefined ? finding('round trip', 'unknown', [], note()) : finding('round trip', `${ms} ms`)
+}
+
+function replicasFinding({ num_replicas: replicas = 1, metadata }: Config): Finding {
+  const isSafe = mayReplicate(metadata?.['_nats.ver'])
+  const more = isSafe ? '; in a cluster of three servers a bucket can have three replicas' : ''
+  return finding(
+    'replicas',
+    String(replicas),
+    ['G1'],
+    replicas <= 1 && note(`no lease can be acquired while the server with the bucket is down${more}`),
+    !isSafe && problem('before nats-server 2.11 replicas allow two holders at once: update, or use one replica'),
+  )
+}
+
+function storageFinding({ storage }: Config): Finding {
+  const advice = 'a restart frees all leases and resets the tokens: use file storage'
+  return finding('storage', storage, ['G1', 'G2', 'A3'], storage === 'memory' && problem(advice))
+}
+
+function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
+  const ms = Number(nanoseconds) / 1e6
+  if (ms === 0) return finding('max_age', 'none', ['A3', 'G2'])
+  const advice = "NATS deletes a held lease that is not renewed within this time: set the bucket's ttl to 0"
+  return finding('max_age', `${ms} ms`, ['A3', 'G2'], ms < DAY_MS ? problem(advice) : warning(advice))
+}
+
+function discardFinding({ discard, max_bytes: bytes = -1, max_msgs: messages = -1 }: Config): Finding {
+  const limits = [bytes > 0 && `${bytes} bytes`, messages > 0 && `${messages} messages`].filter(Boolean).join(', ')
+  return finding(
+    'when full',
+    `${limits || 'no limit'}, discard ${discard}`,
+    ['A3'],
+    limits !== '' && discard === 'old' && problem('a full stream deletes held leases: set discard to new'),
+    limits !== '' && note("a full bucket accepts no new keys: call the store's prune() regularly"),
+  )
+}
+
+function valueFinding({ max_msg_size: bytes = -1 }: Config): Finding {
+  if (bytes <= 0) return finding('maxValueSize', 'no limit')
+  const advice = `a record can have ${RECORD_BYTES} bytes: raise the limit`
+  return finding('maxValueSize', `${bytes} bytes`, [], bytes < RECORD_BYTES && problem(advice))
+}
+
+function keyTtlFinding(config: Config, version: string): Finding {
+  const what = 'ttl of single keys'
+  if (isOlder(version, '2.11')) return finding(what, 'not supported by the server')
+  if ((config as { allow_msg_ttl?: boolean }).allow_msg_ttl !== true) return finding(what, 'off')
+  return finding(what, 'on', [], note('Holdfast does not use them, and other programs must not set one in this bucket'))
+}
+
+function mirrorFinding({ mirror }: Config): Finding {
+  if (mirror === undefined) return finding('mirror', 'no')
+  return finding('mirror', `of ${mirror.name}`, [], problem('a mirror accepts no writes: use the original bucket'))
+}
+
+function leaderFinding(cluster: string | undefined, leader: string | undefined): Finding {
+  const what = 'server of the stream'
+  if (cluster === undefined) return finding(what, leader ?? 'this one')
+  if (leader) return finding(what, `${leader} of ${cluster}`)
+  return finding(what, 'none', [], problem('leases need a stream leader: check that its servers are running'))
+}
+
+function syncFinding(): Finding {
+  const advice = 'by default a power cut can lose the leases of the last two minutes: set sync_interval: always'
+  return finding('sync_interval', 'unknown: clients cannot read it', ['G2', 'holdSurvives'], note(advice))
+}

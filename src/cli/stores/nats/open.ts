@@ -1,0 +1,167 @@
+// `nats:`: leases in a JetStream key-value bucket. The first write creates a missing bucket.
+import type { KV, Kvm, KvOptions } from '@nats-io/kv'
+import type { ConnectionOptions, NatsConnection } from '@nats-io/transport-node'
+import { type NatsKv, type NatsStatus, natsStore } from '../../../stores/nats/index.js'
+import { importClient } from '../../clients.js'
+import { usageError } from '../../exit.js'
+import { type Open, owning } from '../scheme.js'
+import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
+import { defined, fileParameter, readServerUrl, shownHosts, tlsParameters } from '../url.js'
+import { doctorOfNats } from './doctor.js'
+
+const PORT = 4_222
+const BUCKET = 'holdfast'
+
+const PARAMETERS = ['creds', 'ca', 'cert', 'key']
+
+export const open: Open = async (url) => {
+  const { options, creds, bucket, shown } = readNatsUrl(url)
+  const { module: kv, place } = await importClient('a nats: URL', ['@nats-io/kv'])
+  // Both packages must come from the same project, so that their versions match.
+  const { module: transport } = await importClient('a nats: URL', ['@nats-io/transport-node'], [place])
+  const authenticator = creds && { authenticator: transport.credsAuthenticator(creds) }
+  const connect = () => transport.connect({ ...options, ...authenticator })
+  const lazy = new LazyBucket(connect, (connection) => new kv.Kvm(connection), bucket)
+  const store = owning(natsStore(lazy), () => lazy.end())
+  return {
+    store,
+    shown,
+    async ready() {
+      try {
+        await lazy.connected()
+      } catch (cause) {
+        throw unreachable(shown, cause, ADVICE)
+      }
+    },
+    doctor: async () => doctorOfNats(await lazy.connected(), await lazy.kvm(), bucket, store),
+  }
+}
+
+const ADVICE: readonly Advice[] = [
+  [
+    /Authorization Violation/i,
+    'check the user name and the password, or the token, in the URL (nats://USER:PASSWORD@HOST, nats://TOKEN@HOST), or give ?creds=FILE',
+  ],
+  [/certificate|self-signed/i, 'give the certificate of its authority with ?ca=FILE'],
+]
+
+/** Whether the server says that there is no such stream. */
+export const isMissing = (error: unknown): boolean => Number((error as { code?: unknown } | null)?.code) === 10_059
+
+/** The settings of a new bucket. `status` also reports them for a bucket that does not exist yet. */
+const NEW = { replicas: 1, storage: 'file', history: 1 }
+
+/** A bucket that is opened by the first operation and created by the first write. */
+class LazyBucket implements NatsKv {
+  readonly #connect: () => Promise<NatsConnection>
+  readonly #kvmOf: (connection: NatsConnection) => Kvm
+  readonly #name: string
+  #connection: Promise<NatsConnection> | undefined
+  #bucket: KV | undefined
+
+  constructor(connect: () => Promise<NatsConnection>, kvmOf: (connection: NatsConnection) => Kvm, name: string) {
+    this.#connect = connect
+    this.#kvmOf = kvmOf
+    this.#name = name
+  }
+
+  connected(): Promise<NatsConnection> {
+    this.#connection ??= this.#connect().catch((error) => {
+      this.#connection = undefined
+      throw error
+    })
+    return this.#connection
+  }
+
+  async kvm(): Promise<Kvm> {
+    return this.#kvmOf(await this.connected())
+  }
+
+  async end(): Promise<void> {
+    await (await this.#connection?.catch(() => undefined))?.close()
+  }
+
+  async get(...args: Parameters<NatsKv['get']>) {
+    return (await this.#open())?.get(...args) ?? null
+  }
+
+  async put(...args: Parameters<NatsKv['put']>) {
+    return (await this.#make()).put(...args)
+  }
+
+  async delete(...args: Parameters<NatsKv['delete']>) {
+    return (await this.#make()).delete(...args)
+  }
+
+  async keys() {
+    return (await this.#open())?.keys() ?? Object.assign((async function* () {})(), { stop() {} })
+  }
+
+  async watch(...args: Parameters<NatsKv['watch']>) {
+    return (await this.#make()).watch(...args)
+  }
+
+  async status(): Promise<NatsStatus> {
+    const config = { num_replicas: NEW.replicas, storage: NEW.storage }
+    return (await this.#open())?.status() ?? { bucket: this.#name, streamInfo: { config } }
+  }
+
+  /** Returns undefined while the bucket does not exist. */
+  async #open(): Promise<KV | undefined> {
+    if (this.#bucket !== undefined) return this.#bucket
+    const bucket = await (await this.kvm()).open(this.#name)
+    try {
+      await bucket.status()
+    } catch (error) {
+      if (isMissing(error)) return undefined
+      throw error
+    }
+    this.#bucket = bucket
+    return bucket
+  }
+
+  async #make(): Promise<KV> {
+    const found = await this.#open()
+    if (found !== undefined) return found
+    this.#bucket = await (await this.kvm()).create(this.#name, NEW as Partial<KvOptions>)
+    return this.#bucket
+  }
+}
+
+/** Throws `CliError` 64 for an invalid URL. */
+export function readNatsUrl(url: string): {
+  options: ConnectionOptions
+  creds: Uint8Array | undefined
+  bucket: string
+  shown: string
+} {
+  const { scheme, user, password, hosts, path, query } = readServerUrl(url, {
+    example: `nats://user:password@host:${PORT}/bucket`,
+    defaultPort: PORT,
+    manyHosts: true,
+    parameters: PARAMETERS,
+  })
+  const [bucket = BUCKET, ...rest] = path
+  if (rest.length > 0 || !/^[-\w]+$/.test(bucket))
+    throw usageError(
+      `after the hosts a ${scheme}: URL names a bucket, of letters, digits, "-" and "_": nats://host:${PORT}/${BUCKET}`,
+    )
+  if (user === undefined && password !== undefined)
+    throw usageError(`a ${scheme}: URL names user:password@, or a token@ alone`)
+  const creds = fileParameter({ scheme, query }, 'creds')
+  const { ca, cert, key } = tlsParameters({ scheme, query })
+  const tls = defined({ ca: ca?.toString(), cert: cert?.toString(), key: key?.toString() })
+  return {
+    options: {
+      servers: hosts.map((host) => shownHosts([host])),
+      timeout: CONNECT_MS,
+      maxReconnectAttempts: -1,
+      name: 'holdfast',
+      ...(user === undefined ? {} : password === undefined ? { token: user } : { user, pass: password }),
+      ...(Object.keys(tls).length === 0 ? {} : { tls }),
+    },
+    creds,
+    bucket,
+    shown: `${scheme}://${shownHosts(hosts)}/${bucket}`,
+  }
+}

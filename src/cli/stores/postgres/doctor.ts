@@ -1,0 +1,154 @@
+// `doctor` on Postgres: checks the settings that a session of this role gets, and the role's privileges.
+
+import { namesOf } from '../../../stores/postgres/driver/names.js'
+import type { PostgresNames, PostgresStore } from '../../../stores/postgres/index.js'
+import { schemaText } from '../../../stores/postgres/leases/schema.js'
+import { type ClockReading, readClock } from '../../doctor/clock.js'
+import { type Finding, finding, isOlder, note, problem, type Rating, warning } from '../../doctor/finding.js'
+import { rightsFinding, tryLease } from '../../doctor/rights.js'
+import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+import type { PostgresPool, Row } from './client.js'
+
+/** Values of pg_settings by name. */
+type Settings = ReadonlyMap<string, string>
+
+export async function doctorOfPostgres(
+  pool: PostgresPool,
+  store: PostgresStore,
+  names: PostgresNames,
+): Promise<Finding[]> {
+  const read = await ask(pool, 'select name, setting from pg_settings')
+  const settings: Settings = new Map(read.map(({ name, setting }) => [String(name), String(setting)]))
+  const server = await ask(pool, 'select pg_is_in_recovery() as standby')
+  const clock = await clockOfPostgres(pool)
+  const standby = server[0]?.standby === true
+  return [
+    versionFinding(settings),
+    finding('primary', standby ? 'no, a standby' : 'yes', ['G1'], standby && problem('only the primary grants leases')),
+    ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names))]),
+    ...(await httpFindings(pool)),
+    ...sessionFindings(settings),
+    fsyncFinding(settings),
+    await replicasFinding(pool, settings),
+    ...timeoutFindings(settings),
+    clockFinding(clock),
+    roundTripFinding(clock),
+  ]
+}
+
+export const clockOfPostgres = (pool: PostgresPool): Promise<ClockReading> =>
+  readClock(async () => {
+    const [row] = await ask(pool, 'select extract(epoch from clock_timestamp()) * 1000 as ms')
+    return Number(row?.ms)
+  })
+
+/** Runs a SELECT on the primary. The random value bypasses a proxy's cache, and the comment its load balancing. */
+async function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
+  const text = `/*NO LOAD BALANCE*/ select * from (${select}) asked where $1::text is not null`
+  return pool.query(text, [crypto.randomUUID()])
+}
+
+function versionFinding(settings: Settings): Finding {
+  const version = settings.get('server_version') ?? 'unknown'
+  const advice = 'Holdfast needs PostgreSQL 12 or newer'
+  return finding('version', `PostgreSQL ${version}`, [], isOlder(version, '12') && problem(advice))
+}
+
+/** Acquires and deletes a lease. If the tables are missing, it creates them in a transaction that is rolled back. */
+async function tryRights(pool: PostgresPool, store: PostgresStore, given: PostgresNames): Promise<void> {
+  const names = namesOf(given)
+  const [row] = await pool.query('select to_regclass($1) is null as missing', [names.leases])
+  if (row?.missing === true) {
+    const undo = new Error('to be rolled back')
+    const making = pool.transaction(async (_, query) => {
+      await query(schemaText(names))
+      throw undo
+    })
+    await making.catch((error) => {
+      if (error !== undo) throw error
+    })
+    return
+  }
+  const key = await tryLease(store)
+  for (const table of [names.ended, names.leases]) await pool.query(`delete from ${table} where key = $1`, [key])
+}
+
+/** Checks whether the roles of Supabase's and Neon's HTTP APIs can read the tables. */
+async function httpFindings(pool: PostgresPool): Promise<Finding[]> {
+  const [row] = await ask(
+    pool,
+    `select count(*) > 0 as offered, string_agg(distinct relname, ', ') as open
+      from pg_roles r left join pg_class c on relkind = 'r' and relname like 'holdfast%' and not relrowsecurity
+        and has_table_privilege(r.oid, c.oid, 'select')
+      where rolname in ('anon', 'anonymous', 'authenticated')`,
+  )
+  if (!row?.offered) return []
+  if (row.open === null) return [finding('access over HTTP', 'closed', ['G1'])]
+  const advice =
+    'the public API key is enough to read the claims and take over leases: as the owner of these tables, run the SQL of holdfast schema postgres (also with --records and --fence)'
+  return [finding('access over HTTP', `open: ${row.open}`, ['G1'], problem(advice))]
+}
+
+function sessionFindings(settings: Settings): Finding[] {
+  const check = (name: string, touches: string[], rate: (value: string) => Rating | false) => {
+    const value = settings.get(name) ?? 'unknown'
+    return finding(name, value, touches, rate(value))
+  }
+  const slower = note(
+    'the store must override it, which takes three round trips instead of one: reset it for this role',
+  )
+  const encoding = warning('keys with characters outside this encoding are refused: use a UTF8 database')
+  const commit = warning(
+    'a server crash can lose the latest leases, though fences still hold: turn it on for this role',
+  )
+  return [
+    check('default_transaction_isolation', ['G1'], (value) => value !== 'read committed' && slower),
+    check('default_transaction_read_only', [], (value) => value === 'on' && slower),
+    check('server_encoding', ['G11'], (value) => value !== 'UTF8' && encoding),
+    finding('TimeZone', settings.get('TimeZone') ?? 'unknown'),
+    check('synchronous_commit', ['A3', 'holdSurvives'], (value) => value === 'off' && commit),
+  ]
+}
+
+function fsyncFinding(settings: Settings): Finding {
+  const read = `fsync ${settings.get('fsync')}, full_page_writes ${settings.get('full_page_writes')}`
+  const isSafe = settings.get('fsync') === 'on' && settings.get('full_page_writes') === 'on'
+  const advice = 'a machine crash can corrupt the database, including leases and fences: turn both on'
+  return finding('durability', read, ['A3', 'holdSurvives', 'G2'], !isSafe && problem(advice))
+}
+
+/** The replication mode decides whether leases survive a failover. */
+async function replicasFinding(pool: PostgresPool, settings: Settings): Promise<Finding> {
+  const [row] = await ask(
+    pool,
+    "select count(*)::int as all, count(*) filter (where sync_state in ('sync', 'quorum'))::int as sync from pg_stat_replication",
+  )
+  const [all, sync] = [Number(row?.all), Number(row?.sync)]
+  const isAsync = sync === 0 || ['off', 'local'].includes(settings.get('synchronous_commit') ?? '')
+  return finding(
+    'replicas',
+    all === 0 ? 'none seen' : `${all}, ${sync} of them synchronous`,
+    ['A3', 'G2', 'holdSurvives'],
+    all === 0 && note('no server can take over from this one, or this role needs pg_monitor to see it'),
+    isAsync &&
+      warning('a failover can lose the latest leases, though fences still hold: set synchronous_standby_names'),
+  )
+}
+
+function timeoutFindings(settings: Settings): Finding[] {
+  const check = (name: string, shortestMs: number, advice: string): Finding[] => {
+    if (!settings.has(name)) return [] // the server is older than this setting
+    const ms = Number(settings.get(name))
+    if (ms === 0) return [finding(name, 'off')]
+    return [finding(name, `${ms} ms`, ['G8', 'G13'], ms < shortestMs ? warning(advice) : note())]
+  }
+  return [
+    ...check(
+      'idle_session_timeout',
+      Infinity,
+      'it closes the LISTEN connection, and waiters poll until it is reopened',
+    ),
+    ...check('statement_timeout', 500, 'under load, calls can be cancelled: raise it'),
+    ...check('transaction_timeout', 500, 'under load, calls can be cancelled with an unknown outcome: raise it'),
+  ]
+}

@@ -1,0 +1,98 @@
+// `doctor` on a quorum: checks each node, then how the nodes fit together.
+import type { QuorumStoreOptions } from '../../../stores/quorum/index.js'
+import type { ClockReading } from '../../doctor/clock.js'
+import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
+import { messageOf } from '../../exit.js'
+import type { Connection } from '../scheme.js'
+
+/** If the clocks differ by more than this, every grant needs a second round. */
+const SPREAD_MS = 1_000
+
+interface NodeReport {
+  readonly where: string
+  readonly findings: readonly Finding[]
+  readonly id: string | undefined
+  readonly clock: ClockReading | undefined
+  readonly reached: boolean
+}
+
+export async function doctorOfQuorum(nodes: readonly Connection[], options: QuorumStoreOptions): Promise<Finding[]> {
+  const connected = nodes.map((node) => node.ready?.())
+  await Promise.allSettled(connected)
+  // Nodes are examined one at a time, so that their measurements do not disturb each other.
+  const reports: NodeReport[] = []
+  for (const [place, node] of nodes.entries()) reports.push(await examine(node, place, connected[place]))
+  const findings = [
+    sizeFinding(reports),
+    ...sameFindings(reports),
+    ...spreadFinding(reports),
+    lossFinding(options, reports),
+  ]
+  return [...findings, ...reports.flatMap(({ findings }) => findings)]
+}
+
+async function examine(node: Connection, place: number, connected: Promise<void> | undefined): Promise<NodeReport> {
+  const where = `node ${place}`
+  try {
+    await connected
+    const findings = (await node.doctor()).map((found) => ({
+      ...found,
+      where: found.where === undefined ? where : `${where}, ${found.where}`,
+    }))
+    const address = { where, ...finding('node', node.shown) }
+    return {
+      where,
+      findings: [address, ...findings],
+      id: await node.store.serverId?.(),
+      clock: await node.clock?.(),
+      reached: true,
+    }
+  } catch (error) {
+    const down = finding('node', messageOf(error), ['holdSurvives'], warning('the node cannot vote until it is back'))
+    return { where, findings: [{ where, ...down }], id: undefined, clock: undefined, reached: false }
+  }
+}
+
+function sizeFinding(reports: readonly NodeReport[]): Finding {
+  const count = reports.length
+  const majority = Math.floor(count / 2) + 1
+  const reached = reports.filter((report) => report.reached).length
+  return finding(
+    'nodes',
+    `${count}, ${reached} of them answer; ${count - majority || 'none'} may fail`,
+    ['G13', 'holdSurvives'],
+    reached < majority && problem(`no lease is granted or renewed until a majority (${majority}) answers`),
+    count === majority &&
+      warning('every node must answer, so this fails more often than one server: use three or five'),
+    reached === majority && warning('if one more node fails, no lease is granted or renewed'),
+    count % 2 === 0 && note(`${count} nodes survive no more failures than ${count - 1}`),
+  )
+}
+
+function sameFindings(reports: readonly NodeReport[]): Finding[] {
+  const advice = 'the quorum refuses to count one server, or a server and its replica, twice: use independent servers'
+  return reports.flatMap(({ where, id }, place) => {
+    const other = reports.slice(0, place).find((before) => id !== undefined && before.id === id)
+    return other === undefined ? [] : [finding('same server', `${other.where} and ${where}`, ['G1'], problem(advice))]
+  })
+}
+
+function spreadFinding(reports: readonly NodeReport[]): Finding[] {
+  const clocks = reports.flatMap(({ clock }) => clock ?? [])
+  if (clocks.length < 2) return []
+  const offsets = clocks.map(({ offsetMs }) => offsetMs)
+  const spread = Math.max(...offsets) - Math.min(...offsets)
+  const error = 2 * Math.max(...clocks.map(({ errorMs }) => errorMs))
+  const read = `${spread.toFixed(1)} ms, give or take ${error.toFixed(1)} ms`
+  const advice = 'each grant needs a second round, and correcting a clock in one step can expire leases early: use NTP'
+  return [finding('spread of clocks', read, ['A2', 'G2'], spread - error > SPREAD_MS && warning(advice))]
+}
+
+function lossFinding({ waitAfterLossMs = 0 }: QuorumStoreOptions, reports: readonly NodeReport[]): Finding {
+  const volatile = reports.flatMap(({ where, findings }) =>
+    findings.some(({ what, level }) => what === 'persistence' && level !== 'ok') ? [where] : [],
+  )
+  const isAtRisk = waitAfterLossMs === 0 && volatile.length > 0
+  const advice = `${volatile.join(', ')} may forget a vote in a restart, which can allow a second holder: set waitAfterLossMs in the URL to your longest ttl, or appendfsync always on every node`
+  return finding('waitAfterLossMs', `${waitAfterLossMs} ms`, ['G1', 'A3'], isAtRisk && warning(advice))
+}

@@ -1,0 +1,42 @@
+// The demo's registers in Redis: two keys and a fence. The keys are named after the run and deleted at its end.
+import { redisFence } from '../../../stores/redis/index.js'
+import { type Registers, written } from '../../demo/registers.js'
+import type { RedisConnection } from './client.js'
+
+/** The registers expire if the demo is killed before it can delete them. */
+const KEPT_MS = 3_600_000
+
+export async function redisRegisters(connection: RedisConnection, name: string): Promise<Registers> {
+  const prefix = `${name}-fence:`
+  const servers = await connection.servers()
+  const isCluster = servers.length > 1
+  // In a Cluster, `install` would write a key into each of 16,384 slots, which is too much for a demo.
+  const fence = redisFence(connection.client, { prefix, birthMark: !isCluster })
+  if (!isCluster) await fence.install()
+  const keyOf = (register: string) => `{${name}}:${register}`
+  return {
+    write: (register, text, grant) =>
+      written(() =>
+        register === 'fenced'
+          ? fence.set(grant, keyOf(register), text, { ttlMs: KEPT_MS })
+          : connection.send(keyOf(register), 'set', keyOf(register), text, 'PX', String(KEPT_MS)),
+      ),
+    read: async (register) => String((await connection.send(keyOf(register), 'get', keyOf(register))) ?? ''),
+    async close() {
+      const keys = [keyOf('plain'), keyOf('fenced')]
+      // Only the prefix of the fence's keys is known here.
+      for (const { send } of servers) {
+        let cursor = '0'
+        do {
+          const [next, found] = (await send('scan', cursor, 'MATCH', `${prefix}*`, 'COUNT', '1000')) as [
+            unknown,
+            string[],
+          ]
+          keys.push(...found)
+          cursor = String(next)
+        } while (cursor !== '0')
+      }
+      for (const key of keys) await connection.send(key, 'del', key)
+    },
+  }
+}

@@ -1,0 +1,71 @@
+// Reads INFO and the relevant settings of a Redis server, any of which may be forbidden. Settings are read by name,
+// because `CONFIG GET *` would return passwords.
+import type { Send } from './client.js'
+
+export interface ServerReading {
+  /** The lines of INFO; undefined when it is forbidden. */
+  readonly info: ReadonlyMap<string, string> | undefined
+  /** A setting; undefined when it cannot be read, or the server does not know it. */
+  setting(name: string): string | undefined
+}
+
+/** The value that `doctor` shows for a forbidden setting. */
+export const FORBIDDEN = 'unknown: the server does not let this user read it'
+
+const SETTINGS = [
+  'maxmemory',
+  'maxmemory-policy',
+  'appendonly',
+  'appendfsync',
+  'save',
+  'min-replicas-to-write',
+  'min-replicas-max-lag',
+  'timeout',
+  'tcp-keepalive',
+  'client-output-buffer-limit',
+  'cluster-node-timeout',
+] as const
+
+export async function readServer(send: Send): Promise<ServerReading> {
+  const [info, ...values] = await Promise.all([readInfo(send), ...SETTINGS.map((name) => readSetting(send, name))])
+  const settings = new Map(SETTINGS.map((name, place) => [name as string, values[place]]))
+  return { info, setting: (name) => settings.get(name) }
+}
+
+const readInfo = (send: Send) => ifAllowed(async () => linesOf(String(await send('info'))))
+
+/** `name:value` lines, as INFO and CLUSTER INFO have them. */
+export function linesOf(text: string): Map<string, string> {
+  const lines = text.split(/\r?\n/).flatMap((line) => {
+    const colon = line.indexOf(':')
+    return colon > 0 ? [[line.slice(0, colon), line.slice(colon + 1)] as const] : []
+  })
+  return new Map(lines)
+}
+
+const readSetting = (send: Send, name: string) =>
+  ifAllowed(async () => fieldsOf(await send('config', 'get', name)).get(name))
+
+/** Returns undefined if the server forbids a command that `read` sends. */
+export async function ifAllowed<Value>(read: () => Promise<Value>): Promise<Value | undefined> {
+  try {
+    return await read()
+  } catch (error) {
+    if (isForbidden(error)) return undefined
+    throw error
+  }
+}
+
+/** Parses a map reply, which is a flat list in RESP2 and a Map or an object in RESP3. */
+export function fieldsOf(reply: unknown): Map<string, string> {
+  if (reply instanceof Map) return new Map([...reply].map(([name, value]) => [String(name), String(value)]))
+  if (!Array.isArray(reply)) return fieldsOf(new Map(Object.entries((reply ?? {}) as object)))
+  const fields = new Map<string, string>()
+  for (let place = 0; place + 1 < reply.length; place += 2) fields.set(String(reply[place]), String(reply[place + 1]))
+  return fields
+}
+
+/** Whether the server forbids a command. Managed services use an ACL, or report the command as unknown. */
+const isForbidden = (error: unknown): boolean =>
+  error instanceof Error &&
+  /^(NOPERM|ERR unknown (sub)?command|ERR Unknown|ERR .*not (allowed|supported|permitted))/i.test(error.message)

@@ -1,0 +1,143 @@
+// Rates the settings of one Redis server. The functions here do no I/O.
+import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
+import { FORBIDDEN, type ServerReading } from './doctor-read.js'
+
+export interface ServerContext {
+  /** The store's option `replicas`. */
+  readonly replicas: number
+  /** Whether Sentinel or the Cluster promotes a replica when the primary fails. */
+  readonly failsOver: boolean
+}
+
+const MIB = 1_048_576
+
+type Check = (reading: ServerReading, context: ServerContext) => Finding | undefined
+
+export function findingsOfServer(reading: ServerReading, context: ServerContext): Finding[] {
+  const checks = [version, role, eviction, memory, persistence, replicas, idle, keepAlive, outputBuffer]
+  return checks.flatMap((check) => check(reading, context) ?? [])
+}
+
+/** A setting that cannot be read is never rated `ok`. */
+const unknown = (what: string, touches: readonly string[], wanted: string, rate: typeof warning = note): Finding =>
+  finding(what, FORBIDDEN, touches, rate(`check it in your provider's console: it should be ${wanted}`))
+
+const version: Check = ({ info }) => {
+  const text = info?.get('redis_version')
+  if (text === undefined) return unknown('version', ['all'], '6.2 or newer')
+  const read = info?.get('server_name') === 'valkey' ? `${text} (Valkey)` : text
+  if (isOlder(text, '6.2')) return finding('version', read, ['all'], problem('Holdfast needs Redis 6.2 or newer'))
+  const isTested = /^[78]\.0\./.test(text) || /^[89]\.1\./.test(info?.get('valkey_version') ?? '')
+  return finding('version', read, [], !isTested && note('supported; tested are Redis 7.0 and 8.0, Valkey 8.1 and 9.1'))
+}
+
+const role: Check = ({ info }) => {
+  if (!info?.has('role')) return unknown('role', ['G1'], 'a primary')
+  if (info.get('role') === 'master') return finding('role', 'primary')
+  const advice = 'a replica refuses writes: connect to the primary, or find it with redis+sentinel: or redis+cluster:'
+  return finding('role', `replica of ${info.get('master_host')}:${info.get('master_port')}`, ['G1'], problem(advice))
+}
+
+const eviction: Check = ({ info, setting }) => {
+  const what = 'maxmemory-policy'
+  const touches = ['A3', 'G1', 'G2', 'G7']
+  const policy = setting(what) ?? info?.get('maxmemory_policy')
+  if (policy === undefined) return unknown(what, touches, 'noeviction', warning)
+  if (policy === 'noeviction') return finding(what, policy, touches)
+  const evicted = Number(info?.get('evicted_keys') ?? 0)
+  const fences = policy.startsWith('volatile-') ? '' : ', and the token of a fence, which then admits stale writes'
+  const notYet = setting('maxmemory') === '0' ? ' (nothing is evicted while maxmemory is 0)' : ''
+  const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: set it to noeviction, or use a separate server for leases`
+  return finding(what, evicted > 0 ? `${policy}, ${evicted} keys evicted so far` : policy, touches, problem(advice))
+}
+
+const memory: Check = ({ info, setting }) => {
+  const what = 'maxmemory'
+  const text = setting(what) ?? info?.get(what)
+  if (text === undefined) return unknown(what, ['A3'], 'below the memory of the machine')
+  if (text === '0')
+    return finding(what, '0: no limit', ['A3'], note('the system kills a server that uses all memory: set a limit'))
+  const percent = Math.round((100 * Number(info?.get('used_memory') ?? 0)) / Number(text))
+  const read = `${Number((Number(text) / MIB).toFixed(1))} MiB, ${percent} % used`
+  return finding(what, read, [], percent >= 90 && warning('a full server grants and renews no leases: raise the limit'))
+}
+
+const persistence: Check = ({ setting, info }) => {
+  const what = 'persistence'
+  const touches = ['A3', 'G1', 'G7', 'holdSurvives']
+  const appendOnly = setting('appendonly') ?? info?.get('aof_enabled')
+  if (appendOnly === undefined) return unknown(what, touches, 'appendonly yes, with appendfsync always or everysec')
+  if (appendOnly === 'no' || appendOnly === '0') {
+    const save = setting('save') ?? 'unknown'
+    return finding(
+      what,
+      save === '' ? 'none' : `appendonly no, save ${save}`,
+      touches,
+      save === '' &&
+        warning('a restart frees all held leases: set appendonly yes, or use a quorum with waitAfterLossMs'),
+      warning('a crash restores an old snapshot, without the latest leases and fence tokens: set appendonly yes'),
+    )
+  }
+  const fsync = setting('appendfsync') ?? 'unknown'
+  const failed = info?.get('aof_last_write_status') === 'err'
+  return finding(
+    what,
+    `appendonly yes, ${failed ? 'and the last write failed' : `appendfsync ${fsync}`}`,
+    touches,
+    failed && problem('the server cannot save and refuses writes: check its log and its disk'),
+    fsync === 'no' && warning('a machine crash can lose the leases of the last 30 s: set appendfsync everysec'),
+    fsync !== 'always' &&
+      note('a machine crash can lose the leases of the last second; appendfsync always prevents that, and is slower'),
+  )
+}
+
+const replicas: Check = ({ info, setting }, context) => {
+  if (info?.get('role') !== 'master') return undefined
+  const connected = Number(info.get('connected_slaves') ?? 0)
+  const good = Number(info.get('min_slaves_good_slaves') ?? connected)
+  const minText = setting('min-replicas-to-write')
+  const min = Number(minText ?? 0)
+  const lag = Number(setting('min-replicas-max-lag') ?? 0)
+  const confirm = context.replicas > 0 ? '' : '; with replicas=1 in the URL each grant waits for a replica'
+  const split = 'a primary that is cut off keeps granting leases while a replica is promoted'
+  return finding(
+    'replicas',
+    `${connected} connected, min-replicas-to-write ${minText ?? 'unknown'}${min > 0 ? ` within ${lag} s` : ''}`,
+    ['G1', 'A3', 'holdSurvives'],
+    lag > 0 && good < min && problem('writes fail with NOREPLICAS: connect replicas, or lower min-replicas-to-write'),
+    context.replicas > connected &&
+      problem(`the URL has replicas=${context.replicas}, and fewer are connected, so every acquire fails`),
+    connected === 0 && context.failsOver && warning('no server can take over if this primary fails: connect a replica'),
+    connected === 0 && note('no lease can be acquired while this server is down'),
+    minText === undefined && note(`if min-replicas-to-write is 0, ${split}${confirm}`),
+    min === 0 &&
+      warning(`${split}: set min-replicas-to-write 1, and min-replicas-max-lag below your shortest ttl${confirm}`),
+    context.replicas === 0 && note(`a failover can lose the latest leases, which allows a second holder${confirm}`),
+  )
+}
+
+const idle: Check = ({ setting }) => {
+  const text = setting('timeout')
+  if (text === undefined) return unknown('timeout', ['G8'], '0, or well above your ttls')
+  if (text === '0') return finding('timeout', '0: idle connections stay')
+  return finding('timeout', `${text} s`, ['G8'], note('an idle process must reconnect before its next command: set 0'))
+}
+
+const keepAlive: Check = ({ setting }) => {
+  const what = 'tcp-keepalive'
+  const text = setting(what)
+  if (text === undefined) return unknown(what, ['G8'], '300 or less')
+  if (text !== '0') return finding(what, `${text} s`)
+  const advice = 'half-open connections pile up at the server, and firewalls drop idle ones: set it to 300'
+  return finding(what, '0: off', ['G8'], warning(advice))
+}
+
+const outputBuffer: Check = ({ setting }) => {
+  const what = 'client-output-buffer-limit'
+  const text = setting(what)
+  if (text === undefined) return unknown(what, ['G8'], 'at least 1mb for pubsub')
+  const [, hard = '0', soft = '0'] = /pubsub (\d+) (\d+)/.exec(text) ?? []
+  const isSmall = [hard, soft].map(Number).some((limit) => limit > 0 && limit < MIB)
+  const advice = 'a burst of wake-ups can disconnect a process, which delays its waiters: set pubsub 32mb 8mb 60'
+  return finding(what, `pubsub ${hard} ${soft} bytes`, ['G8'], isSmall && warning(advice))
+}

@@ -1,0 +1,73 @@
+// Checks the failover setup of Redis: the sentinels, or the Cluster.
+
+import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
+import { CliError, messageOf } from '../../exit.js'
+import { roughDuration } from '../../text.js'
+import type { Send } from './client.js'
+import { FORBIDDEN, fieldsOf, ifAllowed, linesOf, type ServerReading } from './doctor-read.js'
+
+/** A sentinel from the URL. `send` is the error if the connection failed. */
+export interface Sentinel {
+  readonly where: string
+  readonly send: Send | Error
+}
+
+/** `name` is the name under which the sentinels monitor the primary. */
+export async function sentinelFindings(sentinels: readonly Sentinel[], name: string): Promise<Finding[]> {
+  const findings: Finding[] = []
+  const seen: { where: string; fields: Map<string, string> }[] = []
+  for (const { where, send } of sentinels) {
+    try {
+      if (send instanceof Error) throw send
+      seen.push({ where, fields: fieldsOf(await send('sentinel', 'master', name)) })
+    } catch (error) {
+      const why = error instanceof CliError && error.cause instanceof Error ? error.cause.message : messageOf(error)
+      const advice = 'a sentinel that is down cannot vote in a failover: start it, or remove it from the URL'
+      findings.push({ where, ...finding('sentinel', `no answer: ${why}`, ['holdSurvives'], warning(advice)) })
+    }
+  }
+  for (const { where, fields } of seen) findings.push({ where, ...sentinelFinding(fields) })
+  const primaries = new Set(seen.map(({ fields }) => `${fields.get('ip')}:${fields.get('port')}`))
+  if (primaries.size > 1) {
+    const advice = 'the sentinels name different primaries, so two clients can hold the same key on two servers'
+    findings.push(finding('primary', [...primaries].join(', '), ['G1'], problem(advice)))
+  }
+  return findings
+}
+
+function sentinelFinding(fields: ReadonlyMap<string, string>): Omit<Finding, 'where'> {
+  const number = (name: string) => Number(fields.get(name) ?? 0)
+  const sentinels = number('num-other-sentinels') + 1
+  const quorum = number('quorum')
+  const downMs = number('down-after-milliseconds')
+  const failoverMs = number('failover-timeout')
+  const read = `quorum ${quorum} of ${sentinels}, down after ${roughDuration(downMs)}, failover-timeout ${roughDuration(failoverMs)}`
+  const flags = fields.get('flags') ?? ''
+  return finding(
+    'sentinel',
+    read,
+    ['holdSurvives'],
+    /[so]_down/.test(flags) && problem(`the sentinel considers the primary down (${flags}): check its log`),
+    sentinels < 3 && warning('failover stops working if one sentinel fails: run three, on separate machines'),
+    quorum > sentinels && problem('the quorum is greater than the number of sentinels, so there is no failover'),
+    quorum <= sentinels / 2 && note('a minority can declare the primary down, but a failover still needs a majority'),
+    downMs > 10_000 && note(`a failover takes at least ${roughDuration(downMs)}, and leases with a shorter ttl expire`),
+  )
+}
+
+/** The state of a Cluster, as one of its nodes sees it. */
+export async function clusterFindings(send: Send, reading: ServerReading): Promise<Finding[]> {
+  const touches = ['G1', 'G13']
+  const info = await ifAllowed(async () => linesOf(String(await send('cluster', 'info'))))
+  if (info === undefined) return [finding('cluster', FORBIDDEN, touches, note('cluster_state must be ok'))]
+  const state = info.get('cluster_state')
+  const read = `${state}, ${info.get('cluster_slots_ok')} of 16384 slots, ${info.get('cluster_size')} masters`
+  const isHealthy = state === 'ok' && info.get('cluster_slots_ok') === '16384'
+  const timeout = reading.setting('cluster-node-timeout')
+  const isSlow = timeout === undefined || Number(timeout) > 15_000
+  const slow = note('a failover takes longer than this, and leases with a shorter ttl expire')
+  return [
+    finding('cluster', read, touches, !isHealthy && problem('leases in unserved slots fail: check CLUSTER NODES')),
+    finding('cluster-node-timeout', timeout ? `${timeout} ms` : FORBIDDEN, ['holdSurvives'], isSlow && slow),
+  ]
+}

@@ -1,0 +1,89 @@
+// `doctor` on Redis: checks every server that stores leases, Sentinel or the Cluster, and this user's permissions.
+import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
+import { type ClockReading, readClock } from '../../doctor/clock.js'
+import type { Finding } from '../../doctor/finding.js'
+import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+import { shownHosts } from '../url.js'
+import { openRedis, type RedisConnection, type RedisTarget, type Send } from './client.js'
+import { rightsFinding } from './doctor-probe.js'
+import { ifAllowed, readServer, type ServerReading } from './doctor-read.js'
+import { findingsOfServer } from './doctor-server.js'
+import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topology.js'
+
+/** How long the keys of the permission check live if they are not deleted. */
+const PROBE_KEPT_MS = 1_000
+
+export async function doctorOfRedis(
+  connection: RedisConnection,
+  target: RedisTarget,
+  options: RedisStoreOptions,
+): Promise<Finding[]> {
+  const { replicas = 0, prefix = 'holdfast:' } = options
+  const context = { replicas, failsOver: target.at.is === 'sentinel' || target.at.is === 'cluster' }
+  const servers = await connection.servers()
+  const findings: Finding[] = []
+  const readings: ServerReading[] = []
+  for (const { where, send } of servers) {
+    const reading = await readServer(send)
+    readings.push(reading)
+    const found = [...findingsOfServer(reading, context), ...timesOf(await clockIfAllowed(send))]
+    findings.push(...(where === undefined ? found : found.map((one) => ({ where: shownHosts([where]), ...one }))))
+  }
+  const [any] = servers
+  const [reading] = readings
+  if (any === undefined || reading === undefined) return findings
+  if (target.at.is === 'cluster') findings.push(...(await clusterFindings(any.send, reading)))
+  if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
+  if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
+
+  const store = redisStore(connection.client, { prefix, retentionMs: PROBE_KEPT_MS, endedRetentionMs: PROBE_KEPT_MS })
+  try {
+    const remove = (names: readonly string[]) => Promise.all(names.map((name) => connection.send(name, 'del', name)))
+    findings.push(await rightsFinding({ store, prefix, send: any.send, replicas, remove }))
+  } finally {
+    await store.close()
+  }
+  return findings
+}
+
+/** The clock of the server, or of the first of a Cluster. */
+export async function clockOfRedis(connection: RedisConnection): Promise<ClockReading | undefined> {
+  const [first] = await connection.servers()
+  if (first === undefined) throw new Error('no server is known')
+  return clockIfAllowed(first.send)
+}
+
+const clockOf = (send: Send) =>
+  readClock(async () => {
+    const [seconds, microseconds] = (await send('time')) as [unknown, unknown]
+    return Number(seconds) * 1_000 + Number(microseconds) / 1_000
+  })
+
+/** If TIME is forbidden, the permission check reports that. */
+const clockIfAllowed = (send: Send) => ifAllowed(() => clockOf(send))
+
+const timesOf = (clock: ClockReading | undefined): Finding[] =>
+  clock === undefined ? [] : [clockFinding(clock), roundTripFinding(clock)]
+
+/** Queries each sentinel separately, since they may disagree. */
+async function askSentinels({ at, tls }: RedisTarget): Promise<Finding[]> {
+  if (at.is !== 'sentinel') return []
+  const connections: RedisConnection[] = []
+  const asked = at.hosts.map(async (host): Promise<Sentinel> => {
+    const where = shownHosts([host])
+    const { user, password } = at
+    const connection = await openRedis({ user, password, db: 0, tls, at: { is: 'server', host } })
+    connections.push(connection)
+    try {
+      await connection.ready(where)
+      return { where, send: (...command) => connection.send('', ...command) }
+    } catch (error) {
+      return { where, send: error as Error }
+    }
+  })
+  try {
+    return await sentinelFindings(await Promise.all(asked), at.name)
+  } finally {
+    for (const connection of connections) connection.close()
+  }
+}

@@ -1,0 +1,77 @@
+// The driver for ioredis.
+import type { Cluster, Redis, RedisOptions } from 'ioredis'
+import { CONNECT_MS } from '../unreachable.js'
+import { defined } from '../url.js'
+import type { Driver, RedisTarget } from './client.js'
+
+/** How long a command may take. */
+export const COMMAND_MS = 5_000
+
+/** How long a connection that does not close may delay the exit of this process. */
+const CLOSE_MS = 100
+
+/** Exponential backoff with jitter, so that the clients of a restarted server do not all reconnect at once. */
+export const reconnectMs = (attempt: number): number =>
+  Math.min(100 * 2 ** Math.min(attempt, 5), 2_000) * (0.5 + Math.random() / 2)
+
+export function ioredisClient(module: typeof import('ioredis'), target: RedisTarget): Driver {
+  const client = clientOf(module, target)
+  return {
+    client,
+    connect({ onReady, onError, onDetail }) {
+      client.once('ready', onReady)
+      client.on('error', onError).on('node error', onDetail).on('sentinelError', onDetail)
+      client.connect().catch(onDetail)
+    },
+    failFast() {
+      client.options.enableOfflineQueue = false
+      client.once('ready', () => {
+        client.options.enableOfflineQueue = true
+      })
+    },
+    masters: () =>
+      'nodes' in client ? client.nodes('master').map(({ options: { host = '', port = 0 } }) => ({ host, port })) : [],
+    close: () => client.disconnect(),
+  }
+}
+
+function clientOf(
+  { Cluster, Redis }: typeof import('ioredis'),
+  { user, password, db, tls, at }: RedisTarget,
+): Redis | Cluster {
+  const options = {
+    lazyConnect: true,
+    // The first command gives a clearer error than the ready check. The handshake already detects a hung server.
+    enableReadyCheck: false,
+    connectTimeout: CONNECT_MS,
+    commandTimeout: COMMAND_MS,
+    disconnectTimeout: CLOSE_MS,
+    maxRetriesPerRequest: null,
+    retryStrategy: reconnectMs,
+    ...defined({ username: user, password, tls }),
+  } satisfies RedisOptions
+  switch (at.is) {
+    case 'server':
+      return new Redis({ ...options, ...at.host, db })
+    case 'socket':
+      return new Redis({ ...options, path: at.path, db })
+    case 'sentinel':
+      return new Redis({
+        ...options,
+        db,
+        sentinels: [...at.hosts],
+        name: at.name,
+        sentinelRetryStrategy: reconnectMs,
+        ...defined({ sentinelUsername: at.user, sentinelPassword: at.password }),
+        ...(tls === undefined ? {} : { enableTLSForSentinelMode: true, sentinelTLS: { ...tls } }),
+      })
+    case 'cluster':
+      return new Cluster([...at.hosts], {
+        lazyConnect: true,
+        clusterRetryStrategy: reconnectMs,
+        redisOptions: options,
+        // Skip DNS here: the socket needs the host name to verify the certificate.
+        ...(tls === undefined ? {} : { dnsLookup: (address, callback) => callback(null, address) }),
+      })
+  }
+}

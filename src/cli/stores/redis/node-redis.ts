@@ -1,0 +1,66 @@
+// The driver for node-redis, which is the package redis.
+
+import { CONNECT_MS } from '../unreachable.js'
+import { defined } from '../url.js'
+import type { Driver, RedisTarget } from './client.js'
+import { COMMAND_MS, reconnectMs } from './ioredis.js'
+
+export function nodeRedisClient(module: typeof import('redis'), target: RedisTarget): Driver {
+  const client = clientOf(module, target)
+  let isClosed = false
+  return {
+    client: client as Driver['client'],
+    connect({ onReady, onError, onDetail }) {
+      client.on('error', onError).on('client-error', ({ error }: { error: Error }) => onDetail(error))
+      // The client retries a single server itself, but gives up once all sentinels or Cluster nodes have failed.
+      const connect = (attempt: number): void => {
+        client.connect().then(onReady, (error: Error) => {
+          onError(error)
+          if (!isClosed) setTimeout(connect, reconnectMs(attempt), attempt + 1)
+        })
+      }
+      connect(0)
+    },
+    failFast() {}, // `disableOfflineQueue` has this effect already
+    masters: () => ('masters' in client ? client.masters.map(({ host, port }) => ({ host, port })) : []),
+    close() {
+      isClosed = true
+      if (client.isOpen) client.destroy()
+    },
+  }
+}
+
+function clientOf(
+  { createClient, createCluster, createSentinel }: typeof import('redis'),
+  { user, password, db, tls, at }: RedisTarget,
+) {
+  const secure = tls === undefined ? {} : { tls: true as const, ...tls }
+  const common = {
+    disableOfflineQueue: true,
+    commandOptions: { timeout: COMMAND_MS },
+    ...defined({ username: user, password }),
+  }
+  const socket = { connectTimeout: CONNECT_MS, reconnectStrategy: reconnectMs, ...secure }
+  switch (at.is) {
+    case 'server':
+      return createClient({ ...common, database: db, socket: { ...socket, ...at.host } })
+    case 'socket':
+      return createClient({ ...common, database: db, socket: { reconnectStrategy: reconnectMs, path: at.path } })
+    case 'sentinel': {
+      const { commandOptions, ...options } = common
+      const sentinel = defined({ username: at.user, password: at.password })
+      return createSentinel({
+        name: at.name,
+        sentinelRootNodes: [...at.hosts],
+        commandOptions,
+        nodeClientOptions: { ...options, database: db, socket },
+        sentinelClientOptions: { ...sentinel, socket },
+      })
+    }
+    case 'cluster':
+      return createCluster({
+        rootNodes: at.hosts.map((host) => ({ socket: { ...host } })),
+        defaults: { ...common, socket },
+      })
+  }
+}

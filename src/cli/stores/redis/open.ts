@@ -1,0 +1,128 @@
+// `redis:` and `rediss:` (TLS), each also with `+sentinel` or `+cluster`: leases in Redis.
+import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
+import { usageError } from '../../exit.js'
+import { type Open, owning } from '../scheme.js'
+import { defined, readServerUrl, type ServerUrl, shownHosts, tlsParameters, wholeParameter } from '../url.js'
+import { openRedis, type RedisTarget } from './client.js'
+import { redisRegisters } from './demo.js'
+import { clockOfRedis, doctorOfRedis } from './doctor.js'
+
+const STORE_PARAMETERS = ['prefix', 'retentionMs', 'endedRetentionMs', 'replicas', 'replicasTimeoutMs']
+const TLS_PARAMETERS = ['ca', 'cert', 'key']
+
+const PORT = 6_379
+const SENTINEL_PORT = 26_379
+
+export const open: Open = async (url) => {
+  const { target, shown, options } = readRedisUrl(url)
+  const connection = await openRedis(target)
+  const store = owning(redisStore(connection.client, options), connection.close)
+  return {
+    store,
+    shown,
+    ready: () => connection.ready(shown),
+    registers: ({ name }) => redisRegisters(connection, name),
+    doctor: () => doctorOfRedis(connection, target, options),
+    clock: () => clockOfRedis(connection),
+  }
+}
+
+/** Throws `CliError` 64 for an invalid URL. */
+export function readRedisUrl(url: string): { target: RedisTarget; shown: string; options: RedisStoreOptions } {
+  const [, secure = '', kind = ''] = /^redis(s?)(?:\+(\w+))?:/i.exec(url) ?? []
+  const tlsNames = secure === '' ? [] : TLS_PARAMETERS
+  const parameters = (...more: string[]) => [...STORE_PARAMETERS, ...tlsNames, ...more]
+  const read = kind.toLowerCase() === 'sentinel' ? readSentinel : kind === '' ? readServer : readCluster
+  return read(url, `redis${secure}`.toLowerCase(), parameters)
+}
+
+type Reader = (
+  url: string,
+  scheme: string,
+  parameters: (...more: string[]) => string[],
+) => ReturnType<typeof readRedisUrl>
+
+const readServer: Reader = (url, scheme, parameters) => {
+  const given = readServerUrl(url, {
+    example: `${scheme}://user:password@host:${PORT}/0`,
+    defaultPort: PORT,
+    hostMayBeMissing: true,
+    parameters: parameters('socket'),
+  })
+  const [host] = given.hosts
+  const { socket } = given.query
+  const db = databaseOf(given.path, given)
+  if (socket !== undefined) {
+    if (host !== undefined)
+      throw usageError(`a ${scheme}: URL names either a host or a socket: write ${scheme}://?socket=/path`)
+    if (!socket.startsWith('/')) throw usageError(`the parameter socket of the ${scheme}: URL must be an absolute path`)
+    if (scheme === 'rediss') throw usageError('a socket of this machine has no TLS: write redis://?socket=/path')
+    return asRead(given, db, { is: 'socket', path: socket }, `${scheme}:///${db}?socket=${socket}`)
+  }
+  if (host === undefined)
+    throw usageError(`the host is missing; a ${scheme}: URL looks like ${scheme}://user:password@host:${PORT}/0`)
+  return asRead(given, db, { is: 'server', host }, `${scheme}://${shownHosts([host])}/${db}`)
+}
+
+const readSentinel: Reader = (url, scheme, parameters) => {
+  const example = `${scheme}+sentinel://user:password@host:${SENTINEL_PORT},host:${SENTINEL_PORT}/NAME/0`
+  const given = readServerUrl(url, {
+    example,
+    defaultPort: SENTINEL_PORT,
+    manyHosts: true,
+    parameters: parameters('sentinelUser', 'sentinelPassword'),
+  })
+  const [name, ...rest] = given.path
+  if (name === undefined || name === '') {
+    throw usageError(
+      `after the sentinels the name under which they know the primary is missing; a ${given.scheme}: URL looks like ${example}`,
+    )
+  }
+  const { hosts, query } = given
+  const at = { is: 'sentinel', hosts, name, user: query.sentinelUser, password: query.sentinelPassword } as const
+  if (at.user !== undefined && at.password === undefined)
+    throw usageError(`the parameter sentinelUser of the ${given.scheme}: URL needs sentinelPassword beside it`)
+  const db = databaseOf(rest, given)
+  return asRead(given, db, at, `${given.scheme}://${shownHosts(hosts)}/${encodeURIComponent(name)}/${db}`)
+}
+
+const readCluster: Reader = (url, scheme, parameters) => {
+  const given = readServerUrl(url, {
+    example: `${scheme}+cluster://user:password@host:${PORT},host:${PORT}`,
+    defaultPort: PORT,
+    manyHosts: true,
+    parameters: parameters(),
+  })
+  if (given.path.length > 0 && given.path.join('/') !== '0')
+    throw usageError(`a Cluster has one database: leave out what follows the hosts in the ${given.scheme}: URL`)
+  return asRead(given, 0, { is: 'cluster', hosts: given.hosts }, `${given.scheme}://${shownHosts(given.hosts)}`)
+}
+
+function asRead(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): ReturnType<typeof readRedisUrl> {
+  const { user, password, scheme } = given
+  if (user !== undefined && password === undefined)
+    throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)
+  const tls = scheme.startsWith('rediss') ? tlsParameters(given) : undefined
+  return { target: { user, password, db, tls, at }, shown, options: storeOptions(given) }
+}
+
+function databaseOf(path: readonly string[], { scheme }: ServerUrl): number {
+  const [text = '0', ...more] = path
+  if (more.length > 0 || !/^\d{1,9}$/.test(text))
+    throw usageError(`the last part of a ${scheme}: URL is the number of a database, such as /0`)
+  return Number(text)
+}
+
+function storeOptions(given: ServerUrl): RedisStoreOptions {
+  const { scheme, query } = given
+  const { prefix } = query
+  if (prefix !== undefined && (prefix === '' || Buffer.byteLength(prefix) > 128))
+    throw usageError(`the parameter prefix of the ${scheme}: URL must have 1 to 128 bytes`)
+  return defined({
+    prefix,
+    retentionMs: wholeParameter(given, 'retentionMs'),
+    endedRetentionMs: wholeParameter(given, 'endedRetentionMs'),
+    replicas: wholeParameter(given, 'replicas'),
+    replicasTimeoutMs: wholeParameter(given, 'replicasTimeoutMs', 1),
+  })
+}

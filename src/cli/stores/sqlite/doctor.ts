@@ -1,0 +1,112 @@
+// `doctor` on SQLite: checks the version, the journal mode, this user's permissions and the file system.
+import { execFileSync } from 'node:child_process'
+import { accessSync, constants, existsSync, readFileSync, realpathSync } from 'node:fs'
+import { dirname } from 'node:path'
+import { type SqliteDatabaseClass, sqliteCanLoseWrites } from '../../../stores/sqlite/index.js'
+import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
+
+/** `isEmpty`: the file is missing or has no tables. */
+export function doctorOfSqlite(path: string, isEmpty: boolean, Database: SqliteDatabaseClass): Finding[] {
+  // Opening a missing file would create it.
+  const database = new Database(isEmpty ? ':memory:' : path)
+  try {
+    const read = (sql: string) => String(Object.values((database.prepare(sql).get() ?? {}) as object)[0])
+    const version = read('select sqlite_version()')
+    if (isEmpty) {
+      const file = finding('file', existsSync(path) ? 'empty' : 'not there yet', [], note('the first run prepares it'))
+      return [versionFinding(version), file, ...(existsSync(dirname(path)) ? [fileSystemFinding(path)] : [])]
+    }
+    const advice = 'a power cut can lose the latest leases, but also stops their holders; a killed process loses none'
+    return [
+      versionFinding(version, lastVersion(path)),
+      journalFinding(read('pragma journal_mode')),
+      finding('synchronous', 'normal', ['A3', 'holdSurvives'], note(advice)),
+      rightsFinding(path),
+      fileSystemFinding(path),
+    ]
+  } finally {
+    database.close()
+  }
+}
+
+/** The folder must be writable too, since SQLite creates its -wal and -shm files there. */
+function rightsFinding(path: string): Finding {
+  try {
+    for (const one of [path, dirname(path)]) accessSync(one, constants.W_OK)
+    return finding('rights of this user', 'as needed')
+  } catch (error) {
+    const advice = 'let this user write the file and its folder, and check that the disk is not mounted read-only'
+    return finding('rights of this user', `not enough (${(error as NodeJS.ErrnoException).code})`, [], problem(advice))
+  }
+}
+
+/** `own` is the version of this command. `last` is the one that last grew the file, usually the application's. */
+function versionFinding(own: string, last?: string): Finding {
+  const read = `SQLite ${own} here${last === undefined ? '' : `, ${last} when the file last grew`}`
+  const old = [own, last ?? own].find(sqliteCanLoseWrites)
+  if (old === undefined) return finding('version', read)
+  const advice = `SQLite ${old} can lose committed writes when several processes use one database. Holdfast protects this file, but not the application's own: use a driver with SQLite 3.51.3 or newer`
+  return finding('version', read, ['G7'], warning(advice))
+}
+
+const READ_VERSION = `
+  const [bytes, file] = [Buffer.alloc(4), fs.openSync(process.argv[1])]
+  fs.readSync(file, bytes, 0, 4, 96)
+  console.log(bytes.readUInt32BE())`
+
+/**
+ * Reads from the file's header which SQLite version last wrote its first page, as a number such as 3051003. A child
+ * process does it, because closing a file drops all POSIX locks that the process has on it.
+ */
+function lastVersion(path: string): string {
+  const number = Number(execFileSync(process.execPath, ['-e', READ_VERSION, '--', path], { encoding: 'utf8' }))
+  return [Math.floor(number / 1_000_000), Math.floor(number / 1_000) % 1_000, number % 1_000].join('.')
+}
+
+function journalFinding(journal: string): Finding {
+  const advice = 'another program has changed it from wal: restart all processes that use the file'
+  return finding('journal mode', journal, ['G1'], journal !== 'wal' && warning(advice))
+}
+
+/** File systems with unreliable locks, or shared with other machines. */
+const REMOTE =
+  /^(nfs|cifs|smb|9p|ceph|glusterfs|fuse\.(sshfs|glusterfs|s3fs|rclone|ceph)|afs|lustre|ocfs2|gfs2|vboxsf|virtiofs|prl_fs)/
+
+function fileSystemFinding(path: string): Finding {
+  const type = fileSystemOf(dirname(path))
+  return finding(
+    'file system',
+    type ?? 'unknown on this platform',
+    ['G1', 'A3'],
+    type === undefined && note('it must be a local disk'),
+    REMOTE.test(type ?? '') &&
+      problem('a network file system allows two holders at once: move the file to a local disk'),
+    (type === 'tmpfs' || type === 'ramfs') && note('a reboot deletes the file; tokens keep rising, based on the clock'),
+  )
+}
+
+/** Returns the file system type of a folder, which is that of the longest matching mount point. Linux only. */
+export function fileSystemOf(folder: string, mounts = mountInfo()): string | undefined {
+  if (mounts === undefined) return undefined
+  const real = realpathSync(folder)
+  let found: { point: string; type: string } | undefined
+  for (const line of mounts.split('\n')) {
+    const [before = '', after = ''] = line.split(' - ')
+    const point = before
+      .split(' ')[4]
+      ?.replaceAll(/\\([0-7]{3})/g, (_, code: string) => String.fromCharCode(Number.parseInt(code, 8)))
+    if (point === undefined) continue
+    const holds = real === point || real.startsWith(point.endsWith('/') ? point : `${point}/`)
+    // A later mount hides an earlier one on the same point.
+    if (holds && point.length >= (found?.point.length ?? 0)) found = { point, type: after.split(' ')[0] ?? '' }
+  }
+  return found?.type
+}
+
+function mountInfo(): string | undefined {
+  try {
+    return readFileSync('/proc/self/mountinfo', 'utf8')
+  } catch {
+    return undefined
+  }
+}

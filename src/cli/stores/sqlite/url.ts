@@ -1,0 +1,51 @@
+// Converts between file paths and `sqlite:` URLs, and locates the default store.
+import { homedir, userInfo } from 'node:os'
+import { isAbsolute, join, resolve } from 'node:path'
+import { CliError, EXIT, usageError } from '../../exit.js'
+import { decoded } from '../url.js'
+
+/** Returns the absolute path in a `sqlite:` URL. Throws `CliError` 64 for an invalid URL. */
+export function sqlitePath(url: string): string {
+  const text = url.slice('sqlite:'.length)
+  if (/[?#]/.test(text)) throw usageError('a sqlite: URL takes no "?" or "#"; in a file name write them as %3F and %23')
+  if (text === '') throw usageError('a sqlite: URL needs the path of a file, as in sqlite:./leases.db')
+  const path = decoded(text.startsWith('///') ? text.slice(2) : text, 'the sqlite: URL')
+  if (path.startsWith('//'))
+    throw usageError('a sqlite: URL names no host: write sqlite:/absolute/path or sqlite:./relative/path')
+  if (path === ':memory:') throw usageError('sqlite::memory: would be seen by this process alone; name a file')
+  if (path === '~' || path.startsWith('~/')) return join(home(), path.slice(1))
+  return resolve(path)
+}
+
+/** The inverse of `sqlitePath`. */
+export const sqliteUrl = (path: string): string =>
+  `sqlite:${encodeURI(path).replaceAll('#', '%23').replaceAll('?', '%3F')}`
+
+/** The path of the default store, in the platform's directory for the state of a user. */
+export function defaultPath(env: NodeJS.ProcessEnv = process.env): string {
+  return join(stateDirectory(env), 'holdfast', 'leases.db')
+}
+
+function stateDirectory(env: NodeJS.ProcessEnv): string {
+  if (process.platform === 'win32') return env.LOCALAPPDATA ?? join(home(), 'AppData', 'Local')
+  if (process.platform === 'darwin') return join(home(), 'Library', 'Application Support')
+  const named = env.XDG_STATE_HOME
+  // The XDG base directory specification says to ignore a relative path.
+  return named !== undefined && isAbsolute(named) ? named : join(home(), '.local', 'state')
+}
+
+/** An empty HOME is ignored: it would give a relative path, and so a different store in each working directory. */
+export function homeDirectory(): string | undefined {
+  try {
+    return homedir() || userInfo().homedir
+  } catch {
+    return undefined // users of containers often have no entry in /etc/passwd
+  }
+}
+
+function home(): string {
+  const directory = homeDirectory()
+  if (directory !== undefined) return directory
+  const message = 'this user has no home directory for leases: name a store with --store or HOLDFAST_STORE'
+  throw new CliError(EXIT.unavailable, message)
+}

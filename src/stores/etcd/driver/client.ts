@@ -1,0 +1,77 @@
+// How to reach etcd: the options that the store and the fence share, and their checks.
+import { InvalidArgumentError } from '../../../core/errors.js'
+
+/** The part of `fetch` that the store uses. Pass your own to configure TLS. */
+export type EtcdFetch = (
+  url: string,
+  init: {
+    readonly method: 'POST'
+    readonly headers: Record<string, string>
+    readonly body: string
+    readonly signal: AbortSignal
+  },
+) => Promise<{
+  readonly status: number
+  text(): Promise<string>
+  readonly body: AsyncIterable<Uint8Array> | ReadableStream<Uint8Array> | null
+}>
+
+/** How to reach etcd. */
+export interface EtcdConnection {
+  /**
+   * The client URLs of the members, such as `http://10.0.0.1:2379`. They are tried in turn. Behind a proxy, include its
+   * path: `https://proxy.example/etcd`.
+   */
+  readonly endpoints: readonly string[]
+  /**
+   * Default: the platform's. For client certificates, pass a `fetch` with its own dispatcher or agent. It must not
+   * retry requests, or a fenced transaction could run twice.
+   */
+  readonly fetch?: EtcdFetch
+  readonly user?: string
+  readonly password?: string
+}
+
+/** The options as requests use them. */
+export interface Connection {
+  /** The URL of the API at each endpoint. */
+  readonly urls: readonly string[]
+  readonly fetch: EtcdFetch
+  readonly login: { readonly name: string; readonly password: string | undefined } | undefined
+}
+
+/** Throws InvalidArgumentError for invalid options. */
+export function checkConnection({ endpoints, fetch: own, user, password }: EtcdConnection): Connection {
+  if (own !== undefined && typeof own !== 'function') {
+    throw new InvalidArgumentError('fetch', own, 'must be a function like the fetch of the platform')
+  }
+  if ((user === undefined) !== (password === undefined)) {
+    throw new InvalidArgumentError('user', user, 'and password go together: give both, or none')
+  }
+  if (user !== undefined && (typeof user !== 'string' || user === '')) {
+    throw new InvalidArgumentError('user', user, 'must be a non-empty string')
+  }
+  if (password !== undefined && typeof password !== 'string') {
+    throw new InvalidArgumentError('password', typeof password, 'must be a string')
+  }
+  return {
+    urls: urlsOf(endpoints),
+    fetch: own ?? ((url, init) => fetch(url, init)),
+    login: user === undefined ? undefined : { name: user, password },
+  }
+}
+
+/** The API is below `/v3`, unless the endpoint itself ends with a version. */
+function urlsOf(endpoints: unknown): readonly string[] {
+  const expected = 'must be a list of the client URLs of the members, such as ["http://127.0.0.1:2379"]'
+  if (!Array.isArray(endpoints) || endpoints.length === 0) {
+    throw new InvalidArgumentError('endpoints', endpoints, expected)
+  }
+  return endpoints.map((endpoint: unknown) => {
+    if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(endpoint) || !URL.canParse(endpoint)) {
+      throw new InvalidArgumentError('endpoints', endpoint, `${expected}, without a user and without a query`)
+    }
+    const base = endpoint.replace(/\/+$/, '')
+    return /\/v3(alpha|beta)?$/.test(base) ? base : `${base}/v3`
+  })
+}

@@ -1,0 +1,277 @@
+// Sends requests to etcd's JSON gateway, each with a timeout. Requests go to one endpoint until it fails, then to the
+// next. A write is resent only if it was certainly not applied.
+
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import { closedError } from '../../shared/common.js'
+import { SharedCall } from '../leases/shared-call.js'
+import { type Connection, checkConnection, type EtcdConnection } from './client.js'
+import { broken, EtcdError, nothingDone, refused, SetupError } from './failure.js'
+import { type Header, parsed } from './wire.js'
+
+/** The deadline and the abort signal of an operation. */
+export interface Limits {
+  readonly untilMonoMs: number
+  readonly signal: AbortSignal | undefined
+}
+
+/** The default timeout. */
+const TIMEOUT_MS = 5_000
+/**
+ * A starting server or a reloading proxy can look misconfigured for a moment. A SetupError therefore becomes permanent
+ * only after every endpoint has failed with one for this long.
+ */
+const SETUP_MS = 15_000
+
+export class Gateway {
+  readonly #connection: Connection
+  readonly #clock: Clock
+  readonly #closing = new AbortController()
+  /** Aborts each request in flight. A single signal would get a listener per request, and Node would warn. */
+  readonly #open = new Set<() => void>()
+  /** For each endpoint that keeps failing with SetupError, the times of the first and the latest failure. */
+  readonly #unusable = new Map<string, { readonly sinceMs: number; readonly latestMs: number }>()
+  #current = 0
+  #raftTerm: string | undefined
+  #token: SharedCall<string> | undefined
+
+  constructor(connection: EtcdConnection, clock: Clock) {
+    this.#connection = checkConnection(connection)
+    this.#clock = clock
+  }
+
+  limits(call: CallOptions | undefined): Limits {
+    // The client creates signals lazily in a getter. Only a plain property is read, to avoid that cost.
+    const signal = call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
+    return { untilMonoMs: this.#clock.monoMs() + (call?.timeoutMs ?? TIMEOUT_MS), signal }
+  }
+
+  /** Starts a call that other operations may join. It gets at least the default timeout. */
+  sharedCall<Value>(limits: Limits, work: (limits: Limits) => Promise<Value>): SharedCall<Value> {
+    const untilMonoMs = Math.max(limits.untilMonoMs, this.#clock.monoMs() + TIMEOUT_MS)
+    return new SharedCall(work({ untilMonoMs, signal: undefined }))
+  }
+
+  /** Waits for a shared call. It only prepares the caller's operation, so a failure has the outcome `none`. */
+  async outcomeOf<Value>(what: string, sharedCall: SharedCall<Value>, limits: Limits): Promise<Value> {
+    const { endpoint } = this
+    const late = () => (limits.signal?.aborted === true ? givenUp(what) : this.late(endpoint, what))
+    try {
+      return await sharedCall.within(limits, this.#clock, late)
+    } catch (error) {
+      throw nothingDone(error)
+    }
+  }
+
+  get hasUser(): boolean {
+    return this.#connection.login !== undefined
+  }
+
+  get closed(): boolean {
+    return this.#closing.signal.aborted
+  }
+
+  close(): void {
+    this.#closing.abort()
+    for (const end of this.#open) end()
+  }
+
+  /** The raft term of the latest response. It changes with the leader. */
+  get raftTerm(): string | undefined {
+    return this.#raftTerm
+  }
+
+  /** The URL of the API at the endpoint that is asked next. */
+  get endpoint(): string {
+    const { urls } = this.#connection
+    return urls[this.#current % urls.length] as string
+  }
+
+  /** Sends a request and parses the response. Throws StoreError. */
+  async ask<Answer>(what: string, path: string, message: unknown, limits: Limits): Promise<Answer> {
+    return this.parse(await this.text(what, path, JSON.stringify(message), limits), what)
+  }
+
+  /** Like `ask`, for a read-only request. It is retried once if the response is lost. */
+  async read<Answer>(what: string, path: string, message: unknown, limits: Limits): Promise<Answer> {
+    try {
+      return await this.ask(what, path, message, limits)
+    } catch (error) {
+      if (!(error instanceof StoreError) || error.outcome === 'none' || !this.#hasTime(limits)) throw error
+      return await this.ask(what, path, message, limits)
+    }
+  }
+
+  /** Parses a response and notes its raft term. */
+  parse<Answer>(text: string, what: string): Answer {
+    const answer = parsed<Answer & { readonly header?: Header }>(text, what)
+    this.#raftTerm = answer?.header?.raft_term ?? this.#raftTerm
+    return answer
+  }
+
+  /** Returns the body of the response. Tries each endpoint until one accepts the request. */
+  async text(what: string, path: string, body: string, limits: Limits): Promise<string> {
+    for (let left = this.#connection.urls.length - 1; ; left--) {
+      try {
+        return await this.once(what, path, body, limits)
+      } catch (error) {
+        const isUnsent = error instanceof StoreError && error.outcome === 'none' && !(error instanceof EtcdError)
+        if (!isUnsent || left === 0 || !this.#hasTime(limits)) throw error
+      }
+    }
+  }
+
+  /** Like `text`, with one endpoint. If the auth token is refused, logs in and resends the request. */
+  async once(what: string, path: string, body: string, limits: Limits): Promise<string> {
+    const token = await this.#login(limits)
+    try {
+      return await this.#send(what, path, body, limits, token)
+    } catch (error) {
+      if (token === undefined || !isTokenRefused(error)) throw error
+      return await this.#send(what, path, body, limits, await this.#login(limits))
+    }
+  }
+
+  /** Switches to the next endpoint and returns the error for a timeout. */
+  late(endpoint: string, what: string, cause?: unknown): StoreError {
+    this.#failOver(endpoint)
+    return new StoreError(`etcd at ${endpoint} did not answer ${what} in time`, { outcome: 'unknown', cause })
+  }
+
+  /** A stream of JSON answers, one a line, until it ends or `signal` aborts. Throws StoreError. */
+  async *stream(what: string, path: string, body: string, signal: AbortSignal): AsyncGenerator<unknown> {
+    const token = await this.#login(this.limits(undefined))
+    const { endpoint } = this
+    const headers = { ...headersFor(token), 'grpc-metadata-hasleader': 'true' }
+    const ending = new AbortController()
+    const end = () => ending.abort()
+    if (signal.aborted || this.closed) end()
+    signal.addEventListener('abort', end, { once: true })
+    this.#open.add(end)
+    try {
+      const init = { method: 'POST', headers, body, signal: ending.signal } as const
+      const response = await this.#connection.fetch(endpoint + path, init)
+      if (response.status !== 200) throw refused(await response.text(), response.status, what, endpoint)
+      const decoder = new TextDecoder()
+      let rest = ''
+      for await (const chunk of (response.body ?? []) as AsyncIterable<Uint8Array>) {
+        rest += decoder.decode(chunk, { stream: true })
+        const lines = rest.split('\n')
+        rest = lines.pop() ?? ''
+        for (const line of lines) if (line !== '') yield JSON.parse(line)
+      }
+    } catch (error) {
+      if (ending.signal.aborted) return
+      this.#failOver(endpoint)
+      const failure = broken(error, what, endpoint)
+      this.#forget(token, failure)
+      throw failure
+    } finally {
+      signal.removeEventListener('abort', end)
+      this.#open.delete(end)
+    }
+  }
+
+  async #send(what: string, path: string, body: string, limits: Limits, token: string | undefined): Promise<string> {
+    if (this.closed) throw closedError('etcd')
+    if (!this.#hasTime(limits)) throw givenUp(what)
+    const ending = new AbortController()
+    const end = () => ending.abort()
+    const timer = this.#clock.setTimer(limits.untilMonoMs - this.#clock.monoMs(), end)
+    limits.signal?.addEventListener('abort', end, { once: true })
+    this.#open.add(end)
+    const { endpoint } = this
+    try {
+      const init = { method: 'POST', headers: headersFor(token), body, signal: ending.signal } as const
+      const response = await this.#connection.fetch(endpoint + path, init)
+      const text = await response.text()
+      if (response.status !== 200) throw refused(text, response.status, what, endpoint)
+      this.#unusable.delete(endpoint)
+      return text
+    } catch (error) {
+      const isAnswer = error instanceof EtcdError
+      if (ending.signal.aborted && !isAnswer) throw this.late(endpoint, what, error)
+      if (!isAnswer || /leader|timed out|learner|stopped/.test(error.said)) this.#failOver(endpoint)
+      const failure = broken(error, what, endpoint)
+      this.#forget(token, failure)
+      throw this.#escalate(endpoint, failure)
+    } finally {
+      timer.cancel()
+      limits.signal?.removeEventListener('abort', end)
+      this.#open.delete(end)
+    }
+  }
+
+  /** Switches to the next endpoint, unless another request has already done so. */
+  #failOver(failed: string): void {
+    if (failed === this.endpoint) this.#current++
+  }
+
+  #hasTime({ untilMonoMs, signal }: Limits): boolean {
+    return !this.closed && this.#clock.monoMs() < untilMonoMs && signal?.aborted !== true
+  }
+
+  /** Makes a SetupError permanent after SETUP_MS. */
+  #escalate(endpoint: string, error: Error): Error {
+    if (!(error instanceof SetupError)) {
+      if (error instanceof EtcdError) this.#unusable.delete(endpoint)
+      return error
+    }
+    const nowMs = this.#clock.monoMs()
+    const before = this.#unusable.get(endpoint)
+    const sinceMs = before === undefined || nowMs - before.latestMs > SETUP_MS ? nowMs : before.sinceMs
+    this.#unusable.set(endpoint, { sinceMs, latestMs: nowMs })
+    const isPermanent = this.#connection.urls.every((url) => {
+      const found = this.#unusable.get(url)
+      return found !== undefined && nowMs - found.sinceMs >= SETUP_MS
+    })
+    return isPermanent
+      ? new SetupError(error.message, { outcome: error.outcome, permanent: true, cause: error })
+      : error
+  }
+
+  /** The token of the user, which all requests share; undefined without a user. */
+  async #login(limits: Limits): Promise<string | undefined> {
+    if (!this.hasUser) return undefined
+    if (this.#token === undefined || this.#token.isOver)
+      this.#token = this.sharedCall(limits, (all) => this.#authenticate(all))
+    const token = this.#token
+    return token.value ?? (await this.outcomeOf('the authentication', token, limits))
+  }
+
+  /** Returns an empty token if authentication is disabled, since etcd then refuses every token. */
+  async #authenticate(limits: Limits): Promise<string> {
+    const what = 'the authentication'
+    const body = JSON.stringify(this.#connection.login)
+    try {
+      const text = await this.#send(what, '/auth/authenticate', body, limits, undefined)
+      return parsed<{ token: string }>(text, what).token
+    } catch (error) {
+      if (error instanceof EtcdError && /authentication is not enabled/.test(error.said)) return ''
+      throw error
+    }
+  }
+
+  /**
+   * Drops the auth token if it may have caused the failure, unless another request has already replaced it. A broken
+   * connection counts: some builds of etcd, such as 3.4.23, close the connection when the token has expired.
+   */
+  #forget(token: string | undefined, error: unknown): void {
+    const isBroken = error instanceof StoreError && !(error instanceof EtcdError) && error.outcome === 'unknown'
+    if (token !== undefined && this.#token?.value === token && (isBroken || isTokenRefused(error)))
+      this.#token = undefined
+  }
+}
+
+/** etcd returns these errors before it applies anything. Every change of a user or role invalidates older JWTs. */
+const isTokenRefused = (error: unknown): boolean =>
+  error instanceof EtcdError && /invalid auth token|user name is empty|revision of auth store is old/.test(error.said)
+
+/** Without `accept`, which not every `fetch` sends, etcd would take the name in its own certificate for the user. */
+const headersFor = (token: string | undefined): Record<string, string> => ({
+  accept: 'application/json',
+  ...(token === undefined || token === '' ? {} : { authorization: token }),
+})
+
+const givenUp = (what: string) => new EtcdError(`${what} was not sent: the caller gave up before`, 'given up', 'none')

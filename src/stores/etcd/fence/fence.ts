@@ -1,0 +1,172 @@
+// Fences the application's writes to etcd: one transaction checks the token and writes (G7). The admitted token is
+// stored as text of fixed width, because etcd compares values as bytes.
+
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
+import { checkKey } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.js'
+import type { Grant } from '../../../protocol/contract.js'
+import type { EtcdConnection } from '../driver/client.js'
+import { Gateway } from '../driver/gateway.js'
+import {
+  type Compare,
+  decode,
+  del,
+  encode,
+  get,
+  hasValue,
+  isAbsent,
+  isModifiedAt,
+  nested,
+  type Op,
+  put,
+  type TxnAnswer,
+} from '../driver/wire.js'
+import { asHeld, run } from '../leases/key.js'
+import { namesOf } from '../leases/names.js'
+
+/** Options of `etcdFence`. */
+export interface EtcdFenceOptions extends EtcdConnection {
+  /** The prefix of the fence's own keys. Default `holdfast-fence/`. */
+  readonly prefix?: string
+  /** The `prefix` of the lease store, for `whileHeld`. Default `holdfast/`. */
+  readonly leases?: string
+  /** For timeouts. Default: this machine's. */
+  readonly clock?: Clock
+}
+
+/** A transaction as etcd's JSON gateway takes it: keys and values are base64. */
+export interface EtcdTransaction {
+  readonly compare?: readonly Readonly<Record<string, string>>[]
+  readonly success?: readonly Readonly<Record<string, unknown>>[]
+  readonly failure?: readonly Readonly<Record<string, unknown>>[]
+}
+
+/** The result of the application's transaction. */
+export interface EtcdTransactionAnswer {
+  readonly succeeded: boolean
+  readonly responses: readonly unknown[]
+}
+
+/** A fence in an application's etcd. */
+export interface EtcdFence {
+  /**
+   * Sets a key. Rejects with StaleTokenError if the fence has admitted a bigger token, or the same token of another
+   * claim (G7).
+   */
+  put(grant: Grant, key: string, value: string, options?: AdmitOptions): Promise<void>
+  /** Deletes a key, if the grant is admitted (G7). Rejects with StaleTokenError as `put` does. */
+  delete(grant: Grant, key: string, options?: AdmitOptions): Promise<void>
+  /** Checks the grant and runs your transaction in one step (G7). Rejects with StaleTokenError as `put` does. */
+  transaction(grant: Grant, txn: EtcdTransaction, options?: AdmitOptions): Promise<EtcdTransactionAnswer>
+  /** Builds the request body for `/v3/kv/txn`, if you send the transaction yourself. Pass the response to `verify`. */
+  statement(grant: Grant, txn: EtcdTransaction, options?: AdmitOptions): EtcdTransaction
+  /** Reads the response to `statement`. Throws StaleTokenError if the grant was refused (G7). */
+  verify(grant: Grant, answer: unknown, options?: AdmitOptions): EtcdTransactionAnswer
+  /**
+   * Comparisons that succeed only while the grant holds its key (G1), for a transaction in the cluster that stores the
+   * lease. They record no token, so use them with `transaction`, or in every writer.
+   */
+  whileHeld(grant: Grant): readonly Readonly<Record<string, string>>[]
+}
+
+function checkTransaction(txn: unknown): void {
+  const parts = typeof txn === 'object' && txn !== null ? (txn as Record<string, unknown>) : undefined
+  if (
+    parts !== undefined &&
+    ['compare', 'success', 'failure'].every((of) => parts[of] === undefined || Array.isArray(parts[of]))
+  )
+    return
+  throw new InvalidArgumentError('txn', txn, 'must be a transaction of the JSON gateway: { compare, success, failure }')
+}
+
+/** As many digits as the biggest token has. */
+const DIGITS = 16
+const fixed = (token: number) => String(token).padStart(DIGITS, '0')
+
+/**
+ * Creates a fence for the application's data in etcd.
+ *
+ * Throws InvalidArgumentError for invalid options.
+ *
+ * @example
+ * ```ts
+ * const fence = etcdFence({ endpoints: process.env.ETCD_ENDPOINTS?.split(',') ?? [] })
+ * await leases.hold('config', async ({ grant }) => {
+ *   await fence.put(grant, 'config/current', 'blue') // rejects with StaleTokenError when a later holder has written
+ * })
+ * ```
+ */
+export function etcdFence(options: EtcdFenceOptions): EtcdFence {
+  checkOptions(options, ['endpoints', 'fetch', 'user', 'password', 'prefix', 'leases', 'clock'])
+  const { prefix = 'holdfast-fence/', leases = 'holdfast/', clock = systemClock } = options
+  checkKey('prefix', prefix, 128)
+  checkKey('leases', leases, 128)
+  const gateway = new Gateway(options, clock)
+
+  function statement(grant: Grant, txn: EtcdTransaction, admit?: AdmitOptions): EtcdTransaction {
+    checkGrant(grant)
+    checkTransaction(txn)
+    const key = encode(prefix + resourceOf(grant, admit))
+    const mine = `${fixed(grant.token)}:${grant.claim}`
+    const own = nested(txn as { compare?: readonly Compare[]; success?: readonly Op[]; failure?: readonly Op[] })
+    // The grant is admitted if the stored token is smaller, is its own, or is missing. They are tested in that order.
+    const first = { compare: [isAbsent({ key })], success: [put(key, mine), own], failure: [get({ key })] }
+    const again = { compare: [hasValue(key, mine)], success: [own], failure: [nested(first)] }
+    const smaller: Compare = { key, target: 'VALUE', result: 'LESS', value: encode(fixed(grant.token)) }
+    return { compare: [smaller], success: [put(key, mine), own], failure: [nested(again)] }
+  }
+
+  function verify(grant: Grant, answer: unknown, admit?: AdmitOptions): EtcdTransactionAnswer {
+    checkGrant(grant)
+    const outer = answer as TxnAnswer | null | undefined
+    const again = outer?.responses?.[0]?.response_txn
+    const first = again?.responses?.[0]?.response_txn
+    let own: TxnAnswer | undefined
+    if (outer?.succeeded === true) own = outer.responses?.[1]?.response_txn
+    else if (again?.succeeded === true) own = first
+    else if (first?.succeeded === true) own = first.responses?.[1]?.response_txn
+    else {
+      const admitted = decode(first?.responses?.[0]?.response_range?.kvs?.[0]?.value)
+      if (admitted !== '')
+        throw new StaleTokenError(resourceOf(grant, admit), grant.token, Number(admitted.slice(0, DIGITS)))
+    }
+    if (own === undefined)
+      throw new InvalidArgumentError(
+        'answer',
+        answer,
+        'must be what etcd answers to the statement, as JSON: only that shows whether the grant was admitted',
+      )
+    return { succeeded: own.succeeded === true, responses: own.responses ?? [] }
+  }
+
+  async function transaction(grant: Grant, txn: EtcdTransaction, admit?: AdmitOptions): Promise<EtcdTransactionAnswer> {
+    const body = statement(grant, txn, admit)
+    const limits = gateway.limits(undefined)
+    return verify(grant, await run(gateway, 'a fenced write', body as Parameters<typeof run>[2], limits), admit)
+  }
+
+  return {
+    async put(grant, key, value, admit) {
+      checkKey('key', key)
+      if (typeof value !== 'string') throw new InvalidArgumentError('value', value, 'must be a string')
+      await transaction(grant, { success: [put(encode(key), value)] }, admit)
+    },
+
+    async delete(grant, key, admit) {
+      checkKey('key', key)
+      await transaction(grant, { success: [del({ key: encode(key) })] }, admit)
+    },
+
+    transaction,
+    statement,
+    verify,
+
+    whileHeld(grant) {
+      checkGrant(grant)
+      const { held, record } = namesOf(leases, grant.key)
+      return [hasValue(held, asHeld(grant.claim)), isModifiedAt(record, String(grant.token))]
+    },
+  }
+}

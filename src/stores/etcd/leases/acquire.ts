@@ -1,0 +1,280 @@
+// Acquires a key in etcd. An uncontended acquire is one transaction: if the key has no holder and no waiter and the
+// claim has not ended, it writes the holder's key and the record. The revision of that transaction is the token (G2).
+//
+// A refusal needs a second request to read its reason. If the key was refused before, the transaction includes that
+// read.
+import { StoreError } from '../../../core/errors.js'
+import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
+import { inDoubt, isLeaseGone } from '../driver/failure.js'
+import type { Limits } from '../driver/gateway.js'
+import {
+  type Compare,
+  del,
+  get,
+  hasValue,
+  isAbsent,
+  isCreatedAt,
+  isNoneBefore,
+  nested,
+  type Op,
+  put,
+  type TxnAnswer,
+  tokenOf,
+} from '../driver/wire.js'
+import { type Context, etcdLeaseFor, forgetClaim, retentionOf, retireLeaseOf } from './context.js'
+import { asHeld, read, type Snapshot, snapshotOf, snapshotReads, wasReleasedBy } from './key.js'
+import { type EtcdLease, isConfirmed, LONG_TTL_MS } from './lease-pool.js'
+import { type Names, namesOf } from './names.js'
+import { joinQueue, reserve } from './queue.js'
+import { releaseIfHeld } from './release.js'
+import { renewOne } from './renew.js'
+import { leave, retire } from './shared-leases.js'
+
+/** How often an acquire is tried while other clients change the key. */
+const TRIES = 20
+
+export async function acquire(context: Context, request: AcquireRequest, limits: Limits): Promise<Granted | Refused> {
+  const acquisition = new Acquisition(context, request, limits)
+  try {
+    return await acquisition.ask()
+  } catch (error) {
+    acquisition.done()
+    throw acquisition.hasWritten ? inDoubt(error) : error
+  }
+}
+
+class Acquisition {
+  /** After the first write, a failure must be reported with the outcome `unknown`. */
+  hasWritten = false
+  readonly #context: Context
+  readonly #request: AcquireRequest
+  readonly #limits: Limits
+  readonly #names: Names
+  #replaced: { replaced?: boolean } = {}
+  #etcdLease: EtcdLease | undefined
+
+  constructor(context: Context, request: AcquireRequest, limits: Limits) {
+    this.#context = context
+    this.#request = request
+    this.#limits = limits
+    this.#names = namesOf(context.prefix, request.key)
+  }
+
+  async ask(): Promise<Granted | Refused> {
+    const { claim, replaces } = this.#request
+    let snapshot: Snapshot
+    if (replaces !== undefined) {
+      const { pool } = this.#context
+      const retained = await pool.retain(retentionOf(this.#context, this.#request.ttlMs), this.#limits)
+      const answer = await this.#send(this.#handover(replaces, retained.id))
+      if (answer.succeeded === true) {
+        this.#replaced = { replaced: true }
+        forgetClaim(this.#context, this.#request.key, replaces)
+        const unused = answer.responses?.[0]?.response_range?.kvs?.[0]?.lease
+        if (unused !== undefined) await pool.discard(unused, this.#limits)
+        return await this.#granted(answer)
+      }
+      snapshot = await this.#snapshotAfter(answer)
+      const result = await this.#afterHandover(snapshot, replaces)
+      if (result !== undefined) return result
+    }
+    let place = this.#context.places.get(this.#request.key, claim)
+    for (let attempt = 1; attempt <= TRIES; attempt++) {
+      const answer = await this.#send(place === undefined ? this.#first() : this.#inTurn(place))
+      const inner = place === undefined && answer.succeeded === true ? answer.responses?.[0]?.response_txn : undefined
+      if (place === undefined ? inner !== undefined && inner.succeeded !== true : answer.succeeded === true) {
+        return await this.#granted(answer)
+      }
+      snapshot = await this.#snapshotAfter(inner ?? answer)
+      this.#context.refused.set(this.#request.key, '', true)
+      const result = await this.#resultOf(snapshot)
+      if (result !== undefined) return result
+      place = this.#context.places.get(this.#request.key, claim)
+    }
+    throw new StoreError(`others changed "${this.#request.key}" ${TRIES} times at the same moment: try again later`, {
+      outcome: 'none',
+    })
+  }
+
+  /** The state of the key after a failed transaction. It is read unless the transaction has returned it. */
+  async #snapshotAfter({ responses = [], header }: TxnAnswer): Promise<Snapshot> {
+    const { claim } = this.#request
+    if (responses.length > 0) return snapshotOf(responses, header?.revision ?? '0', claim)
+    return await read(this.#context.gateway, this.#names, claim, this.#limits, 1)
+  }
+
+  /** Sends a transaction that attaches the key to an etcd lease. If that has expired, retries with a new one. */
+  async #send(txnOf: (lease: string) => { compare: Compare[]; success: Op[]; failure: Op[] }): Promise<TxnAnswer> {
+    const { key, replaces } = this.#request
+    for (let attempt = 1; ; attempt++) {
+      const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#limits))
+      this.#etcdLease = undefined // It cannot be reused while the outcome is unknown.
+      try {
+        const answer = await this.#context.batcher.ask(
+          'an acquire',
+          this.#names.held,
+          txnOf(etcdLease.id),
+          this.#limits,
+        )
+        this.#etcdLease = etcdLease
+        return answer
+      } catch (error) {
+        if (error instanceof StoreError && error.outcome === 'none' && !isLeaseGone(error)) this.#etcdLease = etcdLease
+        else retire(etcdLease)
+        if (replaces !== undefined) retireLeaseOf(this.#context, key, replaces)
+        if (!isLeaseGone(error)) throw error
+        this.#context.pool.forgetRetained()
+        if (attempt === 3) throw error
+      }
+    }
+  }
+
+  #writes(lease: string): Op[] {
+    const { claim, holder, ttlMs, meta } = this.#request
+    const atMs = this.#context.clock.wallMs()
+    const value = { claim, holder, ttlMs, atMs, ...(meta === undefined || meta === null ? {} : { meta }) }
+    return [put(this.#names.held, asHeld(claim), lease), put(this.#names.record, JSON.stringify(value))]
+  }
+
+  /**
+   * The transaction for a key without waiters. A comparison of values always fails for a missing key, so "this claim
+   * did not release the key last" is written as the failure branch of the opposite test.
+   */
+  readonly #first = () => (lease: string) => {
+    const { last, wanted, ended } = this.#names
+    const { key, claim } = this.#request
+    const compare = [isAbsent(wanted), isAbsent({ key: ended(claim) })]
+    const notLast = { compare: [hasValue(last, claim)], failure: this.#writes(lease) }
+    const failure = this.#context.refused.get(key, '') === true ? snapshotReads(this.#names, claim, 1) : []
+    return { compare, success: [nested(notLast)], failure }
+  }
+
+  /** The transaction for a queued claim. It succeeds if no waiter is ahead. */
+  readonly #inTurn = (place: string) => (lease: string) => {
+    const { held, queue, waiting, ended } = this.#names
+    const { claim } = this.#request
+    const compare = [
+      isAbsent({ key: held }),
+      isAbsent({ key: ended(claim) }),
+      isCreatedAt(waiting(claim), place),
+      isNoneBefore(queue, place),
+    ]
+    const success = [...this.#writes(lease), del({ key: waiting(claim) })]
+    return { compare, success, failure: snapshotReads(this.#names, claim, 1) }
+  }
+
+  /** The transaction that replaces one claim by the next without freeing the key. It fails if there are waiters. */
+  readonly #handover = (replaces: string, retained: string) => (lease: string) => {
+    const { held, last, queue, ended } = this.#names
+    const { claim } = this.#request
+    const compare = [hasValue(held, asHeld(replaces)), isAbsent(queue), isAbsent({ key: ended(claim) })]
+    // This read finds the etcd lease of the old claim, which may belong to another process.
+    const before = this.#request.ttlMs > LONG_TTL_MS ? [get({ key: held })] : []
+    const success = [...before, ...this.#writes(lease), put(last, replaces, retained)]
+    return { compare, success, failure: [] }
+  }
+
+  /** After a failed handover, releases the old claim. Returns undefined if an ordinary acquire must follow. */
+  async #afterHandover(snapshot: Snapshot, replaces: string): Promise<Refused | Granted | undefined> {
+    const { claim } = this.#request
+    if (snapshot.ended !== '' || snapshot.last === claim) return await this.#resultOf(snapshot)
+    if (snapshot.held?.claim === claim) {
+      this.#replaced = { replaced: snapshot.last === replaces }
+      return await this.#resultOf(snapshot)
+    }
+    const retentionMs = retentionOf(this.#context, this.#request.ttlMs)
+    const { key } = this.#request
+    const ending = releaseIfHeld(this.#context, this.#names, replaces, retentionMs, this.#limits, true)
+    const other = await ending.catch((error) => {
+      retireLeaseOf(this.#context, key, replaces)
+      throw error
+    })
+    if (other === undefined) this.hasWritten = true
+    forgetClaim(this.#context, key, replaces)
+    this.#replaced = { replaced: other === undefined || wasReleasedBy(other, replaces) }
+    return undefined
+  }
+
+  async #granted(answer: TxnAnswer): Promise<Granted> {
+    const { key, claim, ttlMs } = this.#request
+    const token = tokenOf(answer.header?.revision)
+    const etcdLease = this.#etcdLease
+    if (etcdLease !== undefined) this.#context.held.set(key, claim, { etcdLease, ttlMs })
+    this.#context.places.delete(key, claim)
+    this.#context.refused.delete(key, '')
+    const remainingMs = etcdLease === undefined ? ttlMs : this.#context.pool.remainingMs(etcdLease)
+    const granted: Granted = { is: 'granted', token, ttlMs: Math.max(ttlMs, remainingMs), ...this.#replaced }
+    if (etcdLease === undefined || isConfirmed(etcdLease, answer.header)) return granted
+    this.#etcdLease = undefined
+    this.hasWritten = true
+    const outcome = await renewOne(this.#context, this.#request, this.#limits)
+    if (outcome.is === 'renewed') return { ...granted, ttlMs: outcome.ttlMs }
+    throw new StoreError(`"${key}" was lost as soon as it was granted`, { outcome: 'unknown' })
+  }
+
+  /** The result of a failed transaction. Returns undefined if the acquire must be tried again. */
+  async #resultOf(snapshot: Snapshot): Promise<Granted | Refused | undefined> {
+    const { key, claim, queue } = this.#request
+    if (snapshot.ended !== '' || snapshot.last === claim) return await this.#refused(snapshot, 'ended')
+    if (snapshot.held?.claim === claim) {
+      if (snapshot.held.revoked) return await this.#refused(snapshot, 'revoked')
+      this.done()
+      const outcome = await renewOne(this.#context, this.#request, this.#limits)
+      if (outcome.is !== 'renewed') return undefined
+      return { is: 'granted', token: snapshot.grant?.token ?? 0, ttlMs: outcome.ttlMs, ...this.#replaced }
+    }
+    const head = snapshot.queue[0]
+    const place = snapshot.own?.kv.create_revision
+    if (place === undefined) this.#context.places.delete(key, claim)
+    else this.#context.places.set(key, claim, place)
+    if (snapshot.held === undefined && head === undefined) return undefined
+    if (snapshot.held === undefined && head?.claim === claim) return undefined
+    if (queue !== undefined) {
+      const joined = await joinQueue(
+        this.#context,
+        this.#names,
+        this.#request,
+        queue.pollMs,
+        snapshot.own,
+        this.#limits,
+      )
+      this.hasWritten = true
+      if (joined === 'again') return undefined
+    }
+    if (snapshot.held !== undefined) return await this.#refused(snapshot, 'held')
+    const reservedMs = await reserve(this.#context, this.#names, head, this.#limits)
+    if (reservedMs === undefined) return undefined
+    this.done()
+    return {
+      is: 'held',
+      because: 'reserved',
+      holder: head?.value.holder ?? '',
+      token: snapshot.grant?.token ?? 0,
+      remainingMs: reservedMs,
+      ...this.#replaced,
+    }
+  }
+
+  async #refused(snapshot: Snapshot, because: Refused['because']): Promise<Refused> {
+    this.done()
+    const lease = snapshot.held?.kv.lease
+    return {
+      is: 'held',
+      because,
+      holder: snapshot.held === undefined ? '' : (snapshot.grant?.value.holder ?? ''),
+      token: snapshot.grant?.token ?? 0,
+      remainingMs: lease === undefined ? 0 : await this.#context.pool.left(lease, this.#limits),
+      ...this.#replaced,
+    }
+  }
+
+  /** Returns the unused etcd lease to the pool. */
+  done(): void {
+    const { key, claim, ttlMs } = this.#request
+    if (this.#etcdLease !== undefined) {
+      leave(this.#etcdLease, key, claim)
+      this.#context.pool.recycle(this.#etcdLease, ttlMs)
+    }
+    this.#etcdLease = undefined
+  }
+}

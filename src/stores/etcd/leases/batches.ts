@@ -1,0 +1,150 @@
+// Batches transactions on different keys into one request, which costs much more than the transactions in it. They are
+// nested in an unconditional transaction, so each keeps its own conditions and response. They share a revision, which
+// is safe because tokens are compared per key.
+//
+// While a request is in flight, a batch is collected until the end of the event loop's turn; otherwise for a microtask.
+import type { Clock, Timer } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { EtcdError } from '../driver/failure.js'
+import type { Gateway, Limits } from '../driver/gateway.js'
+import { del, encode, nested, type Op, type Txn, type TxnAnswer } from '../driver/wire.js'
+import { run, TXN } from './key.js'
+
+/** The largest batch. With small batches the server works on one while this process builds the next. */
+const BATCH_MAX = 32
+
+/** The server's --max-txn-ops limits the size of the batch plus the operations of its largest member. */
+const TOO_MANY = /too many operations/
+const TOO_MUCH = /too many operations|too large|larger than max/
+
+interface Member {
+  readonly what: string
+  readonly key: string
+  readonly txn: Txn
+  readonly limits: Limits
+  resolve(answer: TxnAnswer): void
+  reject(error: unknown): void
+}
+
+export class TxnBatcher {
+  readonly #gateway: Gateway
+  readonly #clock: Clock
+  readonly #rights: readonly Op[]
+  #inFlight = 0
+  #waiting: Member[] = []
+  #sizeMax = BATCH_MAX
+
+  constructor(gateway: Gateway, clock: Clock, prefix: string) {
+    this.#gateway = gateway
+    this.#clock = clock
+    // Many versions of etcd skip permission checks in nested transactions (GHSA-rfx7-8w68-q57q). Deleting a nonexistent
+    // key in the outer transaction forces a check.
+    this.#rights = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
+  }
+
+  /** Runs a transaction that touches only `key`. It succeeds or fails as if it had been sent alone. */
+  ask(what: string, key: string, txn: Txn, limits: Limits): Promise<TxnAnswer> {
+    if (limits.signal !== undefined) return this.#counted(run(this.#gateway, what, txn, limits))
+    return new Promise((resolve, reject) => {
+      if (this.#waiting.push({ what, key, txn, limits, resolve, reject }) > 1) return
+      if (this.#inFlight === 0) queueMicrotask(this.#flush)
+      else atEndOfTurn(this.#flush)
+    })
+  }
+
+  readonly #flush = (): void => {
+    let waiting = this.#waiting
+    this.#waiting = []
+    const nowMonoMs = this.#clock.monoMs()
+    while (waiting.length > 0) {
+      const batch: Member[] = []
+      const left: Member[] = []
+      const keys = new Set<string>()
+      for (const member of waiting) {
+        if (member.limits.untilMonoMs <= nowMonoMs) void this.#sendAlone(member)
+        else if (batch.length === this.#sizeMax || keys.has(member.key)) left.push(member)
+        else batch.push(member)
+        keys.add(member.key)
+      }
+      void this.#counted(this.#send(batch))
+      waiting = left
+    }
+  }
+
+  async #send(batch: readonly Member[]): Promise<void> {
+    const [first] = batch
+    if (first === undefined) return
+    if (batch.length === 1) return await this.#sendAlone(first)
+    const what = batch.every((member) => member.what === first.what) ? first.what : 'a transaction'
+    const open = new Set(batch)
+    const untilMonoMs = batch.reduce((latest, { limits }) => Math.max(latest, limits.untilMonoMs), 0)
+    const done = this.#timeOutMembers(open, untilMonoMs)
+    try {
+      const body = JSON.stringify({ success: [...batch.map(({ txn }) => nested(txn)), ...this.#rights] })
+      const text = await this.#gateway.once(what, TXN, body, { untilMonoMs, signal: undefined })
+      const { header, responses = [] } = this.#gateway.parse<TxnAnswer>(text, what)
+      for (const [i, { resolve, reject }] of batch.entries()) {
+        const answer = responses[i]?.response_txn
+        if (answer !== undefined) resolve({ ...answer, header: header ?? {} })
+        else reject(new StoreError(`etcd left out the answer to ${what}`, { outcome: 'unknown' }))
+      }
+    } catch (error) {
+      done()
+      const left = [...open]
+      if (!(error instanceof StoreError) || error.outcome === 'unknown') for (const { reject } of left) reject(error)
+      else await this.#resend(left, error)
+    } finally {
+      done()
+    }
+  }
+
+  /** Resends a batch that was not applied: in halves if it was too large, otherwise one by one to isolate the error. */
+  async #resend(batch: readonly Member[], error: StoreError): Promise<void> {
+    const said = error instanceof EtcdError ? error.said : ''
+    if (!TOO_MUCH.test(said)) {
+      await Promise.all(batch.map((member) => this.#sendAlone(member)))
+      return
+    }
+    const half = Math.ceil(batch.length / 2)
+    if (TOO_MANY.test(said)) this.#sizeMax = Math.min(this.#sizeMax, half)
+    await Promise.all([this.#send(batch.slice(0, half)), this.#send(batch.slice(half))])
+  }
+
+  /** Times out the members whose deadline is earlier than that of the batch. Returns a function that cancels this. */
+  #timeOutMembers(open: Set<Member>, latestMonoMs: number): () => void {
+    const endpoint = this.#gateway.endpoint
+    let timer: Timer | undefined
+    const arm = () => {
+      const ends = [...open].map(({ limits }) => limits.untilMonoMs).filter((untilMonoMs) => untilMonoMs < latestMonoMs)
+      timer = ends.length === 0 ? undefined : this.#clock.setTimer(Math.min(...ends) - this.#clock.monoMs(), end)
+    }
+    const end = () => {
+      const nowMonoMs = this.#clock.monoMs()
+      for (const member of open) {
+        if (member.limits.untilMonoMs > nowMonoMs) continue
+        open.delete(member)
+        member.reject(this.#gateway.late(endpoint, member.what))
+      }
+      arm()
+    }
+    arm()
+    return () => timer?.cancel()
+  }
+
+  async #sendAlone({ what, txn, limits, resolve, reject }: Member): Promise<void> {
+    await run(this.#gateway, what, txn, limits).then(resolve, reject)
+  }
+
+  async #counted<Value>(work: Promise<Value>): Promise<Value> {
+    this.#inFlight++
+    try {
+      return await work
+    } finally {
+      this.#inFlight--
+    }
+  }
+}
+
+/** Runs `fn` after pending network input has been read. */
+const atEndOfTurn: (fn: () => void) => void =
+  typeof setImmediate === 'function' ? (fn) => void setImmediate(fn) : queueMicrotask

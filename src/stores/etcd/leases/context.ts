@@ -1,0 +1,88 @@
+// The state that the operations of one etcd store share. Its caches only save reads: every transaction checks its
+// conditions in etcd.
+
+import type { Clock } from '../../../core/clock.js'
+import type { Timeline } from '../../../core/timeline.js'
+import type { RenewRequest } from '../../../protocol/contract.js'
+import { BoundedMap } from '../../shared/versioned/bounded-map.js'
+import type { Gateway, Limits } from '../driver/gateway.js'
+import type { TxnBatcher } from './batches.js'
+import { type EtcdLease, type LeasePool, LONG_TTL_MS } from './lease-pool.js'
+import { leave, retire, type SharedLeases } from './shared-leases.js'
+
+export interface Context {
+  readonly gateway: Gateway
+  readonly batcher: TxnBatcher
+  readonly pool: LeasePool
+  readonly sharedLeases: SharedLeases
+  readonly prefix: string
+  readonly clock: Clock
+  /** Measures elapsed time, including the sleep of the machine. */
+  readonly timeline: Timeline
+  readonly endedRetentionMs: number
+  /** The etcd lease and the ttl of each claim that holds a key. */
+  readonly held: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
+  /** The create revision of each waiting claim's queue entry. */
+  readonly places: ClaimCache<string>
+  /** Keys whose last acquire was refused, so that the next will probably be refused too. */
+  readonly refused: ClaimCache<true>
+  /** The longest ttl requested through this store. */
+  longestTtlMs: number
+}
+
+/** An etcd lease for a key: a shared one where the claim may share. */
+export function etcdLeaseFor(
+  context: Context,
+  { key, claim, ttlMs, shares }: RenewRequest,
+  limits: Limits,
+): Promise<EtcdLease> {
+  return shares === true && ttlMs <= LONG_TTL_MS
+    ? context.sharedLeases.take(ttlMs, key, claim, limits)
+    : context.pool.take(ttlMs, limits)
+}
+
+/** Forgets a claim that has certainly ended. Returns its etcd lease, if known. */
+export function forgetClaim(
+  { held }: Context,
+  key: string,
+  claim: string,
+): { etcdLease: EtcdLease; ttlMs: number } | undefined {
+  const mine = held.get(key, claim)
+  if (mine !== undefined) leave(mine.etcdLease, key, claim)
+  held.delete(key, claim)
+  return mine
+}
+
+/** After a failed release the key may still exist, so a shared etcd lease must not keep it alive. */
+export function retireLeaseOf({ held }: Context, key: string, claim: string): void {
+  const mine = held.get(key, claim)
+  if (mine !== undefined) retire(mine.etcdLease)
+}
+
+/** Markers of ended claims take space in etcd, and no network delays a request for 12 hours. */
+const RETENTION_MS_MAX = 43_200_000
+
+/** The least time for which an ended claim is remembered: `endedRetentionMs`, or two ttls if that is longer. */
+export function retentionOf(context: Context, ttlMs = 0): number {
+  return Math.max(context.endedRetentionMs, Math.min(RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)))
+}
+
+/** Beyond this size the oldest entry is evicted. It is read from etcd when it is needed again. */
+const CACHED_MAX = 100_000
+
+/** A bounded cache with one value per key and claim. */
+export class ClaimCache<Value> {
+  readonly #values = new BoundedMap<Value>(CACHED_MAX)
+
+  get(key: string, claim: string): Value | undefined {
+    return this.#values.get(`${key}\0${claim}`)
+  }
+
+  set(key: string, claim: string, value: Value): void {
+    this.#values.set(`${key}\0${claim}`, value)
+  }
+
+  delete(key: string, claim: string): void {
+    this.#values.delete(`${key}\0${claim}`)
+  }
+}

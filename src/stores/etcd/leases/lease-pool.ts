@@ -1,0 +1,244 @@
+// Creates, reuses and keeps alive etcd leases, the server's objects that make keys expire. Automatically renewed keys
+// share one (shared-leases.ts). Any other key has its own, which returns to the pool on release.
+//
+// Remaining times are measured on the timeline, because the monotonic clock may stop while this machine sleeps (G5).
+
+import { StoreError } from '../../../core/errors.js'
+import type { Timeline } from '../../../core/timeline.js'
+import { DAY_MS } from '../../shared/common.js'
+import { nothingDone, refused } from '../driver/failure.js'
+import type { Gateway, Limits } from '../driver/gateway.js'
+import { type Header, parsed } from '../driver/wire.js'
+import type { SharedCall } from './shared-call.js'
+import type { Usage } from './shared-leases.js'
+
+/** An etcd lease, as this process knows it. */
+export interface EtcdLease {
+  readonly id: string
+  readonly seconds: number
+  /** The raft term in which it was created, or an earlier one. */
+  readonly raftTerm: string | undefined
+  /** When it was requested. All three times are instants of the timeline. */
+  readonly madeMs: number
+  /** When the last grant or keep-alive was sent and answered. The ttl started between the two. */
+  sentMs: number
+  answeredMs: number
+  /** Set if several keys share it. */
+  readonly usage?: Usage
+}
+
+/** The time of an etcd lease. */
+export interface TimeLeft {
+  readonly leftMs: number
+  /** How long it lasts after each keep-alive. */
+  readonly ttlMs: number
+}
+
+/** etcd counts in seconds: rounded up, never down. */
+export const secondsOf = (ms: number): number => Math.max(1, Math.ceil(ms / 1_000))
+
+/** Older etcd leases get no new keys. A very late duplicate of an acquire thus fails, as its etcd lease is gone. */
+export const AGE_MS_MAX = 600_000
+
+/** Extra seconds, so that an etcd lease can be reused for a while without a keep-alive. */
+export const spareSeconds = (seconds: number) => Math.min(5, Math.ceil(seconds / 10))
+
+/** Unused etcd leases are normally left to expire. Those for a longer ttl would pile up, so they are revoked. */
+export const LONG_TTL_MS = 30 * DAY_MS
+/** The most unused etcd leases that the pool keeps per ttl. */
+const IDLE_MAX = 1_024
+/** The most keep-alives in one request. */
+const ALIVE_AT_ONCE = 500
+
+export class LeasePool {
+  readonly #gateway: Gateway
+  readonly #timeline: Timeline
+  readonly #idle = new Map<number, EtcdLease[]>()
+  #retained: SharedCall<EtcdLease> | undefined
+
+  constructor(gateway: Gateway, timeline: Timeline) {
+    this.#gateway = gateway
+    this.#timeline = timeline
+  }
+
+  /** Returns an etcd lease without keys that lasts for at least `ttlMs` from now. */
+  async take(ttlMs: number, limits: Limits): Promise<EtcdLease> {
+    const seconds = secondsOf(ttlMs)
+    const idle = this.#idle.get(seconds) ?? []
+    for (let etcdLease = idle.pop(); etcdLease !== undefined; etcdLease = idle.pop()) {
+      const nowMs = this.#timeline.now()
+      const endsMs = endOf(etcdLease)
+      if (etcdLease.madeMs < nowMs - AGE_MS_MAX) continue
+      if (endsMs >= nowMs + ttlMs) return etcdLease
+      if (endsMs <= nowMs) {
+        idle.length = 0 // The remaining ones are older, so they have expired or soon will.
+        break
+      }
+      if (this.isOfThisLeader(etcdLease) && (await this.keepOne(etcdLease, limits))) return etcdLease
+    }
+    return await this.grant(seconds + spareSeconds(seconds), limits)
+  }
+
+  /** Returns an etcd lease to the pool. It must have no key, and no request in flight may attach one. */
+  recycle(etcdLease: EtcdLease, ttlMs: number): void {
+    if (etcdLease.usage !== undefined) return
+    if (ttlMs > LONG_TTL_MS) return void this.discard(etcdLease.id, this.#gateway.limits(undefined))
+    const seconds = secondsOf(ttlMs)
+    const idle = this.#idle.get(seconds)
+    if (idle === undefined) this.#idle.set(seconds, [etcdLease])
+    else if (idle.length < IDLE_MAX) idle.push(etcdLease)
+  }
+
+  /**
+   * Revokes an etcd lease that was created for a ttl above LONG_TTL_MS, if it has no keys. Such an etcd lease is neither
+   * shared nor pooled, so no process attaches a key to it later. Never rejects: a failure only leaves it to expire.
+   */
+  async discard(ID: string, limits: Limits): Promise<void> {
+    type Answer = { grantedTTL?: string; keys?: string[] }
+    const what = 'the removal of an etcd lease'
+    const seconds = secondsOf(LONG_TTL_MS)
+    try {
+      const found = await this.#gateway.read<Answer>(what, '/lease/timetolive', { ID, keys: true }, limits)
+      const isLong = Number(found.grantedTTL) > seconds + spareSeconds(seconds)
+      if (isLong && (found.keys ?? []).length === 0) await this.#gateway.ask(what, '/lease/revoke', { ID }, limits)
+    } catch {}
+  }
+
+  /** Creates an etcd lease. A failure has the outcome `none`, since an etcd lease without keys is harmless. */
+  async grant(seconds: number, limits: Limits): Promise<EtcdLease> {
+    const sentMs = this.#timeline.now()
+    const { raftTerm } = this.#gateway
+    const ask = { TTL: String(seconds) }
+    const answer = await this.#gateway
+      .ask<{ ID?: string; TTL?: string; error?: string; header?: Header }>('an etcd lease', '/lease/grant', ask, limits)
+      .catch((error) => {
+        throw nothingDone(error)
+      })
+    const granted = Number(answer.TTL ?? 0)
+    if (answer.ID === undefined || !(granted >= seconds)) {
+      throw new StoreError(`etcd granted no lease of ${seconds} s: ${answer.error ?? JSON.stringify(answer)}`, {
+        outcome: 'none',
+      })
+    }
+    const answeredMs = this.#timeline.now()
+    // The leader may have changed just before the response, so the raft term from before the request is used.
+    return {
+      id: answer.ID,
+      seconds: granted,
+      raftTerm: raftTerm ?? answer.header?.raft_term,
+      madeMs: sentMs,
+      sentMs,
+      answeredMs,
+    }
+  }
+
+  /** Whether the etcd lease was created under the latest known leader. Only then does a keep-alive count. */
+  isOfThisLeader(etcdLease: EtcdLease): boolean {
+    return etcdLease.raftTerm === this.#gateway.raftTerm
+  }
+
+  /** An upper bound of the remaining ms, in whole seconds as etcd reports it to other clients. */
+  remainingMs(etcdLease: EtcdLease): number {
+    const passedMs = this.#timeline.now() - etcdLease.answeredMs
+    return Math.max(0, Math.ceil(etcdLease.seconds - passedMs / 1_000)) * 1_000
+  }
+
+  /** Returns the etcd lease for the markers of ended claims. It lasts at least `ms`; a new one lasts twice that. */
+  async retain(ms: number, limits: Limits): Promise<EtcdLease> {
+    const known = this.#retained
+    if (known !== undefined && !known.isOver) {
+      const etcdLease = known.value ?? (await this.#gateway.outcomeOf('an etcd lease', known, limits))
+      if (endOf(etcdLease) >= this.#timeline.now() + ms) return etcdLease
+      if (this.#retained !== known) return await this.retain(ms, limits)
+    }
+    const made = this.#gateway.sharedCall(limits, (all) => this.grant(2 * secondsOf(ms), all))
+    this.#retained = made
+    return await this.#gateway.outcomeOf('an etcd lease', made, limits)
+  }
+
+  /** Makes `retain` create a new etcd lease, after the current one turned out to be gone. */
+  forgetRetained(): void {
+    this.#retained = undefined
+  }
+
+  /**
+   * Sends keep-alives, many per request, and returns the new ttl of each id in seconds (0 if expired). Go's HTTP server
+   * may stop reading a body once it begins to respond, so unanswered ids are sent again.
+   */
+  async keepAlive(ids: readonly string[], limits: Limits): Promise<Map<string, number>> {
+    const alive = new Map<string, number>()
+    let open = [...ids]
+    for (let idle = 0; open.length > 0; ) {
+      const some = open.slice(0, ALIVE_AT_ONCE)
+      const body = some.map((ID) => JSON.stringify({ ID })).join('\n')
+      const text = await this.#gateway.text('a keep-alive', '/lease/keepalive', body, limits)
+      for (const line of text.split('\n')) {
+        if (line === '') continue
+        const { result, error } = parsed<{ result?: { ID?: string; TTL?: string }; error?: unknown }>(
+          line,
+          'a keep-alive',
+        )
+        if (error !== undefined) throw refused(JSON.stringify(error), 200, 'a keep-alive', this.#gateway.endpoint)
+        if (result?.ID !== undefined) alive.set(result.ID, Number(result.TTL ?? 0))
+      }
+      const left = open.filter((id) => !alive.has(id))
+      idle = left.length === open.length ? idle + 1 : 0
+      if (idle === 3) throw new StoreError('etcd leaves out the answers to keep-alives', { outcome: 'unknown' })
+      open = left
+    }
+    return alive
+  }
+
+  /** An upper bound of the remaining ms of an etcd lease, or 0 if it has expired. etcd rounds down to seconds. */
+  async left(id: string, limits: Limits): Promise<number> {
+    return (await this.timeToLive(id, limits)).leftMs
+  }
+
+  async timeToLive(id: string, limits: Limits): Promise<TimeLeft> {
+    const answer = await this.#gateway.read<{ TTL?: string; grantedTTL?: string }>(
+      'a read of the remaining ttl',
+      '/lease/timetolive',
+      { ID: id },
+      limits,
+    )
+    const ttl = Number(answer.TTL ?? 0)
+    const granted = Number(answer.grantedTTL ?? ttl + 1)
+    return { leftMs: ttl < 0 ? 0 : Math.min(ttl + 1, granted) * 1_000, ttlMs: granted * 1_000 }
+  }
+
+  /** Keeps an etcd lease alive before the caller attaches a key. Returns false if it has expired. */
+  async keepOne(etcdLease: EtcdLease, limits: Limits): Promise<boolean> {
+    const gone = await this.keep([etcdLease], limits).catch((error) => {
+      throw nothingDone(error)
+    })
+    return gone.length === 0
+  }
+
+  /** Keeps the etcd leases alive and updates their times. Returns those that have expired. */
+  async keep<One extends EtcdLease>(etcdLeases: readonly One[], limits: Limits): Promise<One[]> {
+    const sentMs = this.#timeline.now()
+    const alive = await this.keepAlive(
+      etcdLeases.map(({ id }) => id),
+      limits,
+    )
+    const answeredMs = this.#timeline.now()
+    for (const etcdLease of etcdLeases) {
+      if ((alive.get(etcdLease.id) ?? 0) === 0) continue
+      etcdLease.sentMs = Math.max(etcdLease.sentMs, sentMs)
+      etcdLease.answeredMs = Math.max(etcdLease.answeredMs, answeredMs)
+    }
+    return etcdLeases.filter(({ id }) => (alive.get(id) ?? 0) === 0)
+  }
+}
+
+/** The earliest expiry on this process's timeline. It is reliable only if `isConfirmed`. */
+export const endOf = (etcdLease: EtcdLease): number => etcdLease.sentMs + etcdLease.seconds * 1_000
+
+/**
+ * Whether the etcd lease certainly lasts until `endOf` (G1). Only etcd's leader knows of keep-alives. A leader that was
+ * paused while another was elected still accepts them for a moment, and revokes etcd leases that were kept alive only
+ * at the new leader. A keep-alive therefore counts only if the etcd lease was created, and a later transaction was
+ * answered, in the same raft term.
+ */
+export const isConfirmed = (etcdLease: EtcdLease, after: Header | undefined): boolean =>
+  etcdLease.sentMs === etcdLease.madeMs || etcdLease.raftTerm === after?.raft_term

@@ -1,0 +1,69 @@
+// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. The key of a
+// revoked holder has another value, so both values are compared; a release tries the usual value first.
+
+import { isLeaseGone } from '../driver/failure.js'
+import type { Limits } from '../driver/gateway.js'
+import { del, hasValue, nested, type Op, put } from '../driver/wire.js'
+import type { Context } from './context.js'
+import { asHeld, asRevoked, type Snapshot, snapshotOf, snapshotReads } from './key.js'
+import type { Names } from './names.js'
+
+/** Calls `send` with the etcd lease for ended claims. If an operator has revoked it, retries with a new one. */
+async function retained<Answer>(
+  { pool }: Context,
+  retentionMs: number,
+  limits: Limits,
+  send: (lease: string) => Promise<Answer>,
+): Promise<Answer> {
+  try {
+    return await send((await pool.retain(retentionMs, limits)).id)
+  } catch (error) {
+    if (!isLeaseGone(error)) throw error
+    pool.forgetRetained()
+    return await send((await pool.retain(retentionMs, limits)).id)
+  }
+}
+
+/** Releases the claim and returns undefined. If the claim does not hold the key, returns the state of the key. */
+export async function releaseIfHeld(
+  context: Context,
+  names: Names,
+  claim: string,
+  retentionMs: number,
+  limits: Limits,
+  leaveQueue: boolean,
+): Promise<Snapshot | undefined> {
+  const leave: Op[] = leaveQueue ? [del({ key: names.waiting(claim) })] : []
+  const send = (otherwise: (success: Op[]) => Op[]) =>
+    retained(context, retentionMs, limits, (lease) => {
+      const success = [del({ key: names.held }), put(names.last, claim, lease), ...leave]
+      const txn = { compare: [hasValue(names.held, asHeld(claim))], success, failure: otherwise(success) }
+      return context.batcher.ask('a release', names.held, txn, limits)
+    })
+  if ((await send(() => [])).succeeded === true) return undefined
+  const failure = [...leave, ...snapshotReads(names, claim, 1)]
+  const answer = await send((success) => [
+    nested({ compare: [hasValue(names.held, asRevoked(claim))], success, failure }),
+  ])
+  if (answer.succeeded === true) return undefined
+  const inner = answer.responses?.[0]?.response_txn
+  if (inner?.succeeded === true) return undefined
+  return snapshotOf((inner?.responses ?? []).slice(leave.length), answer.header?.revision ?? '0', claim)
+}
+
+/** Ends the claim, held or not, and refuses it from now on (G6). */
+export async function withdraw(
+  context: Context,
+  names: Names,
+  claim: string,
+  retentionMs: number,
+  limits: Limits,
+): Promise<void> {
+  await retained(context, retentionMs, limits, (lease) => {
+    const forget = [put(names.ended(claim), 'withdrawn', lease), del({ key: names.waiting(claim) })]
+    const success = [del({ key: names.held }), put(names.last, claim, lease), ...forget]
+    const revoked = { compare: [hasValue(names.held, asRevoked(claim))], success, failure: forget }
+    const txn = { compare: [hasValue(names.held, asHeld(claim))], success, failure: [nested(revoked)] }
+    return context.batcher.ask('a withdrawal', names.held, txn, limits)
+  })
+}

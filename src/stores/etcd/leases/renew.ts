@@ -1,0 +1,239 @@
+// Renews leases in batches: it keeps their etcd leases alive, then reads which keys are still attached to them. The
+// read must come second, to notice a key that was withdrawn or revoked in between.
+import { StoreError } from '../../../core/errors.js'
+import type { RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
+import { inParallel } from '../../shared/versioned/parallel.js'
+import type { Limits } from '../driver/gateway.js'
+import { get, type Header, hasValue, isOnLease, type KeyValue, nested, put, type TxnAnswer } from '../driver/wire.js'
+import { type Context, etcdLeaseFor, forgetClaim } from './context.js'
+import { asHeld, heldBy, query, read, run, whyLost } from './key.js'
+import { type EtcdLease, endOf, isConfirmed, secondsOf } from './lease-pool.js'
+import { namesOf } from './names.js'
+import { leave, retire, type SharedLease } from './shared-leases.js'
+
+/** As many operations as a transaction may have by default (--max-txn-ops). */
+const READ_AT_ONCE = 128
+const REQUESTS_AT_ONCE = 16
+/** Each move is a nested transaction, whose operations count towards the same limit. */
+const MOVED_AT_ONCE = 64
+/** How often a renewal is tried if the key keeps moving to other etcd leases. */
+const TRIES = 4
+
+/** An unfinished renewal, with the etcd lease to which its key was last known to be attached. */
+interface Pending {
+  readonly lease: RenewRequest
+  readonly index: number
+  /** The etcd lease, if this process created it. */
+  readonly etcdLease: EtcdLease | undefined
+  /** Otherwise its id, once that has been read. */
+  readonly id: string | undefined
+}
+
+type Staying = Pending & { readonly etcdLease: EtcdLease }
+
+interface Moving {
+  readonly renewal: Pending
+  readonly from: string
+}
+
+/** The renewal must be retried. The key is attached to the etcd lease `id`. */
+interface Again {
+  readonly is: 'again'
+  readonly id: string
+}
+
+type Settle = (renewal: Pending, result: RenewOutcome | Again) => void
+
+export async function renew(
+  context: Context,
+  leases: readonly RenewRequest[],
+  limits: Limits,
+): Promise<RenewOutcome[]> {
+  const cause = new StoreError(`the key was moved ${TRIES} times meanwhile`, { outcome: 'unknown' })
+  const outcomes: RenewOutcome[] = leases.map(() => ({ is: 'unknown', cause }))
+  let pending: Pending[] = leases.map((lease, index) => ({
+    lease,
+    index,
+    etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
+    id: undefined,
+  }))
+  // Note all renewals first, so that no claim of this batch looks abandoned and retires its etcd lease.
+  for (const { lease, etcdLease } of pending) {
+    if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
+  }
+  for (let attempt = 1; pending.length > 0 && attempt <= TRIES; attempt++) {
+    const used = new Set(pending.map(({ etcdLease }) => etcdLease))
+    const isUsable = (etcdLease: EtcdLease) =>
+      isShared(etcdLease) ? context.sharedLeases.isUsable(etcdLease) : context.pool.isOfThisLeader(etcdLease)
+    const usable = new Set([...used].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)))
+    const staying: Staying[] = []
+    const going: Pending[] = []
+    for (const renewal of pending) {
+      const { lease, etcdLease } = renewal
+      const stays =
+        lease.last !== true &&
+        etcdLease !== undefined &&
+        usable.has(etcdLease) &&
+        etcdLease.seconds * 1_000 >= lease.ttlMs &&
+        (etcdLease.usage === undefined || lease.shares === true)
+      if (stays) staying.push({ ...renewal, etcdLease })
+      else going.push(renewal)
+    }
+    const again: Pending[] = []
+    const settle: Settle = (renewal, result) => {
+      if (result.is !== 'again') outcomes[renewal.index] = result
+      else
+        again.push(renewal.etcdLease?.id === result.id ? renewal : { ...renewal, etcdLease: undefined, id: result.id })
+    }
+    await Promise.all([keepAlive(context, staying, limits, settle), move(context, going, limits, settle)])
+    pending = again
+  }
+  for (const [index, { key, claim }] of leases.entries()) {
+    if (outcomes[index]?.is === 'lost') forgetClaim(context, key, claim)
+  }
+  return outcomes
+}
+
+/** Keeps the etcd leases alive, then checks that the keys are still attached to them. */
+async function keepAlive(context: Context, staying: readonly Staying[], limits: Limits, settle: Settle): Promise<void> {
+  if (staying.length === 0) return
+  const sentMs = context.timeline.now()
+  const isDue = ({ lease, etcdLease }: Staying) =>
+    etcdLease.usage === undefined || endOf(etcdLease) < sentMs + lease.ttlMs
+  try {
+    const due = [...new Set(staying.filter(isDue).map(({ etcdLease }) => etcdLease))]
+    const gone = new Set(await context.pool.keep(due, limits))
+    const now = await readHolders(context, staying, limits)
+    await inParallel([...staying.entries()], REQUESTS_AT_ONCE, async ([i, renewal]) => {
+      const { lease, etcdLease } = renewal
+      const snapshot = etcdLeaseIdOf(now[i]?.kv, lease.claim)
+      if (snapshot === undefined) settle(renewal, await lost(context, lease, limits))
+      // If the key exists although its etcd lease was reported as expired, the report came from a deposed leader.
+      else if (snapshot !== etcdLease.id || gone.has(etcdLease) || !isConfirmed(etcdLease, now[i]?.header))
+        settle(renewal, { is: 'again', id: snapshot })
+      else settle(renewal, renewed(lease, etcdLease, sentMs))
+    })
+  } catch (cause) {
+    for (const renewal of staying) settle(renewal, { is: 'unknown', cause })
+  }
+}
+
+/**
+ * Moves keys to other etcd leases. A key moves if its etcd lease is too short, is retired, dates from a former leader,
+ * or is unknown to this process (another process acquired the key, or the response was lost).
+ */
+async function move(context: Context, going: readonly Pending[], limits: Limits, settle: Settle): Promise<void> {
+  await inParallel(chunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
+    try {
+      await movePart(context, part, limits, settle)
+    } catch (cause) {
+      for (const renewal of part) settle(renewal, { is: 'unknown', cause })
+    }
+  })
+}
+
+async function movePart(context: Context, part: readonly Pending[], limits: Limits, settle: Settle): Promise<void> {
+  const sentMs = context.timeline.now()
+  const unknown = part.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
+  const found = await readHolders(context, unknown, limits)
+  const known = new Map(unknown.map((renewal, i) => [renewal, etcdLeaseIdOf(found[i]?.kv, renewal.lease.claim)]))
+  const moving = new Map<string, Moving>()
+  for (const renewal of part) {
+    const from = renewal.etcdLease?.id ?? renewal.id ?? known.get(renewal)
+    if (from === undefined) settle(renewal, await lost(context, renewal.lease, limits))
+    // etcd refuses a transaction that writes a key twice.
+    else if (moving.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
+    else moving.set(renewal.lease.key, { renewal, from })
+  }
+  const moves = [...moving.values()]
+  if (moves.length === 0) return
+  // An unknown etcd lease may last longer than the requested ttl. Only a last renewal may shorten a lease.
+  const ttls = await Promise.all(
+    moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
+      etcdLease === undefined && lease.last !== true
+        ? Math.max(lease.ttlMs, await context.pool.left(from, limits))
+        : lease.ttlMs,
+    ),
+  )
+  const targets = await Promise.all(
+    moves.map(({ renewal: { lease } }, i) =>
+      lease.last === true
+        ? context.pool.grant(secondsOf(lease.ttlMs), limits)
+        : etcdLeaseFor(context, { ...lease, ttlMs: ttls[i] as number }, limits),
+    ),
+  )
+  const success = moves.map(({ renewal: { lease }, from }, i) => {
+    const { held } = namesOf(context.prefix, lease.key)
+    const value = asHeld(lease.claim)
+    const compare = [hasValue(held, value), isOnLease(held, from)]
+    return nested({ compare, success: [put(held, value, targets[i]?.id)], failure: [get({ key: held })] })
+  })
+  let answer: TxnAnswer
+  try {
+    answer = await run(context.gateway, 'a renewal', { success }, limits)
+  } catch (error) {
+    for (const target of targets) retire(target)
+    throw error
+  }
+  for (const [i, { renewal }] of moves.entries()) {
+    const { key, claim } = renewal.lease
+    const ttlMs = ttls[i] as number
+    const target = targets[i] as EtcdLease
+    const inner = answer.responses?.[i]?.response_txn
+    if (inner?.succeeded === true) {
+      if (renewal.etcdLease !== undefined && renewal.etcdLease !== target) leave(renewal.etcdLease, key, claim)
+      context.held.set(key, claim, { etcdLease: target, ttlMs })
+      if (isConfirmed(target, answer.header)) settle(renewal, renewed(renewal.lease, target, sentMs))
+      else settle({ ...renewal, etcdLease: target }, { is: 'again', id: target.id })
+      continue
+    }
+    leave(target, key, claim)
+    context.pool.recycle(target, ttlMs)
+    const snapshot = etcdLeaseIdOf(inner?.responses?.[0]?.response_range?.kvs?.[0], claim)
+    settle(renewal, snapshot === undefined ? await lost(context, renewal.lease, limits) : { is: 'again', id: snapshot })
+  }
+}
+
+/** The reported ttl counts from the time of sending, and is at least the requested one. */
+const renewed = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentMs: number): RenewOutcome => ({
+  is: 'renewed',
+  ttlMs: Math.max(ttlMs, Math.floor(endOf(etcdLease) - sentMs)),
+})
+
+const isShared = (etcdLease: EtcdLease | undefined): etcdLease is SharedLease => etcdLease?.usage !== undefined
+
+export async function renewOne(context: Context, lease: RenewRequest, limits: Limits): Promise<RenewOutcome> {
+  const [outcome] = await renew(context, [lease], limits)
+  if (outcome?.is === 'unknown') throw outcome.cause
+  return outcome as RenewOutcome
+}
+
+/** The id of the key's etcd lease, if this claim holds the key and is not revoked. */
+function etcdLeaseIdOf(kv: KeyValue | undefined, claim: string): string | undefined {
+  const held = heldBy(kv)
+  return held?.claim === claim && !held.revoked ? held.kv.lease : undefined
+}
+
+/** Reads the holder's entry of each key, with the header of the response that contained it. */
+async function readHolders(
+  context: Context,
+  pending: readonly Pending[],
+  limits: Limits,
+): Promise<{ readonly kv: KeyValue | undefined; readonly header: Header | undefined }[]> {
+  const keys = pending.map(({ lease }) => lease.key)
+  const found: Awaited<ReturnType<typeof readHolders>> = []
+  for (const part of chunks(keys, READ_AT_ONCE)) {
+    const success = part.map((key) => get({ key: namesOf(context.prefix, key).held }))
+    const { header, responses = [] } = await query(context.gateway, 'a renewal', success, limits)
+    for (const i of part.keys()) found.push({ kv: responses[i]?.response_range?.kvs?.[0], header })
+  }
+  return found
+}
+
+async function lost(context: Context, { key, claim }: RenewRequest, limits: Limits): Promise<RenewOutcome> {
+  const snapshot = await read(context.gateway, namesOf(context.prefix, key), claim, limits, 1)
+  return { is: 'lost', reason: whyLost(snapshot, claim) }
+}
+
+const chunks = <Item>(items: readonly Item[], size: number): Item[][] =>
+  Array.from({ length: Math.ceil(items.length / size) }, (_, i) => items.slice(i * size, (i + 1) * size))

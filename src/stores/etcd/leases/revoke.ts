@@ -1,0 +1,49 @@
+// Revokes a lease. The key is moved to a new etcd lease that lasts for the remaining time, so the holder's keep-alives
+// cannot extend it and it does not expire early (G1). With `force` the key is deleted at once.
+import { StoreError } from '../../../core/errors.js'
+import type { LeaseRecord } from '../../../protocol/contract.js'
+import type { Limits } from '../driver/gateway.js'
+import { del, isModifiedAt, put } from '../driver/wire.js'
+import { type Context, retentionOf } from './context.js'
+import { asRevoked, read, recordOf, run } from './key.js'
+import { secondsOf } from './lease-pool.js'
+import { namesOf } from './names.js'
+
+const TRIES = 10
+
+/** Returns the record before the revocation, or null if the key was free. */
+export async function revoke(
+  context: Context,
+  key: string,
+  force: boolean,
+  limits: Limits,
+): Promise<LeaseRecord | null> {
+  const { gateway, pool, clock, prefix } = context
+  const names = namesOf(prefix, key)
+  for (let attempt = 1; attempt <= TRIES; attempt++) {
+    const snapshot = await read(gateway, names, '', limits)
+    if (snapshot.held === undefined) return null
+    const { claim, kv } = snapshot.held
+    const left = await pool.timeToLive(kv.lease ?? '0', limits)
+    const { leftMs } = left
+    if (leftMs === 0) continue // The lease is about to expire.
+    const record = recordOf(key, snapshot, left, clock.wallMs())
+    if (snapshot.held.revoked && !force) return record
+    const success = force
+      ? await forced()
+      : [put(names.held, asRevoked(claim), (await pool.grant(secondsOf(leftMs), limits)).id)]
+    const compare = [isModifiedAt(names.held, kv.mod_revision ?? '0')]
+    const answer = await run(gateway, 'a revocation', { compare, success }, limits)
+    if (answer.succeeded === true) return record
+
+    async function forced() {
+      const retained = await pool.retain(retentionOf(context, snapshot.grant?.value.ttlMs), limits)
+      return [
+        del({ key: names.held }),
+        put(names.last, claim, retained.id),
+        put(names.ended(claim), 'revoked', retained.id),
+      ]
+    }
+  }
+  throw new StoreError(`"${key}" changed hands ${TRIES} times meanwhile: nothing was revoked`, { outcome: 'none' })
+}

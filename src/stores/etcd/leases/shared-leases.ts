@@ -1,0 +1,109 @@
+// Shares an etcd lease among many keys of this process, so that one keep-alive renews them all.
+//
+// A keep-alive also extends keys whose holders have stopped renewing. If such a key may be attached, the etcd lease is
+// therefore retired: it is left to expire, and the next renewal moves the other keys to a new one.
+import type { Timeline } from '../../../core/timeline.js'
+import type { Gateway, Limits } from '../driver/gateway.js'
+import { AGE_MS_MAX, type EtcdLease, endOf, type LeasePool, secondsOf, spareSeconds } from './lease-pool.js'
+import type { SharedCall } from './shared-call.js'
+
+/** The claims that use a shared etcd lease. */
+export interface Usage {
+  /** The time of the last acquire or renewal of each claim that may be attached. */
+  readonly renewedMs: Map<string, number>
+  /** A retired etcd lease gets no more keep-alives and no new keys. */
+  retired: boolean
+}
+
+export interface SharedLease extends EtcdLease {
+  readonly usage: Usage
+}
+
+/** Limits how many keys the server must delete in one step when the etcd lease expires. */
+const CLAIMS_MAX = 1_000
+
+export class SharedLeases {
+  readonly #gateway: Gateway
+  readonly #pool: LeasePool
+  readonly #timeline: Timeline
+  /** The etcd lease for new claims, by ttl in seconds. */
+  readonly #current = new Map<number, SharedCall<SharedLease>>()
+  readonly #keeping = new Map<SharedLease, SharedCall<boolean>>()
+
+  constructor(gateway: Gateway, pool: LeasePool, timeline: Timeline) {
+    this.#gateway = gateway
+    this.#pool = pool
+    this.#timeline = timeline
+  }
+
+  /** Returns an etcd lease that lasts for at least `ttlMs` from now, and registers the claim with it. */
+  async take(ttlMs: number, key: string, claim: string, limits: Limits): Promise<SharedLease> {
+    const seconds = secondsOf(ttlMs)
+    for (;;) {
+      const known = this.#current.get(seconds)
+      const made = known === undefined || known.isOver ? this.#make(seconds, limits) : known
+      const etcdLease = made.value ?? (await this.#gateway.outcomeOf('an etcd lease', made, limits))
+      const isUsable =
+        this.isUsable(etcdLease) &&
+        etcdLease.usage.renewedMs.size < CLAIMS_MAX &&
+        endOf(etcdLease) > this.#timeline.now()
+      if (isUsable && (endOf(etcdLease) >= this.#timeline.now() + ttlMs || (await this.#keep(etcdLease, limits)))) {
+        this.touch(etcdLease, key, claim)
+        return etcdLease
+      }
+      if (this.#current.get(seconds) === made) this.#current.delete(seconds)
+    }
+  }
+
+  /** Whether the etcd lease may be kept alive. Retires it if it is too old or has an abandoned claim. */
+  isUsable(etcdLease: SharedLease): boolean {
+    const { usage, seconds, madeMs } = etcdLease
+    const nowMs = this.#timeline.now()
+    if (nowMs - madeMs > Math.max(AGE_MS_MAX, 10_000 * seconds)) usage.retired = true
+    if (usage.retired || !this.#pool.isOfThisLeader(etcdLease)) return false
+    // A claim without a renewal for a whole ttl was abandoned, or its release was never confirmed.
+    for (const renewedMs of usage.renewedMs.values()) {
+      if (nowMs - renewedMs > seconds * 1_000) usage.retired = true
+    }
+    return !usage.retired
+  }
+
+  /** Notes that the claim still uses the etcd lease. */
+  touch(etcdLease: SharedLease, key: string, claim: string): void {
+    etcdLease.usage.renewedMs.set(`${key}\0${claim}`, this.#timeline.now())
+  }
+
+  /** Concurrent callers share one keep-alive. */
+  #keep(etcdLease: SharedLease, limits: Limits): Promise<boolean> {
+    let keeping = this.#keeping.get(etcdLease)
+    if (keeping === undefined || keeping.isOver) {
+      const begun = this.#gateway.sharedCall(limits, (all) =>
+        this.#pool.keepOne(etcdLease, all).finally(() => {
+          if (this.#keeping.get(etcdLease) === begun) this.#keeping.delete(etcdLease)
+        }),
+      )
+      this.#keeping.set(etcdLease, begun)
+      keeping = begun
+    }
+    return this.#gateway.outcomeOf('a keep-alive', keeping, limits)
+  }
+
+  #make(seconds: number, limits: Limits): SharedCall<SharedLease> {
+    const made = this.#gateway.sharedCall(limits, async (all): Promise<SharedLease> => {
+      const etcdLease = await this.#pool.grant(seconds + spareSeconds(seconds), all)
+      return { ...etcdLease, usage: { renewedMs: new Map(), retired: false } }
+    })
+    this.#current.set(seconds, made)
+    return made
+  }
+}
+
+/** Unregisters a claim whose key is certainly not attached to the etcd lease, and never will be. */
+export function leave({ usage }: EtcdLease, key: string, claim: string): void {
+  usage?.renewedMs.delete(`${key}\0${claim}`)
+}
+
+/** Stops using a shared etcd lease after a request with an unknown outcome. */
+export function retire({ usage }: EtcdLease): void {
+  if (usage !== undefined) usage.retired = true
+}

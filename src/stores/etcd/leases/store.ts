@@ -1,0 +1,232 @@
+// The lease store for etcd. A conditional transaction grants a key (G1), its revision is the token (G2), and the etcd
+// lease to which the key is attached decides expiry (G4).
+
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import { Timeline } from '../../../core/timeline.js'
+import type { LeaseRecord, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, DAY_MS, whole } from '../../shared/common.js'
+import { Watcher } from '../../shared/watches/watcher.js'
+import type { EtcdConnection } from '../driver/client.js'
+import { Gateway, type Limits } from '../driver/gateway.js'
+import { encode } from '../driver/wire.js'
+import { acquire } from './acquire.js'
+import { TxnBatcher } from './batches.js'
+import { ClaimCache, type Context, forgetClaim, retentionOf, retireLeaseOf } from './context.js'
+import { read, recordOf, wasReleasedBy, whyLost } from './key.js'
+import { LeasePool } from './lease-pool.js'
+import { list, prune } from './list.js'
+import { namesOf } from './names.js'
+import { releaseIfHeld, withdraw } from './release.js'
+import { renew } from './renew.js'
+import { revoke } from './revoke.js'
+import { SharedLeases } from './shared-leases.js'
+import { follow } from './watch.js'
+
+/** Options of `etcdStore`. */
+export interface EtcdStoreOptions extends EtcdConnection {
+  /** The prefix of the store's keys in etcd. Default `holdfast/`. */
+  readonly prefix?: string
+  /**
+   * How long an ended claim is remembered, in ms, at least. Default 60,000, or two ttls when those are longer, up to 12
+   * hours.
+   */
+  readonly endedRetentionMs?: number
+  /** The clocks and timers. Default: this machine's. */
+  readonly clock?: Clock
+  /** Where jitter comes from. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in etcd. */
+export interface EtcdStore extends LeaseStore {
+  /** The prefix of the store's keys in etcd. */
+  readonly prefix: string
+  /**
+   * Deletes free keys last granted more than `olderThanMs` ago (default: 24 hours), and returns their number. Their
+   * tokens keep rising.
+   */
+  prune(options?: { olderThanMs?: number }): Promise<number>
+  /** The id of the cluster: the same for all its members. */
+  serverId(): Promise<string>
+  /** Yields when the key may be free for this claim. The server pushes these wake-ups (G8). */
+  watch(key: string, options: WatchOptions): AsyncIterable<void>
+}
+
+/** The capabilities of the etcd store. */
+export const etcdCapabilities: StoreCapabilities = {
+  clock: 'server',
+  tokens: 'revision',
+  holdSurvives: ['client restart', 'store restart', 'fail-over', 'power loss'],
+  tokensSurvive: ['pruning', 'store restart', 'fail-over'],
+  ttlMsMin: 1_000,
+  ttlMsGrain: 1_000,
+  wakeUp: 'push',
+  fair: true,
+  lastRenewal: true,
+  tokenFloor: false,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/**
+ * Creates a store that keeps leases in etcd 3.4 to 3.6, using only `fetch`. A ttl is rounded up to whole seconds and to
+ * the minimum of the cluster (2 s with the default election timeout).
+ *
+ * Throws InvalidArgumentError for invalid options.
+ *
+ * @example
+ * ```ts
+ * const store = etcdStore({ endpoints: process.env.ETCD_ENDPOINTS?.split(',') ?? [] })
+ * const leases = createLeases({ store })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function etcdStore(options: EtcdStoreOptions): EtcdStore {
+  checkOptions(options, ['endpoints', 'fetch', 'user', 'password', 'prefix', 'endedRetentionMs', 'clock', 'random'])
+  const { clock = systemClock, random = systemRandom, prefix = 'holdfast/' } = options
+  checkKey('prefix', prefix, 128)
+  const gateway = new Gateway(options, clock)
+  const timeline = new Timeline(clock)
+  const pool = new LeasePool(gateway, timeline)
+  const context: Context = {
+    gateway,
+    batcher: new TxnBatcher(gateway, clock, prefix),
+    pool,
+    sharedLeases: new SharedLeases(gateway, pool, timeline),
+    prefix,
+    clock,
+    timeline,
+    endedRetentionMs: whole('endedRetentionMs', options.endedRetentionMs ?? 60_000),
+    held: new ClaimCache(),
+    places: new ClaimCache(),
+    refused: new ClaimCache(),
+    longestTtlMs: 0,
+  }
+  const watchers = new Set<Watcher>()
+
+  function check(): void {
+    if (gateway.closed) throw closedError('etcd')
+  }
+
+  async function inspect(key: string, limits: Limits): Promise<LeaseRecord | null> {
+    const snapshot = await read(gateway, namesOf(prefix, key), '', limits)
+    const lease = snapshot.held?.kv.lease
+    return recordOf(
+      key,
+      snapshot,
+      lease === undefined ? undefined : await pool.timeToLive(lease, limits),
+      clock.wallMs(),
+    )
+  }
+
+  return checkingOptions({
+    name: 'etcd',
+    contract: 1,
+    capabilities: etcdCapabilities,
+    prefix,
+
+    async acquire(request, call) {
+      check()
+      context.longestTtlMs = Math.max(context.longestTtlMs, request.ttlMs)
+      return await acquire(context, request, gateway.limits(call))
+    },
+
+    async renew(leases, call) {
+      check()
+      const outcomes = await renew(context, leases, gateway.limits(call))
+      const [only] = outcomes
+      if (outcomes.length === 1 && only?.is === 'unknown') throw only.cause
+      return outcomes
+    },
+
+    async release({ key, claim }, call) {
+      check()
+      const ending = releaseIfHeld(
+        context,
+        namesOf(prefix, key),
+        claim,
+        retentionOf(context),
+        gateway.limits(call),
+        false,
+      )
+      const snapshot = await ending.catch((error) => {
+        retireLeaseOf(context, key, claim)
+        throw error
+      })
+      const mine = forgetClaim(context, key, claim)
+      if (snapshot === undefined) {
+        if (mine !== undefined) pool.recycle(mine.etcdLease, mine.ttlMs)
+        return { is: 'released' }
+      }
+      return wasReleasedBy(snapshot, claim) ? { is: 'released' } : { is: 'lost', reason: whyLost(snapshot, claim) }
+    },
+
+    async withdraw(key, claim, call) {
+      check()
+      context.places.delete(key, claim)
+      const ending = withdraw(context, namesOf(prefix, key), claim, retentionOf(context), gateway.limits(call))
+      await ending.catch((error) => {
+        retireLeaseOf(context, key, claim)
+        throw error
+      })
+      forgetClaim(context, key, claim)
+    },
+
+    async inspect(key, call) {
+      check()
+      return await inspect(key, gateway.limits(call))
+    },
+
+    async *list(listOptions = {}) {
+      check()
+      yield* list(context, listOptions)
+    },
+
+    async revoke(key, { force = false } = {}, call) {
+      check()
+      return await revoke(context, key, force, gateway.limits(call))
+    },
+
+    watch(key, { claim, signal }) {
+      const ending = new AbortController()
+      const watcher: Watcher = new Watcher(claim, signal, () => {
+        watchers.delete(watcher)
+        ending.abort()
+      })
+      if (gateway.closed) watcher.end()
+      if (signal.aborted || gateway.closed) return watcher
+      watchers.add(watcher)
+      const names = namesOf(prefix, key)
+      follow({ gateway, clock, random, names, claim, signal: ending.signal, wake: () => watcher.wake() }).then(
+        watcher.end,
+        (error) => watcher.fail(error),
+      )
+      return watcher
+    },
+
+    async serverId() {
+      check()
+      const limits = gateway.limits(undefined)
+      const { header } = await gateway.read<{ header?: { cluster_id?: string } }>(
+        'the id of the cluster',
+        '/kv/range',
+        { key: encode(prefix), keys_only: true, limit: '1' },
+        limits,
+      )
+      return `etcd ${header?.cluster_id}`
+    },
+
+    async prune({ olderThanMs = DAY_MS } = {}) {
+      check()
+      return await prune(context, whole('olderThanMs', olderThanMs))
+    },
+
+    async close() {
+      gateway.close()
+      for (const watcher of watchers) watcher.end()
+    },
+  })
+}

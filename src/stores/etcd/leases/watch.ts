@@ -1,0 +1,141 @@
+// Wakes a waiting claim. Each waiter watches only the waiter ahead of it, or the holder, so a release wakes one client.
+// It also watches its own queue entry, which changes on a reservation and on expiry.
+//
+// Whenever the stream ends, the key is read again to catch missed events (G8). Streams that keep ending at once, as
+// behind a proxy without streaming, are reopened with backoff.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import type { Random } from '../../../core/random.js'
+import type { Gateway } from '../driver/gateway.js'
+import { after, before, get } from '../driver/wire.js'
+import { heldBy, query, queueEntriesIn, readWaiterBefore } from './key.js'
+import type { Names } from './names.js'
+
+export interface WatchParts {
+  readonly gateway: Gateway
+  readonly clock: Clock
+  readonly random: Random
+  readonly names: Names
+  readonly claim: string
+  readonly signal: AbortSignal
+  wake(): void
+}
+
+/** A stream that is silent for this long may be half-open, and is reopened. */
+const SILENCE_MS = 30_000
+const BACKOFF_MS_MIN = 50
+const BACKOFF_MS_MAX = 2_000
+
+interface StreamAnswer {
+  readonly result?: {
+    readonly created?: boolean
+    readonly canceled?: boolean
+    readonly events?: readonly unknown[]
+  }
+  readonly error?: unknown
+}
+
+/** Runs until the signal aborts. Rejects on a permanent error, such as a missing permission. */
+export async function follow(parts: WatchParts): Promise<void> {
+  const { signal, random, clock } = parts
+  let failures = 0
+  while (!signal.aborted && !parts.gateway.closed) {
+    try {
+      const position = await readPosition(parts)
+      if (signal.aborted) return
+      if (position.mayBeFree) parts.wake()
+      const sinceMs = clock.monoMs()
+      const isChanged = await untilChanged(parts, position)
+      if (isChanged || clock.monoMs() - sinceMs > BACKOFF_MS_MAX) failures = 0
+      if (isChanged) continue
+    } catch (error) {
+      if (signal.aborted || parts.gateway.closed) return
+      if (error instanceof StoreError && error.permanent) throw error
+    }
+    const delayMs = Math.min(BACKOFF_MS_MAX, BACKOFF_MS_MIN * 2 ** Math.min(failures++, 10)) * (0.5 + random.unit() / 2)
+    await pause(clock, delayMs, signal)
+  }
+}
+
+interface Position {
+  readonly revision: string
+  /** The etcd key whose deletion this waiter awaits. */
+  readonly before: string
+  readonly mayBeFree: boolean
+}
+
+async function readPosition({ gateway, names, claim }: WatchParts): Promise<Position> {
+  const limits = gateway.limits(undefined)
+  const reads = [get({ key: names.held }), get({ key: names.waiting(claim) }), readWaiterBefore(names, undefined)]
+  const first = await query(gateway, 'a read', reads, limits)
+  const own = first.responses?.[1]?.response_range?.kvs?.[0]
+  let answer = first
+  let [newest] = queueEntriesIn(first.responses?.[2])
+  if (own !== undefined) {
+    const place = before(own.create_revision ?? '1')
+    answer = await query(gateway, 'a read', [get({ key: names.held }), readWaiterBefore(names, place)], limits)
+    newest = queueEntriesIn(answer.responses?.[1])[0]
+  }
+  const held = heldBy(answer.responses?.[0]?.response_range?.kvs?.[0])
+  return {
+    revision: answer.header?.revision ?? '0',
+    before: newest?.kv.key ?? names.held,
+    mayBeFree: held === undefined && newest === undefined,
+  }
+}
+
+/** Resolves when the key must be read again: with true after an event, with false if the stream ended or timed out. */
+async function untilChanged(
+  { gateway, names, claim, clock, signal, wake }: WatchParts,
+  position: Position,
+): Promise<boolean> {
+  const start_revision = after(position.revision)
+  const creates = [
+    { key: position.before, start_revision, filters: ['NOPUT'] },
+    { key: names.waiting(claim), start_revision },
+  ]
+  const body = creates.map((create) => JSON.stringify({ create_request: create })).join('\n')
+  const ending = new AbortController()
+  const end = () => ending.abort()
+  signal.addEventListener('abort', end, { once: true })
+  const timer = clock.setTimer(SILENCE_MS, end)
+  timer.keepAlive(false)
+  try {
+    for await (const line of gateway.stream('a watch', '/watch', body, ending.signal)) {
+      const { result, error } = line as StreamAnswer
+      if (error !== undefined || result?.canceled === true) return false
+      for (const event of result?.events ?? []) {
+        const { type, kv } = event as {
+          type?: string
+          kv?: { key?: string; create_revision?: string; mod_revision?: string }
+        }
+        const isOwn = kv?.key === names.waiting(claim)
+        // Only the first waiter watches the holder. Waking it before the next read saves two round trips.
+        if (kv?.key === names.held) wake()
+        if (!isOwn) return true // The holder or waiter ahead is gone.
+        if (type === 'DELETE' || kv?.create_revision !== kv?.mod_revision)
+          wake() // Expired or reserved.
+        else return true // The claim was queued, so it must watch another key.
+      }
+    }
+    return false
+  } finally {
+    timer.cancel()
+    signal.removeEventListener('abort', end)
+    ending.abort()
+  }
+}
+
+const pause = (clock: Clock, ms: number, signal: AbortSignal): Promise<void> =>
+  new Promise((resolve) => {
+    const timer = clock.setTimer(ms, () => {
+      signal.removeEventListener('abort', stop)
+      resolve()
+    })
+    timer.keepAlive(false)
+    const stop = () => {
+      timer.cancel()
+      resolve()
+    }
+    signal.addEventListener('abort', stop, { once: true })
+  })

@@ -1,0 +1,180 @@
+// Stores records in Lease objects. Each PUT carries the resourceVersion and the uid that were read; without the uid it
+// would recreate a deleted Lease. A new Lease is created free and is granted a second later.
+
+import type { Clock } from '../../../core/clock.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import { BoundedMap } from '../../shared/versioned/bounded-map.js'
+import { EMPTY_RECORD, NotYet, type VersionedRecords } from '../../shared/versioned/entries.js'
+import type { KubernetesLease, KubernetesLeases } from '../driver/client.js'
+import { type ApiRequest, isConflict, isNotFound, retryAfterMs } from '../driver/failure.js'
+import { Refusals } from '../driver/refusals.js'
+import { keyOf, type LeaseRead, leaseOf, readLease } from './lease.js'
+import { toLeaseName } from './names.js'
+import type { WatchHub } from './watch.js'
+
+/** The longest timeout of a request. */
+const REQUEST_MS_MAX = 30_000
+/** Two Leases of one name that were created in the same second would issue the same tokens. */
+const SECOND_MS = 1_000
+const PAGE = 500
+const YOUNG_MAX = 10_000
+
+export function kubernetesRecords(
+  api: KubernetesLeases,
+  namespace: string,
+  clock: Clock,
+  hub: WatchHub | undefined,
+): VersionedRecords<LeaseRead> {
+  /** When each Lease without a grant was first seen, by uid. */
+  const young = new BoundedMap<number>(YOUNG_MAX)
+  const refusals = new Refusals(clock)
+  const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
+
+  /** Sends a request with a timeout. After a 429 it retries while there is time. */
+  async function ask<T>(
+    request: ApiRequest,
+    call: CallOptions | undefined,
+    send: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const untilMs = clock.monoMs() + Math.min(call?.timeoutMs ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
+    for (;;) {
+      try {
+        const answer = await bounded(send, untilMs - clock.monoMs())
+        refusals.answered(request)
+        return answer
+      } catch (error) {
+        refusals.answered(request, error)
+        const afterMs = retryAfterMs(error)
+        if (afterMs === undefined || clock.monoMs() + afterMs >= untilMs) throw error
+        await pause(afterMs)
+      }
+    }
+  }
+
+  function bounded<T>(send: (signal: AbortSignal) => Promise<T>, leftMs: number): Promise<T> {
+    const ending = new AbortController()
+    return new Promise<T>((resolve, reject) => {
+      const timer = clock.setTimer(Math.max(0, leftMs), () => {
+        reject(new Error(`no answer within ${Math.round(leftMs)} ms`))
+        ending.abort()
+      })
+      send(ending.signal)
+        .then(resolve, reject)
+        .finally(() => timer.cancel())
+    })
+  }
+
+  async function read(key: string, call?: CallOptions): Promise<LeaseRead | null> {
+    const name = toLeaseName(key)
+    const request: ApiRequest = { verb: 'get', namespace, name }
+    try {
+      return readLease(key, await ask(request, call, (signal) => api.readNamespacedLease({ name, namespace, signal })))
+    } catch (error) {
+      if (isNotFound(error)) return null
+      throw refusals.failure(error, request)
+    }
+  }
+
+  async function create(key: string, body: KubernetesLease, call?: CallOptions): Promise<LeaseRead | undefined> {
+    const request: ApiRequest = { verb: 'create', namespace, name: toLeaseName(key) }
+    try {
+      return readLease(
+        key,
+        await ask(request, call, (signal) => api.createNamespacedLease({ namespace, body, signal })),
+      )
+    } catch (error) {
+      if (isConflict(error)) return undefined // Another client has created it.
+      throw refusals.failure(error, request)
+    }
+  }
+
+  async function replace(key: string, body: KubernetesLease, call?: CallOptions): Promise<LeaseRead | undefined> {
+    const name = toLeaseName(key)
+    const request: ApiRequest = { verb: 'update', namespace, name }
+    try {
+      return readLease(
+        key,
+        await ask(request, call, (signal) => api.replaceNamespacedLease({ name, namespace, body, signal })),
+      )
+    } catch (error) {
+      if (isConflict(error)) return undefined // Another client has written or deleted it.
+      throw refusals.failure(error, request)
+    }
+  }
+
+  /**
+   * Waits until the second of the Lease's creation is certainly over, and returns 0. If that would take more than half
+   * of the call's time, returns the remaining ms at once.
+   */
+  async function waitOutCreation({ lease }: LeaseRead, untilMs: number): Promise<number> {
+    const uid = lease.metadata?.uid ?? ''
+    const nowMs = clock.monoMs()
+    const sinceMs = young.get(uid) ?? nowMs
+    young.set(uid, sinceMs)
+    const endMs = sinceMs + SECOND_MS
+    if (endMs - nowMs > (untilMs - nowMs) / 2) return endMs - nowMs
+    // A timer may fire a moment early.
+    for (let leftMs = endMs - nowMs; leftMs > 0; leftMs = endMs - clock.monoMs()) await pause(Math.ceil(leftMs))
+    return 0
+  }
+
+  return {
+    read,
+
+    async write(key, record, over, kind, call) {
+      const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+      let base = over
+      if (base === null) {
+        const isGrant = kind === 'grant'
+        const first = leaseOf(key, namespace, isGrant ? EMPTY_RECORD : record, null, 'other', clock.wallMs())
+        const created = await create(key, first, call)
+        if (created === undefined || !isGrant) return created
+        base = created
+      }
+      const leftMs = kind === 'grant' && base.transitions === 0 ? await waitOutCreation(base, untilMs) : 0
+      if (leftMs > 0) return new NotYet(base, leftMs)
+      const written = await replace(key, leaseOf(key, namespace, record, base, kind, clock.wallMs()), call)
+      if (written !== undefined) young.delete(written.lease.metadata?.uid ?? '')
+      return written
+    },
+
+    async *list(prefix) {
+      const request: ApiRequest = { verb: 'list', namespace }
+      let next: string | undefined
+      do {
+        const from = next
+        let page: Awaited<ReturnType<KubernetesLeases['listNamespacedLease']>>
+        try {
+          page = await ask(request, undefined, (signal) =>
+            api.listNamespacedLease({
+              namespace,
+              limit: PAGE,
+              signal,
+              ...(from === undefined ? {} : { _continue: from }),
+            }),
+          )
+        } catch (error) {
+          throw refusals.failure(error, request)
+        }
+        for (const lease of page.items) {
+          const key = keyOf(lease)
+          if (key?.startsWith(prefix)) yield { key, read: readLease(key, lease) }
+        }
+        next = page.metadata?._continue
+      } while (next !== undefined && next !== '')
+    },
+
+    ...(hub === undefined
+      ? {}
+      : {
+          async *watch(key: string, signal: AbortSignal) {
+            for await (const lease of hub.changes(toLeaseName(key), signal))
+              yield lease === undefined || lease === null ? lease : readLease(key, lease)
+          },
+        }),
+
+    async close() {
+      hub?.close()
+    },
+  }
+}

@@ -1,0 +1,44 @@
+// Maps keys to Lease names one-to-one (G11). A key that is a valid name stays as it is, so other electors can share the
+// Lease. Other keys are escaped with `-` and two hexadecimal digits per byte, or hashed if that is too long.
+
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { sha256 } from '../../../idempotency/sha256.js'
+import { unescapeKey } from '../../shared/escaped-keys.js'
+
+const LENGTH_MAX = 253
+const SUBDOMAIN = /^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$/
+const OURS = 'holdfast-'
+const ESCAPED = `${OURS}k-`
+const DIGEST = `${OURS}h-`
+
+const LABEL = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
+
+export function checkNamespace(namespace: unknown): asserts namespace is string {
+  if (typeof namespace === 'string' && LABEL.test(namespace)) return
+  const expected = 'must name a namespace: at most 63 small letters, digits and hyphens'
+  throw new InvalidArgumentError('namespace', namespace, expected)
+}
+
+const encoder = new TextEncoder()
+
+/** The name of the Lease. */
+export function toLeaseName(key: string): string {
+  if (key.length <= LENGTH_MAX && SUBDOMAIN.test(key) && !key.startsWith(OURS)) return key
+  let name = ESCAPED
+  for (const byte of encoder.encode(key)) {
+    const character = String.fromCharCode(byte)
+    name += /[a-z0-9]/.test(character) ? character : `-${byte.toString(16).padStart(2, '0')}`
+  }
+  return name.length <= LENGTH_MAX ? name : `${DIGEST}${sha256(key)}`
+}
+
+/** Whether the name is a hash. The key is then stored in an annotation. */
+export const isDigest = (name: string): boolean => name.startsWith(DIGEST)
+
+/** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that it cannot have produced. */
+export function fromLeaseName(name: string): string | undefined {
+  if (!name.startsWith(OURS)) return name
+  if (!name.startsWith(ESCAPED)) return undefined
+  const key = unescapeKey(name.slice(ESCAPED.length), '-')
+  return key !== undefined && toLeaseName(key) === name ? key : undefined
+}

@@ -1,0 +1,43 @@
+// Generates the RBAC Role that the store needs.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { checkOptions } from '../../../core/options.js'
+import { checkNamespace } from './names.js'
+
+/** Options of `kubernetesRole`. */
+export interface KubernetesRoleOptions {
+  /** The namespace of the Leases. */
+  readonly namespace: string
+  /** The name of the Role. Default `holdfast`. */
+  readonly name?: string
+}
+
+/**
+ * Returns the Role that the store's account needs, as YAML for `kubectl apply`. `list` is for tools, and `watch` is for
+ * wake-ups.
+ *
+ * Throws InvalidArgumentError for an invalid namespace or name.
+ *
+ * @example
+ * ```ts
+ * import { kubernetesRole } from 'holdfast/kubernetes'
+ *
+ * console.log(kubernetesRole({ namespace: 'jobs' }))
+ * ```
+ */
+export function kubernetesRole(options: KubernetesRoleOptions): string {
+  checkOptions(options, ['namespace', 'name'])
+  const { namespace, name = 'holdfast' } = options
+  checkNamespace(namespace)
+  if (typeof name !== 'string' || !/^[-.:\w]+$/.test(name))
+    throw new InvalidArgumentError('name', name, 'must name a Role')
+  return `apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: ${name}
+  namespace: ${namespace}
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [get, create, update, list, watch]
+`
+}

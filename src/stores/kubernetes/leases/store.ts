@@ -1,0 +1,96 @@
+// The lease store for Kubernetes Lease objects, which electors of client-go can share. The protocol, including expiry,
+// is in store/versioned.
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type { Random } from '../../../core/random.js'
+import type { LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
+import { observedStore } from '../../shared/versioned/store.js'
+import type { KubernetesLeases, KubernetesWatch } from '../driver/client.js'
+import { kubernetesRecords } from './entries.js'
+import { checkNamespace } from './names.js'
+import { WatchHub } from './watch.js'
+
+/** Options of `kubernetesStore`. */
+export interface KubernetesStoreOptions {
+  /** The namespace of the Leases. */
+  readonly namespace: string
+  /**
+   * The source of wake-ups: `new Watch(kubeConfig)`. Default: the API's own, if it has one as `inClusterLeases` does.
+   * Without one, or with false, waiters poll and need no permission to watch.
+   */
+  readonly watch?: KubernetesWatch | false
+  /** The clock that measures how long a holder has not renewed. Default: this machine's. */
+  readonly clock?: Clock
+  /** Where jitter comes from. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** The capabilities of the Kubernetes store. Without a watch, `wakeUp` is `poll`. */
+export const kubernetesCapabilities: StoreCapabilities = {
+  clock: 'observed',
+  tokens: 'transitions',
+  holdSurvives: ['client restart', 'store restart', 'fail-over', 'power loss'],
+  tokensSurvive: ['store restart', 'fail-over'],
+  ttlMsMin: 1_000,
+  ttlMsGrain: 1_000,
+  wakeUp: 'push',
+  fair: false,
+  lastRenewal: true,
+  tokenFloor: false,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+const METHODS = [
+  'readNamespacedLease',
+  'createNamespacedLease',
+  'replaceNamespacedLease',
+  'listNamespacedLease',
+] as const
+
+/**
+ * Creates a store that keeps leases as Leases of coordination.k8s.io/v1, through the `CoordinationV1Api` of
+ * `@kubernetes/client-node` 1.4. Waiting clients measure expiry themselves, so a process must run for a whole ttl to
+ * take over from a dead holder. A ttl is rounded up to whole seconds. The first grant of a new key takes a second.
+ *
+ * Throws InvalidArgumentError for an invalid API object or namespace.
+ *
+ * @example
+ * ```ts
+ * import { CoordinationV1Api, KubeConfig, Watch } from '@kubernetes/client-node'
+ * import { kubernetesStore } from 'holdfast/kubernetes'
+ *
+ * const config = new KubeConfig()
+ * config.loadFromDefault()
+ * const api = config.makeApiClient(CoordinationV1Api)
+ * const store = kubernetesStore(api, { namespace: 'jobs', watch: new Watch(config) })
+ * const leases = createLeases({ store })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreOptions): LeaseStore {
+  checkOptions(options, ['namespace', 'watch', 'clock', 'random'])
+  const given = api as (Partial<KubernetesLeases> & Partial<KubernetesWatch>) | null | undefined
+  if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
+    throw new InvalidArgumentError(
+      'api',
+      api,
+      'must be a CoordinationV1Api of @kubernetes/client-node: config.makeApiClient(CoordinationV1Api)',
+    )
+  const { namespace, clock = systemClock, random } = options
+  checkNamespace(namespace)
+  const ownWatch = typeof given.watch === 'function' ? (given as KubernetesWatch) : false
+  const watch = options.watch ?? ownWatch
+  if (watch !== false && typeof watch?.watch !== 'function')
+    throw new InvalidArgumentError('watch', watch, 'must be a Watch of @kubernetes/client-node: new Watch(config)')
+  const hub = watch === false ? undefined : new WatchHub(watch, namespace, clock)
+  const { isForgettable: _, ...store } = observedStore({
+    name: 'kubernetes',
+    capabilities: { ...kubernetesCapabilities, wakeUp: hub === undefined ? 'poll' : 'push' },
+    records: kubernetesRecords(api, namespace, clock, hub),
+    clock,
+    random,
+  })
+  return store
+}

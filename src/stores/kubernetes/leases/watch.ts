@@ -1,0 +1,144 @@
+// Shares one watch of the namespace among all waiters of a store. The connection may be half-open, so the watch has a
+// deadline. When it ends it is reopened, and every waiter reads its Lease again.
+import type { Clock, Timer } from '../../../core/clock.js'
+import type { KubernetesLease, KubernetesWatch } from '../driver/client.js'
+import { failure } from '../driver/failure.js'
+
+/** The server ends the watch after this long. The client aborts it GRACE_MS later. */
+const WATCH_MS = 240_000
+const GRACE_MS = 15_000
+const PAUSE_MS = 1_000
+
+/** The new state of a Lease: null if it was deleted, undefined if it must be read. */
+type Change = KubernetesLease | null | undefined
+
+interface Listener {
+  changed(change: Change): void
+  failed(error: unknown): void
+}
+
+export class WatchHub {
+  readonly #watch: KubernetesWatch
+  readonly #namespace: string
+  readonly #clock: Clock
+  readonly #listeners = new Map<string, Set<Listener>>()
+  #running: { abort(): void } | undefined
+  #generation = 0
+  #open = false
+  #timer: Timer | undefined
+
+  constructor(watch: KubernetesWatch, namespace: string, clock: Clock) {
+    this.#watch = watch
+    this.#namespace = namespace
+    this.#clock = clock
+  }
+
+  async *changes(name: string, signal: AbortSignal): AsyncGenerator<Change> {
+    const pending: Change[] = []
+    let failed: { error: unknown } | undefined
+    let wake: (() => void) | undefined
+    const listener: Listener = {
+      changed(change) {
+        pending.push(change)
+        wake?.()
+      },
+      failed(error) {
+        failed = { error }
+        wake?.()
+      },
+    }
+    const stop = () => wake?.()
+    const listeners = this.#listeners.get(name) ?? new Set()
+    this.#listeners.set(name, listeners.add(listener))
+    signal.addEventListener('abort', stop)
+    if (this.#open) pending.push(undefined)
+    else if (this.#running === undefined) this.#begin()
+    try {
+      while (!signal.aborted) {
+        if (failed !== undefined) throw failed.error
+        if (pending.length > 0) {
+          yield pending.shift()
+          continue
+        }
+        await new Promise<void>((resolve) => {
+          wake = resolve
+        })
+      }
+    } finally {
+      signal.removeEventListener('abort', stop)
+      listeners.delete(listener)
+      if (listeners.size === 0 && this.#listeners.get(name) === listeners) this.#listeners.delete(name)
+      if (this.#listeners.size === 0) this.close()
+    }
+  }
+
+  close(): void {
+    this.#generation++
+    this.#timer?.cancel()
+    this.#open = false
+    const running = this.#running
+    this.#running = undefined
+    running?.abort()
+  }
+
+  #begin(): void {
+    const generation = ++this.#generation
+    const isOver = () => generation !== this.#generation
+    this.#running = { abort: () => {} }
+    const path = `/apis/coordination.k8s.io/v1/namespaces/${this.#namespace}/leases`
+    const ended = (error?: unknown) => {
+      if (isOver()) return
+      this.close()
+      if (error !== undefined && error !== null) {
+        for (const listener of this.#all())
+          listener.failed(failure(error, { verb: 'watch', namespace: this.#namespace }))
+        return
+      }
+      if (this.#listeners.size > 0) this.#later(PAUSE_MS, () => this.#begin())
+    }
+    this.#later(WATCH_MS + GRACE_MS, () => ended())
+    // `async` turns a synchronous exception into a rejection.
+    const begin = async () =>
+      this.#watch.watch(
+        path,
+        { timeoutSeconds: WATCH_MS / 1_000 },
+        (type, object) => {
+          if (isOver()) return
+          // An ERROR event means that the version was too old (410). The next watch starts from the current state.
+          if (type === 'ERROR') ended()
+          else this.#dispatch(type, object)
+        },
+        (error) => ended(isQuiet(error) ? undefined : error),
+      )
+    begin().then(
+      (running) => {
+        if (isOver()) return running.abort()
+        this.#running = running
+        this.#open = true
+        for (const listener of this.#all()) listener.changed(undefined)
+      },
+      (error) => ended(error),
+    )
+  }
+
+  #dispatch(type: string, object: KubernetesLease): void {
+    const change = type === 'DELETED' ? null : object
+    for (const listener of this.#listeners.get(object.metadata?.name ?? '') ?? []) listener.changed(change)
+  }
+
+  #all(): Listener[] {
+    return [...this.#listeners.values()].flatMap((listeners) => [...listeners])
+  }
+
+  #later(ms: number, fn: () => void): void {
+    this.#timer?.cancel()
+    this.#timer = this.#clock.setTimer(ms, fn)
+    this.#timer.keepAlive(false)
+  }
+}
+
+/** The end of a stream, as clients report it. */
+function isQuiet(error: unknown): boolean {
+  const { name = '', message = '' } = (error ?? {}) as { name?: string; message?: string }
+  return error === undefined || error === null || name === 'AbortError' || /premature close|aborted/i.test(message)
+}

@@ -1,0 +1,88 @@
+// Idempotency records in a Map: for tests, for one process, and as the reference for the other stores.
+
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type { Records, RecordsCapabilities } from '../../../idempotency/contract.js'
+import * as protocol from '../../../idempotency/protocol.js'
+import { recordsClosedError } from '../../shared/common.js'
+import { tokenBeforeFirst } from '../leases/first-token.js'
+
+/** The options of `memoryRecords`. */
+export interface MemoryRecordsOptions {
+  /** The clock whose monotonic time decides expiry. Default: the system clock. */
+  clock?: Clock
+}
+
+/** The promises of idempotency records in memory. */
+export const memoryRecordsCapabilities: RecordsCapabilities = {
+  clock: 'injected',
+  survives: ['client restart'],
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/** Old records are deleted once in this many runs, so that no timer is needed. */
+const RUNS_PER_PRUNE = 1_000
+
+/**
+ * Records of `once` in this process's memory: for tests, and for one process. Nothing outlives it.
+ *
+ * @example
+ * ```ts
+ * const records = memoryRecords()
+ * const receipt = await once(records, { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }, () => charge(100))
+ * ```
+ */
+export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
+  checkOptions(options, ['clock'])
+  const { clock = systemClock } = options
+  const records = new Map<string, protocol.RecordState>()
+  let closed = false
+  let runs = 0
+  let lastToken = tokenBeforeFirst(clock)
+
+  /** One counter serves all keys, so the tokens of a key keep rising after it was pruned. */
+  const nextToken = () => ++lastToken
+
+  function step<Answer>(
+    key: string,
+    run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Answer>,
+  ): Answer {
+    if (closed) throw recordsClosedError()
+    const { record, answer } = run(records.get(key), clock.monoMs())
+    if (record !== undefined) records.set(key, record)
+    return answer
+  }
+
+  function pruneNow(): number {
+    const nowMs = clock.monoMs()
+    let forgotten = 0
+    for (const [key, { keepMs }] of records) {
+      if (nowMs < keepMs) continue
+      records.delete(key)
+      forgotten++
+    }
+    return forgotten
+  }
+
+  return {
+    name: 'memory',
+    contract: 1,
+    capabilities: memoryRecordsCapabilities,
+    async begin(request) {
+      if (++runs % RUNS_PER_PRUNE === 0) pruneNow()
+      return step(request.key, (record, nowMs) => protocol.begin(record, request, nowMs, nextToken))
+    },
+    extend: async ({ key, claim }, ttlMs, retentionMs) =>
+      step(key, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
+    finish: async ({ key, claim }, end, retentionMs) =>
+      step(key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+    withdraw: async ({ key, claim }) =>
+      step<void>(key, (record, nowMs) => ({ record: protocol.withdraw(record, claim, nowMs), answer: undefined })),
+    inspect: async (key) => step(key, (record, nowMs) => ({ record, answer: protocol.view(key, record, nowMs) })),
+    prune: async () => pruneNow(),
+    async close() {
+      closed = true
+    },
+  }
+}

@@ -1,0 +1,184 @@
+// A store for one process, which keeps the protocol's states in a Map. It serves users' unit tests, the simulation, and
+// as the reference with which other stores are compared.
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { byText, KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { systemRandom } from '../../../core/random.js'
+import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import { closedError, DAY_MS, duration } from '../../shared/common.js'
+import { KeyWatchers } from '../../shared/watches/key-watchers.js'
+import { tokenBeforeFirst } from './first-token.js'
+
+/** The options of `memoryStore`. */
+export interface MemoryStoreOptions {
+  /** The clock whose monotonic time decides expiry. Default: the system clock. */
+  clock?: Clock
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  endedRetentionMs?: number
+  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
+  retentionMs?: number
+  /**
+   * Lets the client pass a lease to its next waiter before it informs the store, as it does with Redis. The store then
+   * skips every second token. Default false, since there is no round trip to save.
+   */
+  localHandover?: boolean
+  /** @deprecated Use `localHandover`. */
+  successors?: boolean
+}
+
+/** A store in this process's memory. */
+export interface MemoryStore extends LeaseStore {
+  /** A random id, by which a quorum notices that it was given the same store twice. */
+  serverId(): Promise<string>
+  /**
+   * Forgets free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
+   * number. Their tokens keep rising (G2).
+   */
+  prune(options?: { olderThanMs?: number }): number
+}
+
+/** The features and promises of the memory store. */
+export const memoryCapabilities: StoreCapabilities = {
+  clock: 'injected',
+  tokens: 'counter',
+  holdSurvives: ['client restart'],
+  tokensSurvive: ['pruning', 'store restart'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'push',
+  fair: true,
+  lastRenewal: true,
+  limit: true,
+  tokenFloor: true,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/** The store prunes once in this many acquires, so that it needs no timer. */
+const GRANTS_PER_PRUNE = 10_000
+
+/**
+ * Creates a store that keeps leases in memory, for tests and for locks within one process.
+ *
+ * @example
+ * ```ts
+ * const leases = createLeases({ store: memoryStore() })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
+  checkOptions(options, ['clock', 'endedRetentionMs', 'retentionMs', 'localHandover', 'successors'])
+  const clock = options.clock ?? systemClock
+  const retentionMs = duration('retentionMs', options.retentionMs ?? DAY_MS, true)
+  const localHandover = options.localHandover ?? options.successors ?? false
+  const states = new Map<string, protocol.KeyState>()
+  const lastUseMs = new Map<string, number>()
+  const watchers = new KeyWatchers()
+  const id = `memory ${systemRandom.claim()}`
+  let closed = false
+  /** The highest token that a key without a record may have had. */
+  let prunedToken = tokenBeforeFirst(clock)
+  let grants = 0
+
+  const rules: protocol.Rules = {
+    nextToken: protocol.counterToken,
+    endedRetentionMs: duration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, true),
+    localHandover,
+  }
+
+  const stateOf = (key: string) => states.get(key) ?? protocol.unknownKey(prunedToken)
+
+  function checkOpen(): void {
+    if (closed) throw closedError('memory')
+  }
+
+  /** One atomic step on one key. */
+  function step<Answer>(key: string, run: (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>): Answer {
+    checkOpen()
+    const before = stateOf(key)
+    const nowMs = clock.monoMs()
+    const { state, answer, wake = [] } = run(before, nowMs)
+    if (state !== before) {
+      states.set(key, state)
+      lastUseMs.set(key, nowMs)
+    }
+    for (const claim of wake) watchers.wake(key, claim)
+    return answer
+  }
+
+  function prune(pruneOptions: { olderThanMs?: number } = {}): number {
+    checkOptions(pruneOptions, ['olderThanMs'])
+    const olderThanMs = duration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, true)
+    const nowMs = clock.monoMs()
+    let count = 0
+    for (const [key, state] of states) {
+      if (nowMs - (lastUseMs.get(key) ?? 0) < olderThanMs || !protocol.isForgettable(state, nowMs)) continue
+      prunedToken = Math.max(prunedToken, state.token)
+      states.delete(key)
+      lastUseMs.delete(key)
+      count++
+    }
+    return count
+  }
+
+  return {
+    name: 'memory',
+    contract: 1,
+    capabilities: localHandover ? { ...memoryCapabilities, successors: true } : memoryCapabilities,
+    prune,
+
+    async acquire(request) {
+      if (++grants % GRANTS_PER_PRUNE === 0) prune()
+      return step(request.key, (state, nowMs) => protocol.acquire(state, request, nowMs, rules))
+    },
+
+    async renew(leases) {
+      return leases.map((lease) => step(lease.key, (state, nowMs) => protocol.renew(state, lease, nowMs)))
+    },
+
+    async release({ key, claim }) {
+      return step(key, (state, nowMs) => protocol.release(state, claim, nowMs))
+    },
+
+    async withdraw(key, claim) {
+      step(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules))
+    },
+
+    async inspect(key) {
+      return step(key, (state, nowMs) => ({ state, answer: protocol.record(key, state, nowMs) }))
+    },
+
+    async *list(listOptions = {}) {
+      checkOptions(listOptions, ['prefix', 'free'])
+      const { prefix = '', free = false } = listOptions
+      checkOpen()
+      for (const key of [...states.keys()].filter((name) => name.startsWith(prefix)).sort(byText)) {
+        const record = protocol.record(key, stateOf(key), clock.monoMs())
+        if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+      }
+    },
+
+    async revoke(key, revokeOptions = {}) {
+      checkOptions(revokeOptions, ['force'])
+      const { force = false } = revokeOptions
+      return step<LeaseRecord | null>(key, (state, nowMs) => {
+        const before = protocol.record(key, state, nowMs)
+        const next = protocol.revoke(state, force, nowMs, rules)
+        return { ...next, answer: next.answer ? before : null }
+      })
+    },
+
+    watch(key, { claim, signal }) {
+      const watcher = watchers.add(key, claim, signal)
+      if (protocol.mayBeFree(stateOf(key), claim, clock.monoMs())) watcher.wake()
+      return watcher
+    },
+
+    serverId: async () => id,
+
+    async close() {
+      closed = true
+      watchers.close()
+    },
+  }
+}

@@ -1,0 +1,101 @@
+// Checks that the client is a promise pool of mysql2, and takes connections from it. The types of mysql2 are not
+// imported, so that an application installs only the client that it uses.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { hasMethods } from '../../shared/common.js'
+
+/** A statement for mysql2. Its options take precedence over those of the pool. */
+export interface MysqlStatement {
+  sql: string
+  values?: (string | number | null | Uint8Array)[]
+  rowsAsArray?: boolean
+  nestTables?: boolean
+  typeCast?: boolean
+}
+
+/** The callback of a statement. */
+export type Answered = (error: unknown, answer: unknown) => void
+
+/** A connection of the pool. Typed by the methods that are called. */
+export interface MysqlConnection {
+  query(statement: MysqlStatement, answered: Answered): unknown
+  execute(statement: MysqlStatement, answered: Answered): unknown
+  execute(sql: string, values: NonNullable<MysqlStatement['values']>, answered: Answered): unknown
+  release(): void
+  destroy(): void
+}
+
+/**
+ * A pool of `mysql2/promise` 3. The store uses the callback pool within it, since the promises of mysql2 double the
+ * client's work for a short statement.
+ */
+export interface MysqlPool {
+  readonly pool: {
+    getConnection(answered: (error: unknown, connection: unknown) => void): void
+    on?(event: 'connection', opened: (connection: object) => void): unknown
+  }
+  /** Pools of mysql2 have it. The store does not call it. */
+  getConnection?(): unknown
+}
+
+const EXPECTED = "must be a pool of mysql2/promise: createPool of 'mysql2/promise'"
+
+/** Throws InvalidArgumentError for anything that is not a promise pool of mysql2. */
+export function checkPool(pool: unknown): asserts pool is MysqlPool {
+  if (typeof pool !== 'object' || pool === null) throw new InvalidArgumentError('pool', pool, EXPECTED)
+  const refuse = (why: string): never => {
+    throw new InvalidArgumentError('pool', pool, `${EXPECTED}; ${why}`)
+  }
+  if (hasMethods(pool, 'promise')) refuse('this one has callbacks: give pool.promise(), or import mysql2/promise')
+  if (hasMethods(pool, 'of', 'add')) refuse('this is a PoolCluster: give one pool, of the primary')
+  if (hasMethods(pool, 'idleConnections', 'activeConnections'))
+    refuse('this is a pool of the mariadb package: use mysql2')
+  const { pool: within } = pool as { pool?: unknown }
+  if (typeof within === 'object' && within !== null && hasMethods(within, 'getConnection')) return
+  if (hasMethods(pool, 'query') && !hasMethods(pool, 'getConnection')) {
+    refuse('this is one connection: leases would become part of any transaction that the application opens on it')
+  }
+  refuse('this one has no pool of mysql2 within it')
+}
+
+/** Numbers the connections of all pools in the order in which they were opened. */
+let opened = 0
+const numbers = new WeakMap<object, number>()
+const numberedPools = new WeakSet<object>()
+
+/** From now on the pool's new connections are numbered. */
+export function numberConnections({ pool }: MysqlPool): void {
+  if (numberedPools.has(pool)) return
+  numberedPools.add(pool)
+  pool.on?.('connection', (connection) => numbers.set(connection, ++opened))
+}
+
+/** Returns a function that tells whether a connection was opened after this call. */
+export function openedFromNow(): (connection: object) => boolean {
+  const before = opened
+  return (connection) => (numbers.get(connection) ?? 0) > before
+}
+
+/** Takes a connection from the pool. */
+export function connectionOf({ pool }: MysqlPool, taken: (error: unknown, connection: MysqlConnection) => void): void {
+  pool.getConnection(taken as (error: unknown, connection: unknown) => void)
+}
+
+/** Rows as objects with the usual types, whatever the options of the pool are. */
+export const PLAIN_ROWS = { rowsAsArray: false, nestTables: false, typeCast: true } as const
+
+/**
+ * The values of a row, in the order of its columns. With the pool's option `nestTables` a row has an object for each
+ * table.
+ */
+export const cellsOf = (row: object): unknown[] =>
+  Object.values(row).flatMap((cell: unknown) =>
+    typeof cell === 'object' && cell !== null && !(cell instanceof Uint8Array) ? Object.values(cell) : [cell],
+  )
+
+/** The text of a column that the client returns as text or as bytes. */
+export function textOf(value: unknown): string {
+  if (typeof value === 'string') return value
+  return value instanceof Uint8Array ? decoder.decode(value) : String(value ?? '')
+}
+
+const decoder = new TextDecoder()

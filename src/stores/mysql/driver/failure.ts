@@ -1,0 +1,116 @@
+// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
+// to do. When the server reports an error it has rolled the transaction back. When the statement was interrupted, or
+// the connection broke, the outcome is unknown.
+import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { driverMessageOf } from '../../shared/common.js'
+
+const RIGHTS =
+  'the user lacks rights: it needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database of the leases; and, to create tables and procedures, CREATE, INDEX and CREATE ROUTINE, or a user who has them runs the SQL of mysqlSchema() once (migrate: false)'
+const MISSING =
+  'tables or procedures are missing: let the store create them, or run the SQL of mysqlSchema(), for idempotency records that of mysqlRecordsSchema()'
+const READ_ONLY = 'the server is a replica or read-only: connect to the primary'
+
+/** What to do, by error number. */
+const ADVICE = new Map<number, string>([
+  [1044, RIGHTS],
+  [1142, RIGHTS],
+  [1143, RIGHTS],
+  [1227, RIGHTS],
+  [1370, RIGHTS],
+  [1045, 'the server refuses this login: check user and password'],
+  [1698, 'the server refuses this login: check user and password'],
+  [1040, 'the server has too many connections: use a smaller pool, or raise max_connections'],
+  [1203, 'the user has too many connections: use a smaller pool, or raise max_user_connections'],
+  [1226, 'the user has reached a limit of its account (MAX_QUERIES_PER_HOUR and the like)'],
+  [1046, 'no database is selected: name one in the pool, or in the option database of the store'],
+  [1049, 'the database does not exist, and this user may not create it'],
+  [1054, 'a table of this name exists that is not of Holdfast: give the store another database or table'],
+  [1146, MISSING],
+  [1305, MISSING],
+  [1290, READ_ONLY],
+  [1792, READ_ONLY],
+  [1836, READ_ONLY],
+  [3100, READ_ONLY],
+  [
+    1568,
+    'the pool gave a connection with an open transaction, which was released without commit or rollback: find that place, or give the leases a pool of their own',
+  ],
+  [
+    1665,
+    'binlog_format is STATEMENT, which MySQL refuses at READ COMMITTED: set it to ROW or MIXED (log_bin_trust_function_creators does not help)',
+  ],
+  [1213, 'other transactions kept changing the same rows: try again'],
+  [1205, 'another transaction has locked the row of this key: see information_schema.innodb_trx'],
+  [1461, 'the server has too many prepared statements: raise max_prepared_stmt_count'],
+  [1114, 'the table is full: the disk, or innodb_data_file_path, has no space left'],
+  [1021, "the server's disk is full"],
+])
+
+/**
+ * Permanent errors, which end a wait at once: a refused login, a missing database, table or right, a foreign table, a
+ * binary log format that MySQL refuses. A replica is not among them, since it may be promoted.
+ */
+const PERMANENT = new Set([1044, 1045, 1046, 1049, 1054, 1142, 1143, 1146, 1227, 1305, 1370, 1665, 1698])
+
+/** Errors after which the transaction may have been committed: the statement was interrupted, or the commit failed. */
+const UNKNOWN_OUTCOME = new Set([1053, 1077, 1152, 1158, 1159, 1160, 1161, 1180, 1317, 1927, 1969, 3024, 4031])
+
+/** Rolled back because of another transaction, or because the tables were just being created: a retry may succeed. */
+const CONFLICT = new Set([1213, 1205, 1020, 1412, 1615, 1243])
+
+/** The connection can be used again after these errors. After all others it is destroyed. */
+const HARMLESS = new Set([...CONFLICT, 1044, 1046, 1049, 1142, 1143, 1146, 1305, 1370, 1568, 1665, 1792])
+
+const READ_ONLY_SERVER = new Set([1290, 1836, 3100])
+
+/** The number of an error that the server reported, also when a StoreError was made of it. */
+export function errnoOf(error: unknown): number | undefined {
+  if (typeof error !== 'object' || error === null) return undefined
+  if (error instanceof HoldfastError) return errnoOf((error as { cause?: unknown }).cause)
+  const { errno, sqlState, sqlMessage } = error as { errno?: unknown; sqlState?: unknown; sqlMessage?: unknown }
+  return typeof errno === 'number' && errno > 0 && (sqlState !== undefined || sqlMessage !== undefined)
+    ? errno
+    : undefined
+}
+
+export const isConflict = (error: unknown): boolean => CONFLICT.has(errnoOf(error) ?? 0)
+export const isHarmless = (error: unknown): boolean => HARMLESS.has(errnoOf(error) ?? 0)
+export const isReadOnly = (error: unknown): boolean => READ_ONLY_SERVER.has(errnoOf(error) ?? 0)
+export const isMissing = (error: unknown): boolean => [1146, 1305, 1049].includes(errnoOf(error) ?? 0)
+
+/** Whether the data of one key may have made the statement of a whole batch fail. */
+export const blamesOne = (error: StoreError): boolean =>
+  [1264, 1366, 1406, 3140, 3141, 4037, 4038].includes(errnoOf(error) ?? 0)
+
+/** `sent`: whether the statement may have reached the server. */
+export function failure(error: unknown, label: string, sent: boolean): HoldfastError {
+  if (error instanceof HoldfastError) return error
+  const message = driverMessageOf(error)
+  const errno = errnoOf(error)
+  const advice = errno === undefined ? undefined : ADVICE.get(errno)
+  const permanent = errno !== undefined && PERMANENT.has(errno)
+  if (!sent) {
+    const reason = advice ?? adviceOnPool(message)
+    const options = { outcome: 'none', permanent: permanent || POOL_CLOSED.test(message), cause: error } as const
+    return new StoreError(`${label} was not sent: ${reason} (${message})`, options)
+  }
+  if (errno !== undefined && !UNKNOWN_OUTCOME.has(errno)) {
+    const reason = advice === undefined ? message : `${advice} (${message})`
+    return new StoreError(`MySQL refused ${label}: ${reason}`, { outcome: 'none', permanent, cause: error })
+  }
+  return new StoreError(`MySQL did not answer ${label}; whether it was applied is unknown (${message})`, {
+    outcome: 'unknown',
+    cause: error,
+  })
+}
+
+const POOL_CLOSED = /pool is closed/i
+
+/** Why the pool returned no connection. */
+function adviceOnPool(message: string): string {
+  if (POOL_CLOSED.test(message)) return 'the pool has been closed: close it after the leases'
+  if (/no connections available|queue limit/i.test(message)) {
+    return 'the pool had no free connection: make it bigger, or hold connections for less time'
+  }
+  return 'the server cannot be reached: check that it runs, and the address'
+}

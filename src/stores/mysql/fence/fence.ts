@@ -1,0 +1,329 @@
+// Fences for the application's own tables in MySQL and MariaDB. The check runs in the transaction of the write and
+// locks the resource's row until the commit, so that no newer holder can write in between.
+
+import { InvalidArgumentError, LeaseLostError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { checkOptions } from '../../../core/options.js'
+import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
+import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
+import type { Grant } from '../../../protocol/contract.js'
+import { newCall } from '../../shared/sql/cache-buster.js'
+import { cellsOf, textOf } from '../driver/client.js'
+import { errnoOf } from '../driver/failure.js'
+import { identifier, type MysqlNames, namesOf } from '../driver/names.js'
+import { IS_NEW_CALL } from '../driver/proxies.js'
+import { bytesOf } from '../leases/encoding.js'
+import {
+  IN_TRANSACTION,
+  inTransaction,
+  type MysqlFencePool,
+  type MysqlFencePoolConnection,
+  withIdleLimit,
+} from './transaction.js'
+
+/** A connection of `mysql2/promise`. Typed by the method that is called. */
+export interface MysqlFenceConnection {
+  query(sql: string, values?: (string | number | null | Uint8Array)[]): Promise<[unknown, ...unknown[]]>
+}
+
+/** The options of `mysqlFence`. */
+export interface MysqlFenceOptions {
+  /** The database of the fence's table, which has to exist. Default: that of the connection. */
+  readonly database?: string
+  /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
+  readonly table?: string
+  /** The names that `mysqlStore` was given, for `whileHeld`. */
+  readonly leases?: MysqlNames
+}
+
+/** One of the two SQL statements of the check, for query builders. */
+export interface MysqlFenceStatement {
+  readonly sql: string
+  readonly params: readonly (string | number | Uint8Array)[]
+}
+
+/** The check as parts of an UPDATE, for a fence that is a column of the application's own table. */
+export interface MysqlFencePredicate {
+  /** For SET, with a parameter. */
+  readonly set: string
+  /** For WHERE, with a parameter. It compares numbers, also in a column of text. */
+  readonly where: string
+  /** The value of both parameters: the token. */
+  readonly value: number
+  /**
+   * The outcome of the UPDATE. Takes its affected rows, and a function that reads the row's current fence column
+   * (undefined: no such row). Rejects with StaleTokenError when the row was written under a bigger token. `not
+   * matched`: another condition of the WHERE was false. `unchanged`: the row has this token already, and either no
+   * value has changed or another condition was false.
+   */
+  verify(
+    affectedRows: number | bigint,
+    read: () => Promise<number | bigint | string | null | undefined>,
+  ): Promise<'written' | 'unchanged' | 'no such row' | 'not matched'>
+}
+
+/** A fence in an application's MySQL or MariaDB database. */
+export interface MysqlFence {
+  /** The SQL that creates the fence's table. It can run again. */
+  readonly schema: string
+  /** Creates the fence's table. Not within a transaction: MySQL would commit it. `transaction` does it by itself. */
+  install(connection: MysqlFenceConnection): Promise<void>
+  /**
+   * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
+   * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
+   * table if it is missing. Transactions of one holder run side by side, except that one which starts while the
+   * holder's very first `work` runs waits for it. Give several grants as a list. The server ends a transaction that
+   * sends no statement for 30 seconds.
+   */
+  transaction<Connection extends MysqlFencePoolConnection, Result = undefined>(
+    pool: MysqlFencePool<Connection>,
+    grant: Grant | readonly Grant[],
+    work?: (tx: Connection) => Result | PromiseLike<Result>,
+  ): Promise<Result>
+  /**
+   * Admits the grant's writes in this transaction. Rejects with StaleTokenError when a bigger token was admitted
+   * before, or an equal one of another claim: let that error roll the transaction back. Rejects with
+   * InvalidArgumentError outside a transaction, and for a pool.
+   */
+  admit(tx: MysqlFenceConnection, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+  /**
+   * The same check as two statements. Run both in the transaction of the writes, and pass the rows of `read` to
+   * `verify`.
+   */
+  statements(
+    grant: Grant,
+    options?: AdmitOptions,
+  ): { readonly raise: MysqlFenceStatement; readonly read: MysqlFenceStatement }
+  /** Takes the rows of `read`. Throws StaleTokenError when the grant was refused. */
+  verify(rows: readonly unknown[]): void
+  /**
+   * The check for a row of the application's own table that keeps the token in a column. The column holds no claim: if
+   * two claims had the same token, it would admit both.
+   */
+  predicate(grant: Grant, options?: { readonly column?: string }): MysqlFencePredicate
+  /**
+   * The SQL of a trigger that refuses each UPDATE of `table` that lowers its fence column, also from code without the
+   * check. On a server with a binary log, a user without the right SUPER may create it only if
+   * `log_bin_trust_function_creators` is 1.
+   */
+  trigger(options: { readonly table: string; readonly column?: string }): string
+  /**
+   * Ties this transaction to the lease, if both are on the same server: no other client is granted the lease before the
+   * transaction ends. Renewals and the release do not wait. Rejects with LeaseLostError when another client has been
+   * granted the lease, and with InvalidArgumentError outside a transaction. It does not notice an expired lease that no
+   * other client has acquired.
+   */
+  whileHeld(tx: MysqlFenceConnection, grant: Grant): Promise<void>
+}
+
+/**
+ * Keeps clients that have lost their lease from writing to the application's tables.
+ *
+ * @example
+ * ```ts
+ * import { createPool } from 'mysql2/promise'
+ * const pool = createPool({ uri: process.env.MYSQL_URL })
+ * const fence = mysqlFence()
+ * await leases.hold('prices', async ({ grant }) => {
+ *   // Rolled back with StaleTokenError if a later holder has written.
+ *   await fence.transaction(pool, grant, (tx) => tx.query('UPDATE prices SET checked_at = now()'))
+ * })
+ * ```
+ */
+export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
+  checkOptions(options, ['database', 'table', 'leases'])
+  const { database, table = 'holdfast_fence', leases } = options
+  const inDatabase = database === undefined ? '' : `${identifier('database', database)}.`
+  const name = `${inDatabase}${identifier('table', table)}`
+  const names = namesOf(leases)
+  const schema = `CREATE TABLE IF NOT EXISTS ${name} (
+  resource VARBINARY(512) NOT NULL,
+  token BIGINT NOT NULL,
+  claim VARBINARY(255) NOT NULL,
+  admissions BIGINT NOT NULL DEFAULT 1,
+  PRIMARY KEY (resource)
+) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`
+
+  // Parameters: resource, token, claim. An admission changes the counter, so that it affects 2 rows, whether the
+  // connection counts found or changed rows. With 1 affected row the row is new or the grant was refused, and `read`
+  // finds out which.
+  const raiseText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE
+  admissions = admissions + (VALUES(token) > token OR (VALUES(token) = token AND VALUES(claim) = claim)),
+  claim = IF(VALUES(token) > token, VALUES(claim), claim), token = GREATEST(token, VALUES(token))`
+
+  // Parameters: token, token, claim, resource.
+  const readText = `SELECT resource, CAST(token AS CHAR) AS admitted, CAST(? AS CHAR) AS asked, (token = ? AND claim = ?) AS ok
+  FROM ${name} WHERE resource = ? AND ${IS_NEW_CALL} FOR UPDATE`
+
+  // Parameters: resource, token. It takes no lock, and returns no row if the token has to be raised.
+  const raisedText = `SELECT 1 FROM ${name} WHERE resource = ? AND token >= ? AND ${IS_NEW_CALL}`
+
+  // Parameters: those of `readText`, and the token. It returns no row if the token has to be raised.
+  const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
+
+  // Parameters: key, token. It locks the index entry, which a new grant has to replace, and not the row, which renewals
+  // change.
+  const heldText = `SELECT token INTO @holdfast_token FROM ${names.leases} FORCE INDEX (by_token)
+  WHERE lease_key = ? AND token = ? AND ${IS_NEW_CALL} LOCK IN SHARE MODE`
+
+  function statements(grant: Grant, options?: AdmitOptions) {
+    checkGrant(grant)
+    const { token } = grant
+    const [resource, claim] = [bytesOf(resourceOf(grant, options)), bytesOf(grant.claim)]
+    return {
+      raise: { sql: raiseText, params: [resource, token, claim] },
+      read: { sql: readText, params: newCall([token, token, claim, resource]) },
+    }
+  }
+
+  const transactions = new FencedTransactions()
+
+  async function admit(tx: MysqlFenceConnection, grant: Grant, options?: AdmitOptions): Promise<void> {
+    const { raise, read } = statements(grant, options)
+    const header = await run(tx, raise)
+    checkInTransaction(tx, header)
+    if (header.affectedRows === 2) return
+    const [rows] = await tx.query(read.sql, [...read.params])
+    verify(rows as unknown[])
+  }
+
+  /** The lock that a grant needs: a shared one if its token is in the table already. */
+  async function lockFor(connection: MysqlFenceConnection, { key, token }: Grant): Promise<FenceLock> {
+    const [rows] = await connection.query(raisedText, newCall([bytesOf(key), token]))
+    return (rows as unknown[]).length > 0 ? 'shared' : 'exclusive'
+  }
+
+  async function admitShared(tx: MysqlFenceConnection, grant: Grant): Promise<void> {
+    const [rows] = await tx.query(sharedText, [...statements(grant).read.params, grant.token])
+    return (rows as unknown[]).length > 0 ? verify(rows as unknown[]) : admit(tx, grant)
+  }
+
+  return {
+    schema,
+    statements,
+    verify,
+
+    async admit(tx, grant, options) {
+      for (const one of inKeyOrder(grant, options)) await admit(tx, one, options)
+    },
+
+    async install(connection) {
+      await connection.query(schema)
+    },
+
+    transaction: (pool, grant, work) =>
+      transactions.run(
+        {
+          transact: (grants, use) =>
+            withIdleLimit(pool, async (tx) => {
+              // Within the transaction these reads would fix its snapshot before the previous holder has committed.
+              const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
+              return inTransaction(tx, async () => {
+                for (const [i, one] of grants.entries()) await (locks[i] === 'shared' ? admitShared : admit)(tx, one)
+                return use(tx, locks)
+              })
+            }),
+          async repair(error) {
+            if (!isMissingTable(error)) return errnoOf(error) === DEADLOCK
+            await withIdleLimit(pool, (connection) => connection.query(schema))
+            return true
+          },
+        },
+        grant,
+        work,
+      ),
+
+    predicate(grant, predicateOptions = {}) {
+      checkOptions(predicateOptions, ['column'])
+      const { column = 'fence' } = predicateOptions
+      checkGrant(grant)
+      const quoted = identifier('column', column)
+      const { key, token } = grant
+      return {
+        set: `${quoted} = ?`,
+        where: `(${quoted} IS NULL OR CAST(${quoted} AS SIGNED) <= ?)`,
+        value: token,
+        async verify(affectedRows, read) {
+          if (Number(affectedRows) > 0) return 'written'
+          const seen = await read()
+          if (seen === undefined) return 'no such row'
+          if (seen === null || Number(seen) < token) return 'not matched'
+          if (Number(seen) > token) throw new StaleTokenError(key, token, Number(seen))
+          return 'unchanged'
+        },
+      }
+    },
+
+    trigger(triggerOptions) {
+      checkOptions(triggerOptions, ['table', 'column'])
+      const { table: guarded, column = 'fence' } = triggerOptions
+      const [on, fence] = [identifier('table', guarded), identifier('column', column)]
+      const triggerName = identifier('table', `${guarded}_holdfast_fence`)
+      return `CREATE TRIGGER ${triggerName} BEFORE UPDATE ON ${on} FOR EACH ROW
+BEGIN
+  IF OLD.${fence} IS NOT NULL AND (NEW.${fence} IS NULL OR CAST(NEW.${fence} AS SIGNED) < CAST(OLD.${fence} AS SIGNED)) THEN
+    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'stale token: this row has been written under a bigger one';
+  END IF;
+END`
+    },
+
+    async whileHeld(tx, grant) {
+      checkGrant(grant)
+      const header = await run(tx, { sql: heldText, params: newCall([bytesOf(grant.key), grant.token]) })
+      checkInTransaction(tx, header)
+      if (header.affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
+    },
+  }
+
+  async function run(tx: MysqlFenceConnection, { sql, params }: MysqlFenceStatement): Promise<Header> {
+    checkConnection(tx)
+    try {
+      const [header] = await tx.query(sql, [...params])
+      return header as Header
+    } catch (error) {
+      if (!isMissingTable(error)) throw error
+      throw new StoreError(
+        'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
+        { outcome: 'none', permanent: true, cause: error },
+      )
+    }
+  }
+}
+
+const isMissingTable = (error: unknown) => errnoOf(error) === 1146
+
+/** Transactions that insert the same row deadlock when the first of them rolls back. */
+const DEADLOCK = 1213
+
+interface Header {
+  readonly affectedRows: number
+  readonly serverStatus?: number
+}
+
+const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
+
+function verify(rows: readonly unknown[]): void {
+  const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as unknown) : undefined
+  const isRow = typeof row === 'object' && row !== null
+  const [resource, admitted, asked, ok] =
+    isRow && 'ok' in row ? COLUMNS.map((column) => (row as Record<string, unknown>)[column]) : isRow ? cellsOf(row) : []
+  if (resource === undefined || ok === undefined) {
+    throw new InvalidArgumentError('rows', rows, 'must be the one row that the read of fence.statements returned')
+  }
+  if (Number(textOf(ok)) === 1) return
+  throw new StaleTokenError(textOf(resource), Number(textOf(asked)), Number(textOf(admitted)))
+}
+
+const EXPECTED =
+  'must be a connection of mysql2/promise with an open transaction, so that the check and your writes are one step'
+
+function checkConnection(tx: unknown): void {
+  const methods = typeof tx === 'object' && tx !== null ? (tx as Record<string, unknown>) : {}
+  const isPool = typeof methods.getConnection === 'function'
+  const hasCallbacks = typeof methods.promise === 'function'
+  if (typeof methods.query !== 'function' || isPool || hasCallbacks) throw new InvalidArgumentError('tx', tx, EXPECTED)
+}
+
+function checkInTransaction(tx: unknown, { serverStatus }: Header): void {
+  if (serverStatus === undefined || (serverStatus & IN_TRANSACTION) !== 0) return
+  throw new InvalidArgumentError('tx', tx, EXPECTED)
+}

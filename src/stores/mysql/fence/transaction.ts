@@ -1,0 +1,76 @@
+// Transactions that `fence.transaction` opens on the application's pool. While one is open, the server ends it if the
+// process does not send a statement for 30 s: a frozen holder would otherwise keep its locks, and the next one waiting.
+import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { errnoOf } from '../driver/failure.js'
+
+/** A connection of a pool of `mysql2/promise`. Typed by the methods that are called. */
+export interface MysqlFencePoolConnection {
+  query(sql: string, values?: (string | number | null | Uint8Array)[]): Promise<[unknown, ...unknown[]]>
+  release(): void
+  destroy(): void
+}
+
+/** A pool of `mysql2/promise`. Typed by the method that is called. */
+export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = MysqlFencePoolConnection> {
+  getConnection(): Promise<Connection>
+}
+
+const IDLE_SECONDS_MAX = 30
+const NO_SUCH_SAVEPOINT = 1305
+
+/** A flag in the server's answer. */
+export const IN_TRANSACTION = 1
+
+/**
+ * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is off: a
+ * deadlock ends the transaction, and if the application catches it, later statements would commit without the fence.
+ */
+export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
+  pool: MysqlFencePool<Connection>,
+  use: (connection: Connection) => Promise<T>,
+): Promise<T> {
+  const connection = await connectionOf(pool)
+  try {
+    // In MySQL the result of LEAST is a decimal here, which the setting refuses.
+    await connection.query(
+      `SET @holdfast_wait_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
+      SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_SECONDS_MAX}) AS UNSIGNED)`,
+    )
+    return await use(connection)
+  } catch (error) {
+    await connection.query('ROLLBACK').catch(() => connection.destroy())
+    throw error
+  } finally {
+    await connection.query('SET SESSION wait_timeout = @holdfast_wait_timeout, autocommit = @holdfast_autocommit').then(
+      () => connection.release(),
+      () => connection.destroy(),
+    )
+  }
+}
+
+/** Runs `use` in a new transaction, and commits if it resolves. */
+export async function inTransaction<T>(connection: MysqlFencePoolConnection, use: () => Promise<T>): Promise<T> {
+  await connection.query('START TRANSACTION')
+  // If this transaction ends early, the next statement opens another one. Only the missing savepoint shows that.
+  await connection.query('SAVEPOINT holdfast_fence')
+  const result = await use()
+  await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {
+    if (errnoOf(cause) !== NO_SUCH_SAVEPOINT) throw cause
+    throw new StoreError(
+      'the transaction had ended before its function returned, after an error or by a statement that commits',
+      { outcome: 'unknown', cause },
+    )
+  })
+  await connection.query('COMMIT')
+  return result
+}
+
+function connectionOf<Connection extends MysqlFencePoolConnection>(
+  pool: MysqlFencePool<Connection>,
+): Promise<Connection> {
+  // A pool with callbacks has the method `promise`. Called without a callback, it would end the process.
+  const taken: unknown =
+    typeof pool?.getConnection === 'function' && !('promise' in pool) ? pool.getConnection() : undefined
+  if (taken instanceof Promise) return taken
+  throw new InvalidArgumentError('pool', pool, "must be a pool of mysql2/promise: createPool of 'mysql2/promise'")
+}

@@ -1,0 +1,332 @@
+// Stored procedures that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before it
+// reads the clock, so that an expired lease never counts as held. Waiters and withdrawn claims have tables of their
+// own, and the lock on the key's row guards them too. No procedure waits for a row lock: it answers -7, and the store
+// calls again.
+//
+// In these texts L, W, Q, S, E and M stand for the tables of leases, waiters, their limits, holders with a limit, ended
+// claims and meta data, and P_ for the prefix of the procedures' names. Databases keep the procedures that they have,
+// so a change of their behaviour needs a new version: see `stores/shared/sql/schema-version.ts`.
+//
+// Times are in µs of the server's clock, as tokens are; `ttl` and `poll` are in ms. A key is free when `claim` is empty
+// or `expires_us` has passed, and `expires_us` then says since when. `more` is 1 if the key may have waiters or ended
+// claims, so that the common case reads one table only.
+import { SHARED } from '../../shared/sql/shared-rows.js'
+import { hasRoom, IS_SHARED, QUEUE_LIMIT, READ_HOLDER, RENEW_SHARED, SHARE, unshare } from './limit-sql.js'
+
+/**
+ * The current time, in µs since 1970. UTC_TIMESTAMP is the time at which the current statement started: so the clock is
+ * read by a statement of its own, after the one that locks the row. (SYSDATE is the current time within a statement
+ * too, but in the session's time zone, where one hour occurs twice each autumn.)
+ */
+export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))"
+
+/**
+ * Locks the row of a key and reads it into variables. v_token stays NULL if there is no row, or another transaction has
+ * locked it.
+ */
+const LOCK = `SELECT token, claim, holder, ttl_ms, expires_us, revoked, more, reserved_us, last_ended
+    INTO v_token, v_claim, v_holder, v_ttl, v_expires, v_revoked, v_more, v_reserved, v_last_ended
+    FROM L WHERE lease_key = p_key FOR UPDATE SKIP LOCKED`
+
+/** The variables of LOCK. */
+const ROW = `DECLARE v_us, v_token, v_ttl, v_expires, v_reserved BIGINT;
+  DECLARE v_claim, v_last_ended, v_head VARBINARY(255);
+  DECLARE v_holder VARBINARY(1024);
+  DECLARE v_revoked, v_more, v_there, v_tries, v_place INT DEFAULT 0;`
+
+/**
+ * Whether a row that LOCK did not return exists, and so is locked. It has to be a SELECT INTO: within SET or IF it
+ * would wait for the lock.
+ */
+export const IS_THERE = 'SELECT COUNT(*) INTO v_there FROM L WHERE lease_key = p_key'
+
+/** A SELECT INTO without a result leaves its variables unchanged. */
+const KEEP_VARIABLES = 'DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;'
+
+/** As LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked. */
+const LOCK_OR_CREATE = `WHILE v_token IS NULL DO
+    ${LOCK};
+    IF v_token IS NULL THEN
+      ${IS_THERE};
+      SET v_tries = v_tries + 1;
+      IF v_there OR v_tries > 3 THEN
+        SET o_is = -7;
+        LEAVE step;
+      END IF;
+      INSERT INTO L (lease_key, token, expires_us) SELECT p_key, pruned_token, ${NOW} FROM M
+        ON DUPLICATE KEY UPDATE lease_key = VALUES(lease_key);
+    END IF;
+  END WHILE;
+  SET v_us = ${NOW};`
+
+/**
+ * Another transaction is inserting the same row. Error 1205 has rolled back this statement only, unless the server is
+ * configured to roll back the transaction.
+ */
+const ON_LOCK_TIMEOUT = `DECLARE EXIT HANDLER FOR 1205 BEGIN
+    IF @@innodb_rollback_on_timeout THEN RESIGNAL; END IF;
+    SET o_is = -7;
+  END;`
+
+const HELD = "v_claim <> '' AND v_us < v_expires"
+
+/**
+ * Whether the claim has released the key itself and was the last to hold it: a repeated release then succeeds again.
+ */
+const hasReleased = (claim: string) => `(v_last_ended = ${claim} AND NOT (v_more
+    AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = ${claim} AND revoked)))`
+
+/** Why a claim does not hold: 0 expired, -1 taken, -2 revoked, -3 released. */
+const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
+  ELSEIF v_more AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = p_claim) THEN
+    SET o_is = IF((SELECT revoked FROM E WHERE lease_key = p_key AND claim = p_claim), -2, -3);
+  ELSEIF v_last_ended = p_claim THEN SET o_is = -3;
+  ELSE SET o_is = IF(v_claim IN ('', '${SHARED}'), 0, -1);
+  END IF;`
+
+/**
+ * Reserves a free key for the first waiter, until its next poll is due. A waiter that missed its reservation, or has
+ * stopped polling, loses its place in the queue. o_head: the first waiter, or NULL.
+ */
+const PASS_TURN = `PROCEDURE P_pass_turn(IN p_key VARBINARY(512), IN p_us BIGINT, INOUT p_reserved BIGINT, OUT o_head VARBINARY(255))
+BEGIN
+  DECLARE v_before, v_poll BIGINT;
+  DECLARE v_place BIGINT;
+  DECLARE v_missed INT DEFAULT p_reserved <> 0 AND p_us >= p_reserved;
+  ${KEEP_VARIABLES}
+  SELECT place INTO v_before FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+  IF v_before IS NOT NULL THEN
+    DELETE FROM W WHERE lease_key = p_key AND (fresh_us <= p_us OR (v_missed AND place = v_before));
+    SELECT place, claim, poll_ms INTO v_place, o_head, v_poll FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+    IF v_place IS NULL THEN SET p_reserved = 0;
+    ELSEIF v_place <> v_before OR p_reserved = 0 THEN SET p_reserved = p_us + v_poll * 1000;
+    END IF;
+  END IF;
+END`
+
+/** Removes a claim from the queue, and frees the key if that claim holds it. */
+const END_CLAIM = `PROCEDURE P_end_claim(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_us BIGINT, INOUT p_reserved BIGINT)
+BEGIN
+  IF p_claim = (SELECT claim FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1) THEN SET p_reserved = 0; END IF;
+  DELETE FROM W WHERE lease_key = p_key AND claim = p_claim;
+  UPDATE L SET last_ended = claim, expires_us = p_us, revoked = 0, claim = '' WHERE lease_key = p_key AND claim = p_claim;
+END`
+
+/** Writes the reservation and `more`. */
+const WRITE_QUEUE_STATE = `UPDATE L SET reserved_us = v_reserved,
+      more = EXISTS (SELECT 1 FROM W WHERE lease_key = p_key) OR EXISTS (SELECT 1 FROM E WHERE lease_key = p_key)
+    WHERE lease_key = p_key`
+
+/** The answer to a refused acquire: the holder or first waiter, its token, and for how long it keeps the key. */
+const REFUSAL = `SET o_token = v_token, o_holder = '', o_left = 0;
+  IF ${IS_SHARED} THEN
+    SELECT holder INTO o_holder FROM S WHERE lease_key = p_key AND v_us < expires_us ORDER BY token LIMIT 1;
+    SELECT MIN(expires_us) - v_us INTO o_left FROM S WHERE lease_key = p_key AND v_us < expires_us;
+  ELSEIF ${HELD} THEN
+    SET o_holder = v_holder, o_left = v_expires - v_us;
+  ELSEIF v_more THEN
+    SELECT holder, GREATEST(0, v_reserved - v_us) INTO o_holder, o_left FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+  END IF;`
+
+/**
+ * An acquire with all its cases. o_is: 1 granted, -1 held, -2 reserved, -3 the claim has ended, -4 revoked, -7 locked,
+ * -8 no token left. o_replaced: whether the claim that this one replaces held the key; -1 if there is none. o_wake: the
+ * waiter for which the key was reserved.
+ */
+const ACQUIRE_ONE = `PROCEDURE P_acquire_one(
+  IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_holder VARBINARY(1024), IN p_ttl BIGINT, IN p_poll BIGINT,
+  IN p_replaces VARBINARY(255), IN p_floor BIGINT, IN p_meta MEDIUMBLOB, IN p_limit INT,
+  OUT o_is INT, OUT o_token BIGINT, OUT o_left BIGINT, OUT o_holder VARBINARY(1024), OUT o_replaced INT, OUT o_wake VARBINARY(255))
+step: BEGIN
+  ${ROW}
+  DECLARE v_next, v_was_reserved, v_own_token BIGINT;
+  DECLARE v_free, v_has_room, v_own_revoked INT;
+  ${KEEP_VARIABLES}
+  ${ON_LOCK_TIMEOUT}
+  SET o_replaced = -1, o_left = 0, o_token = 0;
+  ${LOCK_OR_CREATE}
+  IF v_last_ended = p_claim OR (v_more AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = p_claim)) THEN
+    SET o_is = -3;
+    ${REFUSAL}
+    LEAVE step;
+  END IF;
+  IF NOT (${HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED}' THEN
+    -- A new holder has to wait for transactions that are tied to the old lease (whileHeld of the fence).
+    SELECT 1 INTO v_free FROM L FORCE INDEX (by_token) WHERE lease_key = p_key AND token = v_token FOR UPDATE SKIP LOCKED;
+    IF v_free IS NULL THEN
+      SET o_is = -7;
+      LEAVE step;
+    END IF;
+    SET v_next = GREATEST(v_token + 1, IF(p_floor > 0, p_floor, v_us));
+    IF v_next > 9007199254740991 THEN
+      SET o_is = -8;
+      LEAVE step;
+    END IF;
+  END IF;
+
+  SET v_was_reserved = v_reserved;
+  IF p_replaces IS NOT NULL THEN
+    IF ${IS_SHARED} THEN
+    ${unshare('p_replaces')}
+    END IF;
+    SET o_replaced = (v_claim = p_replaces AND v_us < v_expires) OR ${hasReleased('p_replaces')};
+    CALL P_end_claim(p_key, p_replaces, v_us, v_reserved);
+    IF v_claim = p_replaces THEN SET v_claim = '', v_last_ended = p_replaces, v_revoked = 0; END IF;
+  END IF;
+  IF v_more AND NOT (${HELD}) THEN CALL P_pass_turn(p_key, v_us, v_reserved, v_head); END IF;
+
+  IF p_limit > 1 OR ${IS_SHARED} THEN
+    IF ${IS_SHARED} THEN ${READ_HOLDER} END IF;
+    IF ${IS_SHARED} OR NOT (${HELD}) THEN
+      SELECT ${hasRoom({ key: 'p_key', keyClaim: 'v_claim', claim: 'p_claim', limit: 'p_limit' })} INTO v_has_room;
+    END IF;
+  END IF;
+
+  IF v_own_revoked OR (${HELD} AND v_claim = p_claim AND v_revoked) THEN
+    SET o_is = -4;
+    ${REFUSAL}
+  ELSEIF ${HELD} AND v_claim = p_claim THEN
+    SET o_is = 1, o_token = GREATEST(v_token, p_floor);
+    UPDATE L SET token = o_token, expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
+  ELSEIF v_own_token IS NOT NULL THEN
+    SET o_is = 1, o_token = v_own_token;
+    UPDATE S SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key AND claim = p_claim;
+    UPDATE L SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
+  ELSEIF v_has_room IS NOT TRUE AND (${HELD} OR (v_head IS NOT NULL AND v_head <> p_claim)) THEN
+    SET o_is = IF(${HELD}, -1, -2);
+    ${REFUSAL}
+    IF p_poll > 0 THEN
+      IF p_limit > 1 THEN
+        ${QUEUE_LIMIT}
+      END IF;
+      UPDATE W SET poll_ms = p_poll, fresh_us = v_us + 2000 * p_poll WHERE lease_key = p_key AND claim = p_claim;
+      IF NOT EXISTS (SELECT 1 FROM W WHERE lease_key = p_key AND claim = p_claim) THEN
+        DELETE FROM W WHERE lease_key = p_key AND fresh_us <= v_us;
+        SET v_place = (SELECT COALESCE(MAX(place), 0) + 1 FROM W WHERE lease_key = p_key);
+        INSERT INTO W (lease_key, place, claim, holder, since_us, poll_ms, fresh_us)
+          VALUES (p_key, v_place, p_claim, p_holder, v_us, p_poll, v_us + 2000 * p_poll);
+        IF NOT v_more THEN UPDATE L SET more = 1 WHERE lease_key = p_key; END IF;
+      END IF;
+    END IF;
+    IF v_reserved <> v_was_reserved THEN
+      SET o_wake = v_head;
+      UPDATE L SET reserved_us = v_reserved WHERE lease_key = p_key;
+    END IF;
+    LEAVE step;
+  ELSE
+    SET o_is = 1, o_token = v_next, v_reserved = 0;
+    IF v_more THEN
+      DELETE FROM W WHERE lease_key = p_key AND claim = p_claim;
+      DELETE FROM E WHERE lease_key = p_key AND until_us <= v_us;
+    END IF;
+    IF p_limit > 1 THEN
+      ${SHARE}
+    END IF;
+    UPDATE L SET token = v_next, claim = IF(p_limit > 1, '${SHARED}', p_claim), holder = p_holder, ttl_ms = p_ttl, granted_us = v_us,
+      expires_us = GREATEST(v_us + p_ttl * 1000, IF(${IS_SHARED}, v_expires, 0)), revoked = 0, changes = changes + 1, meta = p_meta WHERE lease_key = p_key;
+  END IF;
+  IF v_more OR v_reserved <> v_was_reserved THEN ${WRITE_QUEUE_STATE}; END IF;
+END`
+
+/** o_is: 1 renewed, -7 locked, else why the lease is lost. */
+const RENEW_ONE = `PROCEDURE P_renew_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ttl BIGINT, IN p_is_last INT,
+  OUT o_is INT)
+step: BEGIN
+  ${ROW}
+  DECLARE v_own_token, v_own_revoked BIGINT;
+  ${KEEP_VARIABLES}
+  ${LOCK};
+  SET v_us = ${NOW};
+  IF v_token IS NULL THEN
+    ${IS_THERE};
+    SET o_is = IF(v_there, -7, 0);
+  ELSEIF v_claim = p_claim AND v_us < v_expires AND NOT v_revoked THEN
+    UPDATE L SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000), ttl_ms = p_ttl WHERE lease_key = p_key;
+    SET o_is = 1;
+  ELSE
+    IF ${IS_SHARED} THEN ${READ_HOLDER} END IF;
+    IF v_own_token IS NULL THEN
+      ${WHY_LOST}
+    ELSEIF v_own_revoked THEN SET o_is = -2;
+    ELSE
+      ${RENEW_SHARED}
+      SET o_is = 1;
+    END IF;
+  END IF;
+END`
+
+/**
+ * o_is: 1 released, -7 locked, else why the lease is lost. o_wake: the waiter for which the key was reserved; empty:
+ * the queue is empty.
+ */
+const RELEASE_ONE = `PROCEDURE P_release_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), OUT o_is INT, OUT o_wake VARBINARY(255))
+step: BEGIN
+  ${ROW}
+  ${KEEP_VARIABLES}
+  ${LOCK};
+  SET v_us = ${NOW};
+  IF v_token IS NULL THEN
+    ${IS_THERE};
+    SET o_is = IF(v_there, -7, 0);
+  ELSEIF NOT (v_claim = p_claim AND v_us < v_expires) THEN
+    IF ${IS_SHARED} THEN
+    ${unshare('p_claim')}
+      IF v_more AND v_claim = '' THEN
+        CALL P_pass_turn(p_key, v_us, v_reserved, o_wake);
+        ${WRITE_QUEUE_STATE};
+      ELSEIF v_more THEN
+        SELECT claim INTO o_wake FROM W WHERE lease_key = p_key AND fresh_us > v_us ORDER BY place LIMIT 1;
+      END IF;
+    END IF;
+    IF ${hasReleased('p_claim')} THEN SET o_is = 1;
+    ELSE
+      ${WHY_LOST}
+    END IF;
+  ELSE
+    SET o_is = 1, o_wake = '';
+    IF v_more THEN
+      CALL P_end_claim(p_key, p_claim, v_us, v_reserved);
+      CALL P_pass_turn(p_key, v_us, v_reserved, v_head);
+      SET o_wake = COALESCE(v_head, '');
+      ${WRITE_QUEUE_STATE};
+    ELSE
+      UPDATE L SET last_ended = claim, expires_us = v_us, revoked = 0, claim = '' WHERE lease_key = p_key;
+    END IF;
+  END IF;
+END`
+
+/**
+ * Ends a claim and records that, so that an acquire of the same claim is refused if it arrives later. o_is: 1, or -7
+ * locked.
+ */
+const FORGET_ONE = `PROCEDURE P_forget_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT, IN p_revoked INT,
+  OUT o_is INT, OUT o_wake VARBINARY(255))
+step: BEGIN
+  ${ROW}
+  ${KEEP_VARIABLES}
+  ${ON_LOCK_TIMEOUT}
+  ${LOCK_OR_CREATE}
+  SET o_is = 1;
+  DELETE FROM E WHERE lease_key = p_key AND until_us <= v_us;
+  INSERT INTO E (lease_key, claim, until_us, revoked)
+    VALUES (p_key, p_claim, v_us + GREATEST(p_keep_ms, 2 * v_ttl) * 1000, p_revoked)
+    ON DUPLICATE KEY UPDATE until_us = VALUES(until_us), revoked = VALUES(revoked);
+  CALL P_end_claim(p_key, p_claim, v_us, v_reserved);
+  IF ${IS_SHARED} THEN
+    ${unshare('p_claim')}
+  END IF;
+  IF v_claim = p_claim OR NOT (${HELD}) THEN
+    CALL P_pass_turn(p_key, v_us, v_reserved, v_head);
+    SET o_wake = COALESCE(v_head, '');
+  END IF;
+  ${WRITE_QUEUE_STATE};
+END`
+
+export const ONE_KEY_PROCEDURES: readonly string[] = [
+  PASS_TURN,
+  END_CLAIM,
+  ACQUIRE_ONE,
+  RENEW_ONE,
+  RELEASE_ONE,
+  FORGET_ONE,
+]

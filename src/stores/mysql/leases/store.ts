@@ -1,0 +1,352 @@
+// The store of leases in MySQL and MariaDB: one row for each key. Stored procedures decide, by the server's clock; each
+// call is one transaction, for all operations that a process requests at the same time.
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type {
+  AcquireRequest,
+  CallOptions,
+  Granted,
+  LeaseStore,
+  Refused,
+  RenewOutcome,
+  RenewRequest,
+  StoreCapabilities,
+  WatchOptions,
+} from '../../../protocol/contract.js'
+import { exactToken } from '../../shared/answer-codes.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
+import { PolledWatches } from '../../shared/watches/polled-watches.js'
+import { checkPool, type MysqlPool, textOf } from '../driver/client.js'
+import { type MysqlNames, namesOf, STORE_OPTIONS } from '../driver/names.js'
+import { DEFAULT_TIMEOUT_MS, Server } from '../driver/server.js'
+import { Batches, runSingle } from './batches.js'
+import {
+  acquireReplies,
+  acquireValues,
+  bytesOf,
+  checkClaim,
+  codeReplies,
+  type Reply,
+  readAcquire,
+  readRecords,
+  readRelease,
+  readRenew,
+  releaseValues,
+  renewValues,
+  singleReply,
+} from './encoding.js'
+import { type Applied, FastPath } from './fast-path.js'
+import { NOW } from './one-key-sql.js'
+import { pruningOf } from './prune.js'
+
+/** The options of `mysqlStore`. */
+export interface MysqlStoreOptions extends MysqlNames {
+  /**
+   * Whether missing tables and procedures are created at the first use. Default true. With false, run the SQL of
+   * `mysqlSchema`.
+   */
+  readonly migrate?: boolean
+  /** After how many ms the row of a free key is deleted. Its tokens go on rising. Default: 24 hours. */
+  readonly retentionMs?: number
+  /**
+   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. Default 60,000; two ttls
+   * at least.
+   */
+  readonly endedRetentionMs?: number
+  /** For timeouts and background work. Default: the system clock. */
+  readonly clock?: Clock
+  /** For jitter. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in MySQL or MariaDB. */
+export interface MysqlStore extends LeaseStore {
+  /** Creates missing tables and procedures. The first use does so too, unless `migrate` is false. */
+  install(): Promise<void>
+  /**
+   * Deletes the rows of free keys that were last used more than `olderThanMs` ago. Default: `retentionMs`. Returns
+   * their number.
+   */
+  prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
+  /** Yields when the key may be free for this claim, found by polling. */
+  watch(key: string, options: WatchOptions): AsyncIterable<void>
+  /** A name that the tables got when they were created. A server and its replica have the same. */
+  serverId(): Promise<string>
+}
+
+/** What the MySQL store supports. */
+export const mysqlCapabilities: StoreCapabilities = {
+  clock: 'server',
+  tokens: 'microseconds',
+  holdSurvives: ['client restart', 'store restart', 'power loss'],
+  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'look',
+  fair: true,
+  limit: true,
+  lastRenewal: true,
+  tokenFloor: true,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/** The sizes of batches: an acquire or release of 128 keys takes the server about 2 ms, a renewal of 500 about 5 ms. */
+const BATCH_MAX = 128
+const RENEWAL_BATCH_MAX = 500
+
+const ROWS_PER_PAGE = 200
+
+/**
+ * A store of leases in MySQL 8.0 or MariaDB 10.6, or newer, through the application's own pool.
+ *
+ * Throws InvalidArgumentError for invalid options, and unless the client is a pool of `mysql2/promise`.
+ *
+ * @example
+ * ```ts
+ * import { createPool } from 'mysql2/promise'
+ * const leases = createLeases({ store: mysqlStore(createPool({ uri: process.env.MYSQL_URL })) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): MysqlStore {
+  checkOptions(options, STORE_OPTIONS)
+  checkPool(pool)
+  const { clock = systemClock, random = systemRandom, migrate = true } = options
+  const names = namesOf(options)
+  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const server = new Server({ pool, names, migrate, clock, random })
+  const fastPath = new FastPath(server, names, clock)
+  const pruning = new Pruning(pruningOf(server, retentionMs))
+  // MySQL has no notifications, so one query without locks polls for all waiters of this process.
+  const watches = new PolledWatches({
+    clock,
+    intervalMs: 20,
+    batchMax: 500,
+    async poll(watched) {
+      const [ops] = releaseValues(watched)
+      const [rows = []] = await server.call('look', [ops], { label: 'a poll', timeoutMs: 2_000 })
+      const free = new Set(rows.map((row) => Number(row.place)))
+      return watched.map((_, i) => free.has(i + 1))
+    },
+  })
+  const schema = server.schemaVersion
+  let closed = false
+
+  function check(): void {
+    if (closed) throw closedError('mysql')
+  }
+
+  const common = { server, clock }
+  const acquires = new Batches<AcquireRequest>({
+    ...common,
+    label: 'an acquire',
+    inserts: true,
+    batchMax: BATCH_MAX,
+    async send(requests, timeoutMs) {
+      const [rows] = await server.call('acquire', acquireValues(requests), { label: 'an acquire', timeoutMs })
+      return acquireReplies(rows?.[0], requests.length)
+    },
+  })
+  const renewals = new Batches<RenewRequest>({
+    ...common,
+    label: 'a renewal',
+    batchMax: RENEWAL_BATCH_MAX,
+    async send(leases, timeoutMs) {
+      const [rows] = await server.call('renew', renewValues(leases), { label: 'a renewal', timeoutMs })
+      return codeReplies(rows?.[0], leases.length)
+    },
+  })
+  const releases = new Batches<{ readonly key: string; readonly claim: string }>({
+    ...common,
+    label: 'a release',
+    batchMax: BATCH_MAX,
+    async send(claims, timeoutMs) {
+      const [rows] = await server.call('release', releaseValues(claims), { label: 'a release', timeoutMs })
+      return codeReplies(rows?.[0], claims.length, '')
+    },
+  })
+
+  async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
+    if (lease.last === true && (await renewLast(lease, call?.timeoutMs))) return { is: 'renewed', ttlMs: lease.ttlMs }
+    return readRenew(await renewals.run(lease, call, lockedMs), lease.ttlMs)
+  }
+
+  /**
+   * The last renewal may shorten the lease. It is a statement, since the procedures of version 1 lack it.
+   * False if the lease is lost or has a limit. The procedure handles both.
+   */
+  function renewLast({ key, claim, ttlMs }: RenewRequest, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<boolean> {
+    const sql = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
+      WHERE lease_key = ? AND claim = ? AND expires_us > ${NOW} AND revoked = 0`
+    const values = [ttlMs, ttlMs, bytesOf(key), bytesOf(claim)]
+    return server.run('a renewal', timeoutMs, async (session) => {
+      const [header] = await session.execute({ sql, values })
+      await session.query({ sql: 'COMMIT' }) // for sessions without autocommit
+      return (header as { affectedRows: number }).affectedRows > 0
+    })
+  }
+
+  /**
+   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. If the fast
+   * path did succeed, the procedure names no waiter to wake, and `wake` is used instead.
+   */
+  async function afterFastPath(
+    applied: Applied,
+    startMonoMs: number,
+    wake: string | undefined,
+    callProcedure: (call: CallOptions | undefined) => Promise<Reply>,
+    call: CallOptions | undefined,
+  ): Promise<Reply> {
+    const timeoutMs = call?.timeoutMs === undefined ? undefined : call.timeoutMs - (clock.monoMs() - startMonoMs)
+    try {
+      const reply = await callProcedure(timeoutMs === undefined ? call : { ...call, timeoutMs })
+      return applied === 'unknown' && reply.code === 1 ? { ...reply, wake: reply.wake ?? wake } : reply
+    } catch (error) {
+      if (applied === 'no' || !(error instanceof StoreError) || error.outcome === 'unknown') throw error
+      throw new StoreError(`${error.message}; whether it was applied is unknown`, {
+        outcome: 'unknown',
+        permanent: error.permanent,
+        cause: error,
+      })
+    }
+  }
+
+  return checkingOptions({
+    name: 'mysql',
+    contract: 1,
+    capabilities: mysqlCapabilities,
+
+    // `acquire` and `release` are not async functions, which would cost garbage for each operation.
+    acquire(request, call): Promise<Granted | Refused> {
+      try {
+        check()
+        checkClaim(request.claim)
+      } catch (error) {
+        return Promise.reject(error)
+      }
+      const { key, ttlMs } = request
+      const callProcedure = (own: CallOptions | undefined) => acquires.run(request, own)
+      const read = (reply: Reply) => {
+        if (reply.wake !== undefined) watches.wake(key, reply.wake)
+        pruning.wrote()
+        return readAcquire(reply, key, ttlMs)
+      }
+      if ((request.limit ?? 1) > 1) return schema.withLimit(call, callProcedure).then(read)
+      if (!fastPath.canAcquire(request)) return callProcedure(call).then(read)
+      const startMonoMs = clock.monoMs()
+      return fastPath.acquire(request, call).then((applied) => {
+        if (typeof applied !== 'number') {
+          return afterFastPath(applied, startMonoMs, undefined, callProcedure, call).then(read)
+        }
+        pruning.wrote()
+        return { is: 'granted', token: exactToken(applied, key), ttlMs }
+      })
+    },
+
+    async renew(leases, call) {
+      check()
+      return renewEach(leases, (lease) =>
+        schema.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
+      )
+    },
+
+    release({ key, claim, limit = 1 }, call) {
+      if (closed) return Promise.reject(closedError('mysql'))
+      const claimed = { key, claim }
+      const callProcedure = (own: CallOptions | undefined) => releases.run(claimed, own)
+      const read = (reply: Reply) => {
+        if (reply.wake !== undefined) watches.wake(key, reply.wake)
+        if (reply.code === 1 && reply.wake === '') fastPath.released(key)
+        return readRelease(reply)
+      }
+      if (limit > 1 || !fastPath.canRelease(key)) return schema.orUpgraded(call, () => callProcedure(call).then(read))
+      const startMonoMs = clock.monoMs()
+      return fastPath.release(claimed, call).then((applied) => {
+        // The fast path releases only keys without a queue.
+        if (typeof applied !== 'number') return afterFastPath(applied, startMonoMs, '', callProcedure, call).then(read)
+        watches.wake(key, '')
+        return { is: 'released' }
+      })
+    },
+
+    async withdraw(key, claim, call) {
+      check()
+      checkClaim(claim)
+      const reply = await runSingle(common, 'a withdrawal', call, async (timeoutMs) => {
+        const values = [bytesOf(key), bytesOf(claim), endedRetentionMs]
+        const [rows] = await server.call('withdraw', values, { label: 'a withdrawal', timeoutMs })
+        return singleReply(rows?.[0])
+      })
+      if (reply.wake !== undefined) watches.wake(key, reply.wake)
+    },
+
+    async inspect(key, call) {
+      check()
+      await schema.refresh(call)
+      const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
+      const rows = await server.read('inspect', [bytesOf(key)], { label: 'an inspection', timeoutMs })
+      return readRecords(rows)[0]?.record ?? null
+    },
+
+    async *list({ prefix = '', free = false } = {}) {
+      check()
+      await schema.refresh()
+      let after = ''
+      while (true) {
+        const values = [bytesOf(after), bytesOf(prefix), free ? 1 : 0, ROWS_PER_PAGE]
+        const rows = await server.read('list', values, { label: 'a listing', timeoutMs: DEFAULT_TIMEOUT_MS })
+        const page = readRecords(rows)
+        for (const { key, record } of page) {
+          if (!key.startsWith(prefix)) return
+          if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+          after = key
+        }
+        if (page.length < ROWS_PER_PAGE) return
+      }
+    },
+
+    async revoke(key, { force = false } = {}, call) {
+      check()
+      await schema.refresh(call)
+      let before = readRecords([])[0]
+      const reply = await runSingle(common, 'a revocation', call, async (timeoutMs) => {
+        const values = [bytesOf(key), force ? 1 : 0, endedRetentionMs]
+        const sets = await server.call('revoke', values, { label: 'a revocation', timeoutMs })
+        before = readRecords(sets[0] ?? [])[0]
+        return singleReply(sets[1]?.[0])
+      })
+      if (reply.wake !== undefined) watches.wake(key, reply.wake)
+      return reply.code === 1 ? (before?.record ?? null) : null
+    },
+
+    watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
+
+    async serverId() {
+      check()
+      const [rows] = await server.call('name', [], { label: 'a check of the server', timeoutMs: DEFAULT_TIMEOUT_MS })
+      return `mysql ${textOf(rows?.[0]?.name)}`
+    },
+
+    async install() {
+      check()
+      await server.migrate()
+    },
+
+    async prune({ olderThanMs = retentionMs } = {}, call) {
+      check()
+      return pruneAll(pruningOf(server, whole('olderThanMs', olderThanMs), call))
+    },
+
+    async close() {
+      closed = true
+      watches.close()
+    },
+  })
+}

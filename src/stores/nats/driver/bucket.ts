@@ -1,0 +1,83 @@
+// Checks the settings of a bucket at its first use, and refuses those that would break a guarantee.
+
+import { StoreError } from '../../../core/errors.js'
+import { DAY_MS } from '../../shared/common.js'
+import type { NatsStatus } from './client.js'
+
+const MS_PER_NS = 1e-6
+/** The largest record: 4 KiB of meta, plus names and withdrawn claims. */
+const RECORD_BYTES = 16_384
+
+/**
+ * Whether exactly one of several writes over the same revision succeeds in a replicated bucket. Before 2.9.21 only the
+ * leader checks the revision. Up to 2.10 a new leader answers before it has applied its log, and replicas can diverge.
+ */
+export function mayReplicate(version = ''): boolean {
+  const [major = 0, minor = 0] = version.split('.').map(Number)
+  return major > 2 || (major === 2 && minor >= 11)
+}
+
+/** Returns why the bucket is unsafe for leases, or undefined if it is safe. */
+export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): string | undefined {
+  const { max_age = 0, max_msg_size = -1, num_replicas = 1, storage, mirror, discard } = config
+  const isLimited = (config.max_bytes ?? -1) > 0 || (config.max_msgs ?? -1) > 0
+  const maxAgeMs = max_age * MS_PER_NS
+  if (mirror !== undefined && mirror !== null)
+    return `bucket "${bucket}" is a mirror, which takes no writes: give the store the bucket that it mirrors`
+  if (maxAgeMs > 0 && maxAgeMs < DAY_MS)
+    return `bucket "${bucket}" forgets entries after ${Math.round(maxAgeMs)} ms (max_age), held leases too: set its ttl to 0, or to a day at least`
+  if (num_replicas > 1 && !mayReplicate(config.metadata?.['_nats.ver']))
+    return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both succeed in writing over one revision, so that both would hold the lease: update all servers of the cluster to 2.11 or newer, or give the store a bucket with one replica`
+  if (storage === 'memory')
+    return `bucket "${bucket}" keeps its entries in memory: a restart would lose the held leases and reset the tokens; use file storage`
+  if (discard === 'old' && isLimited)
+    return `bucket "${bucket}" throws its oldest entries away when it is full (discard), held leases too: set discard to new, or no limit`
+  if (max_msg_size > 0 && max_msg_size < RECORD_BYTES)
+    return `bucket "${bucket}" takes values of ${max_msg_size} bytes at most (maxValueSize), and a record may take ${RECORD_BYTES}: raise it`
+  return undefined
+}
+
+/** Checks the bucket once, before the first command. */
+export class BucketCheck {
+  readonly #status: () => Promise<NatsStatus>
+  #passed = false
+  #maxAgeMs = 0
+  #replicas = 1
+  #running: Promise<void> | undefined
+
+  constructor(status: () => Promise<NatsStatus>) {
+    this.#status = status
+  }
+
+  /** Returns the pending check, or undefined once the bucket has passed. */
+  ready(): Promise<void> | undefined {
+    if (this.#passed) return undefined
+    this.#running ??= this.#check().finally(() => {
+      this.#running = undefined
+    })
+    return this.#running
+  }
+
+  /** The number of replicas; 1 until the bucket has been checked. */
+  get replicas(): number {
+    return this.#replicas
+  }
+
+  /** Refuses a ttl for which the bucket could drop the lease, or its withdrawn claims, too early. */
+  checkTtl(ttlMs: number): void {
+    if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return
+    throw new StoreError(
+      `the bucket forgets entries after ${Math.round(this.#maxAgeMs)} ms (max_age), which must be at least twice the ttl (${ttlMs} ms): set its ttl to 0, or take a shorter lease`,
+      { outcome: 'none', permanent: true },
+    )
+  }
+
+  async #check(): Promise<void> {
+    const status = await this.#status()
+    const why = whyUnsafe(status)
+    if (why !== undefined) throw new StoreError(why, { outcome: 'none', permanent: true })
+    this.#maxAgeMs = (status.streamInfo.config.max_age ?? 0) * MS_PER_NS
+    this.#replicas = status.streamInfo.config.num_replicas ?? 1
+    this.#passed = true
+  }
+}

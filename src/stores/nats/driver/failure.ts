@@ -1,0 +1,64 @@
+// Turns an error of the NATS client into a StoreError that says whether the command may have been applied.
+import { StoreError } from '../../../core/errors.js'
+
+/** Errors of the client, by name, that are thrown before anything was sent, or by a server that did nothing. */
+const NOT_DONE = new Set([
+  'NoResponders',
+  'InvalidArgumentError',
+  'InvalidOperationError',
+  'InvalidSubjectError',
+  'PermissionViolationError',
+  'AuthorizationError',
+  'UserAuthenticationExpiredError',
+  'ClosedConnectionError',
+  'DrainingConnectionError',
+  // JetStream received the command and refused it.
+  'JetStreamApiError',
+  'JetStreamNotEnabled',
+])
+
+/** Permanent errors, which end a wait. */
+const PERMANENT = new Set(['PermissionViolationError', 'AuthorizationError', 'ClosedConnectionError'])
+
+/** The server's codes for "wrong last sequence". */
+const CONFLICTS = new Set([10_071, 10_164])
+
+const NO_RESPONDER = 'JetStream does not answer: is it enabled, and has the stream of the bucket a leader?'
+
+const CLOSE_FIRST = 'close the store before the connection'
+
+const ADVICE: Record<string, string> = {
+  NoResponders: NO_RESPONDER,
+  JetStreamNotEnabled: NO_RESPONDER,
+  PermissionViolationError: 'the user needs to publish to $JS.API.> and $KV.BUCKET.>, and to subscribe to _INBOX.>',
+  ClosedConnectionError: `if the application closed it: ${CLOSE_FIRST}; else the server was away until the client gave up: connect with maxReconnectAttempts: -1, and it never does`,
+  DrainingConnectionError: CLOSE_FIRST,
+}
+
+/** Whether another client has written the key since it was read. */
+export function isConflict(error: unknown): boolean {
+  return CONFLICTS.has(Number((error as { code?: unknown } | null)?.code))
+}
+
+/** Whether the key is not there. */
+export const isNotFound = (error: unknown): boolean => Number((error as { code?: unknown } | null)?.code) === 10_037
+
+/** A full stream replaces existing entries, but accepts no new keys. */
+const FULL = /maximum (bytes|messages) exceeded/
+
+export function failure(error: unknown, what: string): StoreError {
+  if (error instanceof StoreError) return error
+  const { name, message, cause } =
+    error instanceof Error ? error : { name: '', message: String(error), cause: undefined }
+  const inner = cause instanceof Error ? cause.name : ''
+  const outcome = NOT_DONE.has(name) || (name === 'RequestError' && NOT_DONE.has(inner)) ? 'none' : 'unknown'
+  const full = FULL.exec(message)?.[1]
+  const limit = full === 'bytes' ? 'max_bytes' : 'max_msgs'
+  const advice =
+    full === undefined
+      ? (ADVICE[name] ?? ADVICE[inner])
+      : `the bucket is full: call prune() of the store, which removes the names that no client holds, or raise ${limit}`
+  const text = advice === undefined ? message : `${message} (${advice})`
+  const permanent = outcome === 'none' && (full !== undefined || PERMANENT.has(name) || PERMANENT.has(inner))
+  return new StoreError(`${what} in NATS failed: ${text}`, { outcome, permanent, cause: error })
+}

@@ -1,0 +1,23 @@
+// Maps lease keys to bucket keys one-to-one (G11). Letters, digits, `_`, `/` and `-` stay as they are. Every other byte
+// of UTF-8 becomes `=` and two hexadecimal digits, including the dot, which separates the parts of a subject.
+
+import { unescapeKey } from '../../shared/escaped-keys.js'
+
+const PLAIN = /^[A-Za-z0-9_/-]$/
+const encoder = new TextEncoder()
+
+/** The key in the bucket. */
+export function toBucketKey(key: string): string {
+  let name = ''
+  for (const character of key) {
+    if (PLAIN.test(character)) name += character
+    else for (const byte of encoder.encode(character)) name += `=${byte.toString(16).toUpperCase().padStart(2, '0')}`
+  }
+  return name
+}
+
+/** The inverse of `toBucketKey`. Returns undefined for a name that it cannot have produced. */
+export function fromBucketKey(name: string): string | undefined {
+  const key = unescapeKey(name, '=')
+  return key !== undefined && toBucketKey(key) === name ? key : undefined
+}

@@ -1,0 +1,26 @@
+// Removes keys from a bucket. A bucket's `delete` leaves a permanent marker, so a full bucket would stay full. The
+// entry is therefore purged from the stream, up to the sequence that was read, which keeps any later write.
+import type { NatsKv } from '../driver/client.js'
+import { failure, isConflict } from '../driver/failure.js'
+
+/** Removes a key unless it was written after `revision`. Returns whether it was removed. */
+export async function removeKey(kv: NatsKv, key: string, revision: number): Promise<boolean> {
+  if (await purge(kv, key, revision)) return true
+  try {
+    await kv.delete(key, { previousSeq: revision })
+    return true
+  } catch (error) {
+    if (isConflict(error)) return false
+    throw failure(error, 'a pruning')
+  }
+}
+
+/** Returns false if nothing was purged, as when the user lacks permission or the bucket maps its subjects. */
+async function purge(kv: NatsKv, key: string, revision: number): Promise<boolean> {
+  const { jsm, stream } = kv
+  if (jsm === undefined || stream === undefined || kv.subjectForKey === undefined) return false
+  const { purged } = await jsm.streams
+    .purge(stream, { filter: kv.subjectForKey(key), seq: revision + 1 })
+    .catch(() => ({ purged: 0 }))
+  return purged > 0
+}

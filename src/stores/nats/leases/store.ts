@@ -1,0 +1,109 @@
+// The lease store for a JetStream key-value bucket. The protocol, including expiry, is in store/versioned.
+
+import type { Clock } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type { Random } from '../../../core/random.js'
+import type { LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
+import { EMPTY_RECORD } from '../../shared/versioned/entries.js'
+import { observedStore } from '../../shared/versioned/store.js'
+import { BucketCheck } from '../driver/bucket.js'
+import type { NatsKv } from '../driver/client.js'
+import { natsRecords } from './entries.js'
+import { toBucketKey } from './names.js'
+import { removeKey } from './prune.js'
+
+/** Options of `natsStore`. */
+export interface NatsStoreOptions {
+  /** The clock that measures how long a holder has not renewed. Default: this machine's. */
+  readonly clock?: Clock
+  /** Where jitter comes from. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in a bucket of NATS. */
+export interface NatsStore extends LeaseStore {
+  /**
+   * Deletes free keys and returns their number. A key with withdrawn claims stays until this process has observed them
+   * for their retention time. Tokens keep rising, since they are sequences of the whole stream.
+   */
+  prune(): Promise<number>
+}
+
+/** The capabilities of the NATS store with one replica. */
+export const natsCapabilities: StoreCapabilities = {
+  clock: 'observed',
+  tokens: 'sequence',
+  holdSurvives: ['client restart', 'store restart'],
+  tokensSurvive: ['pruning', 'store restart'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'push',
+  fair: false,
+  lastRenewal: true,
+  tokenFloor: false,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/** A bucket with several replicas also survives the loss of a server. */
+const replicated: StoreCapabilities = {
+  ...natsCapabilities,
+  holdSurvives: [...natsCapabilities.holdSurvives, 'fail-over'],
+  tokensSurvive: [...natsCapabilities.tokensSurvive, 'fail-over'],
+}
+
+const METHODS = ['get', 'put', 'delete', 'keys', 'watch', 'status'] as const
+
+/**
+ * Creates a store that keeps leases in a dedicated key-value bucket of NATS JetStream (`@nats-io/kv` 3). Waiting
+ * clients measure expiry themselves, so a process must run for a whole ttl to take over from a dead holder.
+ *
+ * Throws InvalidArgumentError if `kv` is not a bucket. The first call rejects with StoreError if the bucket is unsafe:
+ * several replicas before nats-server 2.11, max_age below a day, storage in memory, or a mirror.
+ *
+ * @example
+ * ```ts
+ * import { Kvm } from '@nats-io/kv'
+ * import { connect } from '@nats-io/transport-node'
+ * import { natsStore } from 'holdfast/nats'
+ *
+ * const connection = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1 }) // never give up
+ * const bucket = await new Kvm(connection).create('leases', { replicas: 1 })
+ * const leases = createLeases({ store: natsStore(bucket) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function natsStore(kv: NatsKv, options: NatsStoreOptions = {}): NatsStore {
+  checkOptions(options, ['clock', 'random'])
+  const given = kv as Partial<NatsKv> | null | undefined
+  if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
+    throw new InvalidArgumentError(
+      'kv',
+      kv,
+      "must be a bucket of @nats-io/kv: await new Kvm(connection).create('leases')",
+    )
+  const { clock, random } = options
+  const bucket = new BucketCheck(() => kv.status())
+  const records = natsRecords(kv, bucket)
+  const store = observedStore({ name: 'nats', capabilities: natsCapabilities, records, clock, random })
+
+  const { isForgettable, ...operations } = store
+  return {
+    ...operations,
+
+    /** Assumes one replica until the first call has checked the bucket. */
+    get capabilities() {
+      return bucket.replicas > 1 ? replicated : natsCapabilities
+    },
+
+    async prune() {
+      let count = 0
+      for await (const { key, read } of records.list('')) {
+        if (read.record === EMPTY_RECORD || !isForgettable(key, read)) continue
+        if (await removeKey(kv, toBucketKey(key), Number(read.version))) count++
+      }
+      return count
+    },
+  }
+}

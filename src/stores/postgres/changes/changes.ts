@@ -1,0 +1,82 @@
+// `postgresChanges`: the changes of Postgres tables for `cache.follow`, from triggers or from the write-ahead log.
+import { sqlChanges } from '../../../cache/follow/sql-log.js'
+import type { ChangeSource } from '../../../cache/follow/types.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { checkOptions } from '../../../core/options.js'
+import { CacheTables } from '../driver/cache-tables.js'
+import type { PostgresClient } from '../driver/client.js'
+import { identifier } from '../driver/names.js'
+import { Replication } from './replication.js'
+import { addTriggers, changeTablesSql, type FollowedTable, NOW_US } from './sql.js'
+
+/** The options of `postgresChanges`. */
+export interface PostgresChangesOptions {
+  /** 'replication' reads the write-ahead log and needs `wal_level = logical`. Default 'triggers'. */
+  readonly from?: 'triggers' | 'replication'
+  /** The schema of Holdfast's own tables. Default `public`. */
+  readonly schema?: string
+  /** The table of changes. The log, triggers and publication are named after it. Default `holdfast_changes`. */
+  readonly table?: string
+}
+
+/**
+ * The changes of tables in Postgres, for `cache.follow`. It creates its tables and triggers, or its replication slot.
+ *
+ * @example
+ * ```ts
+ * import { createCache } from 'holdfast/cache'
+ * import { postgresChanges } from 'holdfast/postgres'
+ * import { Pool } from 'pg'
+ * const cache = createCache()
+ * await cache.follow(postgresChanges(new Pool()), { users: (row) => cache.invalidateTag(`user:${row.id}`) })
+ * ```
+ */
+export function postgresChanges(client: PostgresClient, options: PostgresChangesOptions = {}): ChangeSource {
+  checkOptions(options, ['from', 'schema', 'table'])
+  const { from = 'triggers', schema = 'public', table = 'holdfast_changes' } = options
+  if (from !== 'triggers' && from !== 'replication') {
+    throw new InvalidArgumentError('from', from, "must be 'triggers' or 'replication'")
+  }
+  const own = new CacheTables(client, schema, table, 'a statement of the change log')
+  const replication = from === 'replication' ? new Replication(client, own) : undefined
+  const inbox = own.name()
+  const log = own.name('_log')
+  return sqlChanges({
+    inbox,
+    log,
+    nowUs: NOW_US,
+    async install(names) {
+      const tables = await Promise.all(names.map((name) => findTable(own, name)))
+      await replication?.check(tables)
+      const capture = tables.map((one) => replication?.publishSql(one) ?? addTriggers(own, one))
+      await own.create([inbox, log], changeTablesSql(own), capture)
+      await replication?.createSlot()
+      return tables.map(({ recordedName }) => recordedName)
+    },
+    query: (sql) => own.query(sql),
+    async append(number, atUs, records) {
+      const sql = `insert into ${log} values (${number}, ${atUs}, $1) on conflict do nothing returning number`
+      return (await own.query(sql, records)).length > 0
+    },
+    deleteFromInbox: (ids) => own.query(`delete from ${inbox} where id = any($1::text::bigint[])`, `{${ids}}`),
+    refill: async () => (await replication?.copyToInbox()) === true,
+  })
+}
+
+async function findTable(own: CacheTables, name: string): Promise<FollowedTable> {
+  const parts = name.split(/\.(.*)/s, 2).map((part) => identifier('table', part))
+  const [[schema, table, kind] = []] = await own.query(
+    `select nspname::text, relname::text, relkind::text from pg_class c join pg_namespace n on n.oid = relnamespace
+    where c.oid = to_regclass($1) and relkind in ('r', 'p')`,
+    parts.join('.'),
+  )
+  if (kind === undefined) {
+    throw new InvalidArgumentError(
+      'table',
+      name,
+      'must be an existing table, not a view: write users or app.users, in exact case',
+    )
+  }
+  const quoted = `${identifier('schema', schema)}.${identifier('table', table)}`
+  return { quoted, recordedName: `${schema}.${table}`, isPartitioned: kind === 'p' }
+}

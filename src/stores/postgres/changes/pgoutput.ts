@@ -1,0 +1,87 @@
+// Turns the messages of Postgres's logical replication protocol, version 1, into records of the change log.
+import { Buffer } from 'node:buffer'
+import { parseExactly } from '../../../cache/follow/formats.js'
+
+const BOOLEAN = 16
+/** The types whose text is JSON: int8, int2, int4, json, float4, float8, numeric and jsonb. */
+const JSON_TYPES = new Set([20, 21, 23, 114, 700, 701, 1700, 3802])
+/** Postgres counts time from the year 2000. */
+const EPOCH_US = 946_684_800_000_000n
+
+interface Relation {
+  readonly name: string
+  readonly columns: readonly { readonly name: string; readonly type: number }[]
+}
+
+type Row = Record<string, unknown>
+
+export class PgOutput {
+  /** When the current transaction was committed. */
+  commitUs = 0n
+  /** The server describes each table before its first change. */
+  readonly #relations = new Map<number, Relation>()
+  #bytes = Buffer.alloc(0)
+  #offset = 0
+
+  recordsOf(hex: string): string[] {
+    this.#bytes = Buffer.from(hex, 'hex')
+    this.#offset = 0
+    const kind = this.#text(1)
+    if (kind === 'B') this.commitUs = this.#bytes.readBigInt64BE(9) + EPOCH_US
+    if (kind === 'R') this.#relations.set(this.#integer(4), this.#description())
+    if (kind === 'T') {
+      const length = this.#integer(4)
+      this.#offset += 1 // options
+      return Array.from({ length }, () => JSON.stringify([this.#relation().name, null]))
+    }
+    if (!['I', 'U', 'D'].includes(kind)) return []
+    const relation = this.#relation()
+    const rows: Row[] = []
+    while (this.#offset < this.#bytes.length) rows.push(this.#row(relation, rows[0]))
+    return [JSON.stringify([relation.name, ...rows])]
+  }
+
+  #description(): Relation {
+    const name = `${this.#name()}.${this.#name()}`
+    this.#offset += 1 // replica identity
+    const columns = Array.from({ length: this.#integer(2) }, () => {
+      this.#offset += 1 // flags
+      const column = { name: this.#name(), type: this.#integer(4) }
+      this.#offset += 4 // type modifier
+      return column
+    })
+    return { name, columns }
+  }
+
+  #row({ columns }: Relation, old: Row | undefined): Row {
+    this.#offset += 3 // old or new, and the number of columns
+    return Object.fromEntries(columns.map(({ name, type }) => [name, this.#value(type, old?.[name])]))
+  }
+
+  #value(type: number, old: unknown): unknown {
+    const kind = this.#text(1)
+    if (kind === 'n') return null
+    if (kind === 'u') return old // a large value that has not changed is not sent again
+    const text = this.#text(this.#integer(4))
+    if (type === BOOLEAN) return text === 't'
+    return JSON_TYPES.has(type) && !/^(NaN|-?Infinity)$/.test(text) ? parseExactly(text) : text
+  }
+
+  #relation(): Relation {
+    return this.#relations.get(this.#integer(4)) as Relation
+  }
+
+  #name(): string {
+    return this.#text(this.#bytes.indexOf(0, this.#offset) + 1 - this.#offset).slice(0, -1)
+  }
+
+  #integer(length: number): number {
+    this.#offset += length
+    return this.#bytes.readUIntBE(this.#offset - length, length)
+  }
+
+  #text(length: number): string {
+    this.#offset += length
+    return this.#bytes.toString('utf8', this.#offset - length, this.#offset)
+  }
+}

@@ -1,0 +1,111 @@
+// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
+// to do. When the server reports an error it has rolled the statement back. When it shuts down, or the connection
+// breaks, the outcome is unknown.
+import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { driverMessageOf } from '../../shared/common.js'
+
+const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
+
+export const FOREIGN_TABLE =
+  'a table of this name exists that is not of Holdfast: give the store another schema or table'
+
+const MISSING =
+  'tables or functions are missing: let the store create them, or run the SQL of postgresSchema(), for idempotency records that of postgresRecordsSchema()'
+
+/** What to do, by SQLSTATE or its first characters. */
+const ADVICE: readonly (readonly [string, string])[] = [
+  [
+    '42501',
+    "the role lacks rights: it needs usage on the schema, select, insert, update and delete on the tables, and execute on the functions; or create on the schema (and, if the schema does not exist, on the database) to create them once, as the SQL of postgresSchema() does. A table's owner has all of these rights",
+  ],
+  ['25006', STANDBY],
+  ['0A000', STANDBY], // the answer of a standby to `begin read write`
+  ['28', 'the server refuses this login: check user, password and pg_hba.conf'],
+  ['3D000', 'the database does not exist'],
+  ['53300', 'the server has too many connections: use a smaller pool or PgBouncer, or raise max_connections'],
+  ['53100', "the server's disk is full"],
+  ['57P03', 'the server is starting or stopping: try again'],
+  ['57014', 'the statement was cancelled, by statement_timeout or pg_cancel_backend, and rolled back'],
+  ['40', 'other transactions kept changing the same rows: try again'],
+  ['55P03', 'another transaction has locked the row of this key: see pg_locks'],
+  ['22021', "the database's encoding cannot carry this name: use UTF8"],
+  ['22P05', "the database's encoding cannot carry this name: use UTF8"],
+  ['42883', MISSING],
+  ['42P01', MISSING],
+  ['42703', FOREIGN_TABLE],
+  ['3F000', MISSING],
+]
+
+/**
+ * Permanent errors, which end a wait at once: a refused login, a missing database, schema, table or right, a foreign
+ * table, a name that the encoding cannot carry. A standby is not among them, since it may be promoted.
+ */
+const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|42703|22021|22P05)/
+
+/**
+ * Errors after which the statement may have been committed: the session was ended, or the server failed. Class 08
+ * (connection exceptions) is also what a proxy reports when it loses the server.
+ */
+const UNKNOWN_OUTCOME = /^(08|57P0[1245]|58|XX|F0)/
+
+/** The SQLSTATE of an error that the server reported, also when a StoreError was made of it. */
+export function codeOf(error: unknown): string | undefined {
+  if (typeof error !== 'object' || error === null) return undefined
+  const { code, cause } = error as { code?: unknown; cause?: unknown }
+  if (error instanceof HoldfastError) return codeOf(cause)
+  return typeof code === 'string' && /^[0-9A-Z]{5}$/.test(code) ? code : undefined
+}
+
+/**
+ * Whether one key may have made the statement of a whole batch fail: by its data, or because another transaction is
+ * inserting the same row.
+ */
+export const blamesOne = (error: StoreError): boolean => /^(22|23|54|P0|55P03)/.test(codeOf(error) ?? '')
+
+/** Errors of the client libraries from before a statement is sent. */
+const NOT_SENT =
+  /is not queryable|Cannot use a pool after calling end|timeout exceeded when trying to connect|CONNECTION_ENDED|CONNECT_TIMEOUT|ECONNREFUSED|ENOTFOUND|EAI_AGAIN|ENOENT/
+
+/** The application has ended its pool. */
+const POOL_ENDED = /Cannot use a pool after calling end|CONNECTION_ENDED/
+
+/** `sent`: whether the statement may have reached the server. */
+export function failure(error: unknown, label: string, sent: boolean): HoldfastError {
+  if (error instanceof HoldfastError) return error
+  const message = driverMessageOf(error)
+  const code = codeOf(error)
+  const clientCode = String((error as { code?: unknown } | null)?.code ?? '')
+  if (!sent || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {
+    const isPoolEnded = POOL_ENDED.test(message) || POOL_ENDED.test(clientCode)
+    const advice = isPoolEnded
+      ? 'the pool has been ended: end it after the leases'
+      : (adviceOn(code) ?? 'the server cannot be reached: check that it runs, and the address')
+    return new StoreError(`${label} was not sent: ${advice} (${message})`, {
+      outcome: 'none',
+      permanent: isPoolEnded || isPermanent(code),
+      cause: error,
+    })
+  }
+  if (code !== undefined && !UNKNOWN_OUTCOME.test(code)) {
+    const advice = adviceOn(code)
+    return new StoreError(`Postgres refused ${label}: ${advice === undefined ? message : `${advice} (${message})`}`, {
+      outcome: 'none',
+      permanent: isPermanent(code),
+      cause: error,
+    })
+  }
+  return new StoreError(`Postgres did not answer ${label}; whether it was applied is unknown (${message})`, {
+    outcome: 'unknown',
+    cause: error,
+  })
+}
+
+export const noWakeUps = (): StoreError =>
+  new StoreError(
+    'the connection that listens for wake-ups hears nothing: it goes through a proxy that assigns connections to transactions. Give postgresStore { listen } a pool that connects to the server itself, or listen: false to do without wake-ups',
+    { outcome: 'none' },
+  )
+
+const isPermanent = (code = '') => PERMANENT.test(code)
+
+const adviceOn = (code = '') => ADVICE.find(([start]) => code.startsWith(start))?.[1]

@@ -1,0 +1,93 @@
+// The names of the store's tables and functions, in any schema and for any table name, quoted against SQL injection.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { VERSION } from '../../shared/sql/schema-version.js'
+
+/** Where the tables are. */
+export interface PostgresNames {
+  /** The schema, which is created if it does not exist. Default `public`. */
+  readonly schema?: string
+  /** The table of leases. Other tables and functions are named after it. Default `holdfast_lease`. */
+  readonly table?: string
+}
+
+/** The options of `postgresStore`. `postgresSchema` accepts the same object, and reads the names. */
+export const STORE_OPTIONS = [
+  'schema',
+  'table',
+  'migrate',
+  'prepare',
+  'listen',
+  'retentionMs',
+  'endedRetentionMs',
+  'clock',
+  'random',
+] as const
+
+/** Postgres truncates longer names. */
+const NAME_BYTES_MAX = 63
+/** Leaves room for the longest suffix. */
+const TABLE_BYTES_MAX = 45
+
+const encoder = new TextEncoder()
+const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
+
+/** The name in quotes. Throws InvalidArgumentError for a name that Postgres cannot carry or would truncate. */
+export function identifier(option: string, name: unknown, bytesMax = NAME_BYTES_MAX): string {
+  const bytes = encoder.encode(typeof name === 'string' ? name : '')
+  // Half of a surrogate pair is encoded as U+FFFD, which would make two different names equal.
+  if (typeof name !== 'string' || name === '' || name.includes('\0') || decoder.decode(bytes) !== name) {
+    throw new InvalidArgumentError(option, name, 'must be a name: non-empty, well-formed text without NUL')
+  }
+  if (bytes.length > bytesMax) {
+    throw new InvalidArgumentError(
+      option,
+      name,
+      `must be at most ${bytesMax} bytes long, since Postgres truncates longer names`,
+    )
+  }
+  return `"${name.replaceAll('"', '""')}"`
+}
+
+/** The text as an SQL literal that means the same under any setting of `standard_conforming_strings`. */
+export const literal = (text: string): string =>
+  `${text.includes('\\') ? ' E' : ''}'${text.replaceAll('\\', '\\\\').replaceAll("'", "''")}'`
+
+/** The quoted names of one store. */
+export interface Names {
+  readonly schema: string
+  readonly leases: string
+  readonly waiters: string
+  readonly holders: string
+  readonly ended: string
+  readonly meta: string
+  /** The quoted name of a function. */
+  fn(name: string, version?: number): string
+  /** The channel of the wake-ups (NOTIFY). */
+  readonly channel: string
+}
+
+export function namesOf({ schema = 'public', table = 'holdfast_lease' }: PostgresNames = {}): Names {
+  const inSchema = identifier('schema', schema)
+  identifier('table', table, TABLE_BYTES_MAX)
+  const withSuffix = (suffix: string) => `${inSchema}.${identifier('table', table + suffix)}`
+  return {
+    schema: inSchema,
+    leases: withSuffix(''),
+    waiters: withSuffix('_waiter'),
+    holders: withSuffix('_holder'),
+    ended: withSuffix('_ended'),
+    meta: withSuffix('_meta'),
+    fn: (name, version = VERSION) => withSuffix(`_v${version}_${name}`),
+    channel: hashed(`${schema}.${table}`),
+  }
+}
+
+/**
+ * A short name for a text of any length. Postgres truncates the names of channels and prepared statements, so that two
+ * long names that begin alike would be one.
+ */
+export function hashed(text: string): string {
+  let hash = 0xcbf29ce484222325n // FNV-1a, 64 bits
+  for (const byte of encoder.encode(text)) hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n)
+  return `holdfast_${hash.toString(16)}`
+}

@@ -1,0 +1,142 @@
+// The connection of pg that listens for wake-ups. All stores on a pool share one, opened outside the pool; each has its
+// own channel.
+import type { Clock } from '../../../core/clock.js'
+import { beside } from '../../shared/memoize-on-client.js'
+import type { ListenEvents, Subscription } from './client.js'
+import { failure } from './failure.js'
+import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
+
+/** A LISTEN that is not answered in time ends the connection, since pg sends nothing else before the answer. */
+const LISTEN_TIMEOUT_MS = 5_000
+
+interface Subscriber {
+  readonly channel: string
+  readonly events: ListenEvents
+  isListening: boolean
+}
+
+/**
+ * The current connection of a pool, also if another copy of this library has opened it. The number stands for the
+ * methods of SharedConnection.
+ */
+const connectionOf = (pool: PgPool) =>
+  beside<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
+
+/** Subscribes to a channel. Resolves when the server has confirmed it. */
+export async function listenBesidePool(
+  pool: PgPool,
+  clock: Clock,
+  channel: string,
+  events: ListenEvents,
+): Promise<Subscription> {
+  const connection = connectionOf(pool).current ?? new SharedConnection(pool)
+  const subscriber: Subscriber = { channel, events, isListening: false }
+  const timer = clock.setTimer(LISTEN_TIMEOUT_MS, () => connection.abandon())
+  timer.keepAlive(false)
+  try {
+    await connection.add(subscriber)
+  } catch (error) {
+    connection.remove(subscriber) // a standby accepts the connection, and refuses LISTEN
+    throw failure(error, 'a subscription', false)
+  } finally {
+    timer.cancel()
+  }
+  return {
+    close(halfOpen = false) {
+      connection.remove(subscriber)
+      if (halfOpen) connection.abandon()
+    },
+  }
+}
+
+class SharedConnection {
+  readonly #pool: PgPool
+  readonly #subscribers = new Set<Subscriber>()
+  readonly #opened: Promise<PgConnection>
+  #lastQuery: Promise<unknown> = Promise.resolve()
+  /** Ends the connection, or returns it to the pool. Undefined once that was done. */
+  #end: ((abruptly: boolean) => void) | undefined
+  #hasEnded = false
+
+  constructor(pool: PgPool) {
+    this.#pool = pool
+    connectionOf(pool).current = this
+    this.#opened = this.#open()
+    this.#opened.catch(() => this.#unregister())
+  }
+
+  async add(subscriber: Subscriber): Promise<void> {
+    this.#subscribers.add(subscriber)
+    await this.#query(`listen "${subscriber.channel}"`)
+    subscriber.isListening = true
+    ;((await this.#opened) as { unref?: () => void }).unref?.()
+  }
+
+  /** Runs queries one after the other, as pg requires. */
+  #query(text: string): Promise<unknown> {
+    const query = this.#lastQuery.then(async () => (await this.#opened).query(text))
+    this.#lastQuery = query.catch(() => {})
+    return query
+  }
+
+  remove(subscriber: Subscriber): void {
+    if (!this.#subscribers.delete(subscriber)) return
+    if (this.#subscribers.size === 0) this.#stop(false)
+    else if (![...this.#subscribers].some(({ channel }) => channel === subscriber.channel))
+      this.#query(`unlisten "${subscriber.channel}"`).catch(() => {})
+  }
+
+  /** The connection is lost or does not answer: its subscribers have to open another one. */
+  abandon(): void {
+    this.#stop(true)
+    for (const subscriber of this.#subscribers) {
+      if (!subscriber.isListening) continue // its LISTEN rejects, which it handles
+      this.#subscribers.delete(subscriber)
+      subscriber.events.onLost(false)
+    }
+  }
+
+  #stop(abruptly: boolean): void {
+    this.#hasEnded = true
+    this.#unregister()
+    const end = this.#end
+    this.#end = undefined
+    end?.(abruptly)
+  }
+
+  /** Opens the connection outside the pool, where a connection that never returns would be missing. */
+  async #open(): Promise<PgConnection> {
+    const { options, Client } = this.#pool as PgPool & PgPoolExtras
+    let connection: PgConnection
+    if (typeof Client === 'function') {
+      const client = new Client(options)
+      client.on('error', () => {})
+      this.#end = (abruptly) => {
+        const { stream } = client.connection ?? {}
+        // A half-open connection would not answer an orderly end, and pg emits no event for a connection that breaks
+        // after one.
+        if (abruptly && stream?.destroy !== undefined) stream.destroy()
+        else void client.end().catch(() => {})
+      }
+      await client.connect()
+      connection = client
+    } else {
+      const pooled = await connected(this.#pool)
+      this.#end = () => pooled.release(true)
+      if (this.#hasEnded) this.#stop(true) // the pool gave it only after everyone had left
+      connection = pooled
+    }
+    connection.on('error', () => this.abandon())
+    connection.on('end', () => this.abandon())
+    connection.on('notification', ((message: { channel: string; payload?: string }) => {
+      for (const { channel, events } of this.#subscribers)
+        if (channel === message.channel) events.onMessage(message.payload ?? '')
+    }) as never)
+    return connection
+  }
+
+  #unregister(): void {
+    const known = connectionOf(this.#pool)
+    if (known.current === this) known.current = undefined
+  }
+}

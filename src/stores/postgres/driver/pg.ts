@@ -1,0 +1,110 @@
+// The driver for pg (node-postgres). It takes a connection from the pool for each statement, so it knows whether a
+// failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { cellsOf, type Driver, type Row, type RunOptions, type Statement } from './client.js'
+import { failure } from './failure.js'
+import { hashed } from './names.js'
+import { listenBesidePool } from './pg-listener.js'
+import { connected, type PgPool, type PgPoolExtras, type PooledConnection, type Query } from './pg-pool.js'
+
+const BEGIN = 'begin isolation level read committed read write'
+
+export function pgDriver(pool: PgPool, clock: Clock): Driver {
+  const { options, on, listenerCount } = pool as PgPool & PgPoolExtras
+  // A pool emits an error when an idle connection breaks, which would end the process if there were no listener.
+  if (typeof on === 'function' && listenerCount?.call(pool, 'error') === 0) on.call(pool, 'error', () => {})
+
+  /** Runs `use` on one connection. After `timeoutMs` the promise rejects and the connection is destroyed. */
+  function run<T>(label: string, timeoutMs: number, use: (connection: PooledConnection) => Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      let connection: PooledConnection | undefined
+      let timedOut = false
+      const timer = clock.setTimer(timeoutMs, () => {
+        timedOut = true
+        connection?.release(true)
+        reject(
+          connection === undefined
+            ? new StoreError(
+                `${label} was not sent: the pool had no free connection within ${Math.round(timeoutMs)} ms: make it bigger, or hold connections for less time`,
+                { outcome: 'none' },
+              )
+            : new StoreError(`Postgres did not answer ${label} within ${Math.round(timeoutMs)} ms`, {
+                outcome: 'unknown',
+              }),
+        )
+      })
+      const failed = (error: unknown) => {
+        if (timedOut) return
+        timer.cancel()
+        reject(failure(error, label, connection !== undefined))
+      }
+      connected(pool).then((taken) => {
+        if (timedOut) return taken.release()
+        connection = taken
+        use(taken).then(
+          (value) => {
+            if (timedOut) return
+            timer.cancel()
+            taken.release()
+            resolve(value)
+          },
+          (error) => {
+            if (timedOut) return
+            const isBroken = !isServerError(error)
+            taken.release(isBroken)
+            failed(error)
+          },
+        )
+      }, failed)
+    })
+  }
+
+  const statementNames = new Map<string, string>()
+  function statementName(text: string): string {
+    let name = statementNames.get(text)
+    if (name === undefined) {
+      name = hashed(text)
+      statementNames.set(text, name)
+    }
+    return name
+  }
+
+  async function inTransaction(connection: PooledConnection, query: Query): Promise<Row[]> {
+    try {
+      await connection.query(BEGIN)
+      const { rows } = (await connection.query(query)) as { rows: Row[] }
+      await connection.query('commit')
+      return rows
+    } catch (error) {
+      if (isServerError(error)) await connection.query('rollback')
+      throw error
+    }
+  }
+
+  return {
+    connections: options?.max ?? 10,
+
+    async run({ text, values }: Statement, { label, timeoutMs, isolated, prepared }: RunOptions) {
+      const rows = await run(label, timeoutMs, async (connection) => {
+        const query: Query = { text, values: values as unknown[] }
+        if (prepared) query.name = statementName(text)
+        if (isolated) return inTransaction(connection, query)
+        return ((await connection.query(query)) as { rows: Row[] }).rows
+      })
+      return rows.map(cellsOf)
+    },
+
+    async script(text, { label, timeoutMs }) {
+      await run(label, timeoutMs, (connection) => connection.query(text))
+    },
+
+    listen: (channel, events) => listenBesidePool(pool, clock, channel, events),
+  }
+}
+
+/** Whether the server reported the error and keeps the session, so that the connection can be used again. */
+function isServerError(error: unknown): boolean {
+  const code = (error as { code?: unknown } | null)?.code
+  return typeof code === 'string' && /^[0-9A-Z]{5}$/.test(code) && !/^(08|57P|25P03|XX)/.test(code)
+}

@@ -1,0 +1,97 @@
+// The driver for postgres.js. That library has its own pool, and its own connection for LISTEN, which reconnects by
+// itself.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { cellsOf, type Driver, type ListenEvents, type Row, type RunOptions, type Statement } from './client.js'
+import { failure } from './failure.js'
+
+interface PostgresJsQueries {
+  unsafe(text: string, values?: never[], options?: { prepare?: boolean }): PromiseLike<readonly Row[]>
+}
+
+/** The `sql` of postgres.js 3. Typed by the methods that are called. */
+export interface PostgresJs extends PostgresJsQueries {
+  (...args: never[]): unknown
+  begin(options: string, use: (sql: PostgresJsQueries) => Promise<readonly Row[]>): Promise<unknown>
+  listen(
+    channel: string,
+    onMessage: (payload: string) => void,
+    onListening?: () => void,
+  ): Promise<{ unlisten(): Promise<void> }>
+}
+
+export function postgresJsDriver(sql: PostgresJs, clock: Clock): Driver {
+  const { max = 10 } = (sql as { options?: { max?: number } }).options ?? {}
+
+  function run<T>(label: string, timeoutMs: number, send: () => PromiseLike<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const timer = clock.setTimer(timeoutMs, () =>
+        reject(
+          new StoreError(`Postgres did not answer ${label} within ${Math.round(timeoutMs)} ms`, { outcome: 'unknown' }),
+        ),
+      )
+      send().then(
+        (value) => {
+          timer.cancel()
+          resolve(value)
+        },
+        (error) => {
+          timer.cancel()
+          reject(failure(error, label, true))
+        },
+      )
+    })
+  }
+
+  return {
+    connections: max,
+
+    async run({ text, values }: Statement, { label, timeoutMs, isolated, prepared = false }: RunOptions) {
+      // Without a prepared statement postgres.js takes two round trips, the first for the parameters' types. `prepare:
+      // false` in the application's own options takes precedence.
+      const options = { prepare: prepared }
+      const send = isolated
+        ? () =>
+            sql.begin('isolation level read committed read write', async (tx) =>
+              tx.unsafe(text, values as never[], options),
+            ) as Promise<readonly Row[]>
+        : () => sql.unsafe(text, values as never[], options)
+      return (await run(label, timeoutMs, send)).map(cellsOf)
+    },
+
+    async script(text, { label, timeoutMs }) {
+      await run(label, timeoutMs, () => sql.unsafe(text))
+    },
+
+    async listen(channel, { onMessage, onLost }: ListenEvents) {
+      let isOpen = true
+      let timesListening = 0
+      try {
+        const listening = await sql.listen(
+          channel,
+          (payload) => isOpen && onMessage(payload),
+          () => isOpen && timesListening++ > 0 && onLost(true),
+        )
+        return {
+          close() {
+            isOpen = false
+            listening.unlisten().then(undefined, () => {})
+          },
+        }
+      } catch (error) {
+        isOpen = false
+        removeFailedChannel(sql, channel)
+        throw failure(error, 'a subscription', false)
+      }
+    },
+  }
+}
+
+/**
+ * postgres.js keeps a LISTEN that failed, as it does on a standby, and rejects each later one to the same channel with
+ * the old error, even after the standby was promoted. (Another store with the same client and channel gets no
+ * notifications until its next probe.)
+ */
+function removeFailedChannel({ listen }: { listen: unknown }, channel: string): void {
+  delete (listen as { channels?: Record<string, unknown> }).channels?.[channel]
+}

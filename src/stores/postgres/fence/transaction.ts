@@ -1,0 +1,135 @@
+// Transactions that `fence.transaction` opens on the application's pool. While one is open, the server ends it if the
+// process does not send a statement for 30 s: a frozen holder would otherwise keep its locks, and the next one waiting.
+import { systemClock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { transactionEnded } from '../../../fence/connection-guard.js'
+import type { PostgresTransaction } from '../driver/application.js'
+import { checkClient, type PostgresClient } from '../driver/client.js'
+import { connected, type PgPool } from '../driver/pg-pool.js'
+import type { PostgresJs } from '../driver/postgres-js.js'
+
+const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
+
+/** What the function of `fence.transaction` receives: a client of pg, or the `tx` of postgres.js. */
+export type PostgresTransactionOf<Client> = Client extends {
+  begin(options: string, use: (tx: infer Transaction) => never): unknown
+}
+  ? Transaction
+  : // A Pool of pg has a second signature of `connect`, with a callback.
+    Client extends { connect: { (): Promise<infer Connection>; (callback: never): unknown } }
+    ? Connection
+    : Client extends { connect(): Promise<infer Connection> }
+      ? Connection
+      : PostgresTransaction
+
+/** Runs `use` in a new transaction, and commits if it resolves. */
+export function inTransaction<T>(client: PostgresClient, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+  checkClient(client)
+  return typeof client === 'function' ? withPostgresJs(client, use) : withPg(client, use)
+}
+
+/**
+ * When the connection of a transaction closes, postgres.js 3.4 goes on using it: the next statement throws outside of
+ * any promise, or runs on a new connection, without the transaction and its fence. So from then on `tx` refuses all
+ * statements, and the callback of `begin` stays pending, which keeps postgres.js from sending COMMIT or ROLLBACK.
+ */
+async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+  const ended = new AbortController()
+  const returned = new AbortController()
+  let working: Promise<T> | undefined
+  try {
+    await sql.begin('', (tx) => {
+      working = Promise.resolve(tx.unsafe(IDLE_LIMIT))
+        .then(async () => {
+          const result = await use(guarded(tx, AbortSignal.any([ended.signal, returned.signal])))
+          // A statement runs only when it is awaited. Like `begin`, we run those of a returned array.
+          if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
+          return result
+        })
+        .finally(() => returned.abort(transactionEnded()))
+      return pendingIfAborted(working, ended.signal).then(() => [])
+    })
+  } catch (error) {
+    ended.abort(error)
+    await working?.catch(() => {})
+    throw error
+  }
+  return working as Promise<T>
+}
+
+/** Settles like `working`. If the signal has aborted by then, it calls `onAborted` and stays pending. */
+async function pendingIfAborted<T>(working: Promise<T>, signal: AbortSignal, onAborted?: () => void): Promise<T> {
+  // A statement can fail just before postgres.js reports that its connection has closed.
+  await working.catch(() => new Promise<void>((resolve) => systemClock.setTimer(0, resolve)))
+  if (!signal.aborted) return working
+  onAborted?.()
+  return new Promise<never>(() => {})
+}
+
+/** A statement of postgres.js. Its `handler` sends it when it is awaited, which can be long after it was built. */
+interface Statement {
+  handler(statement: Statement): void
+  reject(error: unknown): void
+}
+
+const isStatement = (value: unknown): value is Statement => value instanceof Promise && 'handler' in value
+
+type Method = (...values: unknown[]) => Promise<unknown>
+
+/** Wraps the `tx` of postgres.js, so that its methods, statements and savepoints fail once the signal has aborted. */
+function guarded<Target extends object>(target: Target, signal: AbortSignal): Target {
+  return new Proxy(target, {
+    apply(method, self, values) {
+      signal.throwIfAborted()
+      const result: unknown = Reflect.apply(method as Method, self, values)
+      if (isStatement(result)) {
+        result.handler = new Proxy(result.handler, {
+          apply: (send) => (signal.aborted ? result.reject(signal.reason) : send(result)),
+        })
+      }
+      return result
+    },
+    get(object, name) {
+      const member: unknown = Reflect.get(object, name)
+      if (typeof member !== 'function') return member
+      return guarded(name === 'savepoint' ? guardedSavepoint(member as Method, signal) : member, signal)
+    },
+  })
+}
+
+/** A savepoint has its own `tx` and its own ROLLBACK. It takes a template, or an optional name and a function. */
+function guardedSavepoint(savepoint: Method, signal: AbortSignal): Method {
+  return (...values) =>
+    new Promise((resolve, reject) => {
+      const isTemplate = Array.isArray(values[0])
+      const work = async (tx: Method) => {
+        const result = isTemplate ? tx(...values) : (values.at(-1) as Method)(tx)
+        return Array.isArray(result) ? Promise.all(result) : result
+      }
+      const use = (tx: Method) => pendingIfAborted(work(guarded(tx, signal)), signal, () => reject(signal.reason))
+      savepoint(...(isTemplate ? [] : values.slice(0, -1)), use).then(resolve, reject)
+    })
+}
+
+async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+  const connection = await connected(pool)
+  try {
+    await connection.query('begin')
+    await connection.query(IDLE_LIMIT)
+    const result = await use(connection as PostgresTransaction)
+    const { command } = (await connection.query('commit')) as { command?: string }
+    if (command === 'ROLLBACK') {
+      throw new StoreError('the transaction was rolled back, since one of its statements had failed', {
+        outcome: 'none',
+      })
+    }
+    connection.release()
+    return result
+  } catch (error) {
+    await connection.query('rollback').then(
+      () => connection.release(),
+      () => connection.release(true),
+    )
+    throw error
+  }
+}

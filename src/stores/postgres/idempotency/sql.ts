@@ -1,0 +1,193 @@
+// The table of idempotency records and its statements. Each operation is one statement, whose conditions follow the
+// rules of idempotency/protocol.ts, so that a run takes one round trip to begin and one to finish. When a statement
+// changes nothing, the client reads the row and lets idempotency/protocol.ts find the reason.
+
+import { checkOptions } from '../../../core/options.js'
+import { closedToHttp } from '../driver/http-api.js'
+import { identifier, literal } from '../driver/names.js'
+import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
+import { NOW } from '../leases/one-key-sql.js'
+
+/** Where the records are. */
+export interface PostgresRecordsNames {
+  /** The schema, which is created if it does not exist. Default `public`. */
+  readonly schema?: string
+  /** The table. Default `holdfast_record`. */
+  readonly table?: string
+}
+
+/** The options of `postgresRecords`. `postgresRecordsSchema` accepts the same object, and reads the names. */
+export const RECORDS_OPTIONS = ['schema', 'table', 'migrate', 'prepare', 'clock'] as const
+
+/**
+ * The statements on one table. Their parameters are in parentheses; each takes one more, the last, for `isNewCall`.
+ * Columns that end in `_us` are µs of the server's clock, and parameters are in ms.
+ */
+export interface RecordsSql {
+  /** Creates the table, as one transaction. It can run again. */
+  readonly schema: readonly string[]
+  /** Closes the table to the roles of an HTTP API. */
+  readonly close: string
+  /**
+   * (claim) → 1 if the table exists. Sets a variable that lasts until the end of the transaction, for `beginInside`.
+   */
+  readonly mark: string
+  /**
+   * (key, claim, fingerprint, holder, ttl, retention, take over) → the row as JSON, `ran` if this claim may run; null:
+   * try again.
+   */
+  readonly begin: string
+  /** The same in the application's transaction, with a second column: 1 if a transaction is open, else 0. */
+  readonly beginInside: string
+  /** (key, claim, ttl, retention) → a row if extended. */
+  readonly extend: string
+  /** (key, claim, retention, state, text) → a row if the claim was running. */
+  readonly done: string
+  /** (key, claim, retention, whether to free the key) → a row if the claim was running. */
+  readonly leave: string
+  /** (key, claim) */
+  readonly withdraw: string
+  /** (key) → the row as JSON. */
+  readonly look: string
+  /** (first page, page after the last) → how many rows were deleted, and how many pages the table has. */
+  readonly prune: string
+}
+
+/**
+ * `state`: 0 free, 1 running, 2 returned, 3 threw. Only the key has an index, so that updates stay in their page (HOT).
+ */
+const tableText = (name: string) => `create table if not exists ${name} (
+  key text collate "C" primary key,
+  state smallint not null,
+  fingerprint text collate "C" not null,
+  claim text collate "C" not null,
+  holder text not null,
+  token bigint not null,
+  attempt int not null,
+  after_unknown boolean not null,
+  term_us bigint not null,
+  keep_us bigint not null,
+  end_text text
+) with (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.1)`
+
+const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
+
+/**
+ * Whether the variable that `mark` has set still exists: outside a transaction it lasts for that statement only.
+ * (Comparing the start of transaction and statement does not work: with the extended protocol they differ outside a
+ * transaction too.)
+ */
+const IN_TRANSACTION = "coalesce(current_setting('holdfast.run', true), '') = $2"
+
+/** Whether the running claim repeats its request. After its ttl it is treated like any other claim. */
+const REPEATED = `r.state = 1 and r.claim = excluded.claim
+      and ${NOW} < case when $7::boolean then r.term_us else r.keep_us end`
+
+/** How long an ended claim is remembered: ENDED_RETENTION_MS of idempotency/protocol.ts. */
+const ENDED_US = 60_000_000
+
+/**
+ * The row and the time. One column, since each further one costs the client as much as all other work on the answer.
+ */
+const ROW = `json_build_object(${COLUMNS.split(', ')
+  .map((column) => `'${column}', ${column}`)
+  .join(', ')}, 'us', ${NOW})`
+
+/** `found.ran`: this claim runs, and knows the other columns. */
+const FOUND = `case when found.ran then json_build_object('ran', true, 'token', token, 'attempt', attempt, 'after_unknown', after_unknown)
+  when not found.ran then ${ROW} end::text as found`
+
+export function recordsSql({ schema = 'public', table = 'holdfast_record' }: PostgresRecordsNames = {}): RecordsSql {
+  const inSchema = identifier('schema', schema)
+  const name = `${inSchema}.${identifier('table', table)}`
+
+  const begin = (inside: boolean) => `with ran as (
+  insert into ${name} as r (key, ${COLUMNS})
+  select $1::text, 1, $3::text, $2::text, $4::text, ${NOW}, 1, false, ${NOW} + $5::bigint * 1000,
+    ${NOW} + ($5::bigint + $6::bigint) * 1000, null::text${inside ? ` where ${IN_TRANSACTION}` : ''}
+  on conflict (key) do update set
+    state = 1, fingerprint = excluded.fingerprint, claim = excluded.claim, holder = excluded.holder, end_text = null,
+    token = case when ${REPEATED} then r.token else greatest(r.token + 1, ${NOW}) end,
+    attempt = case when ${REPEATED} then r.attempt
+      when ${NOW} >= r.keep_us then 1 else r.attempt + 1 end,
+    after_unknown = case when ${REPEATED} then r.after_unknown
+      else r.state = 1 and ${NOW} < r.keep_us end,
+    term_us = case when ${REPEATED} then greatest(r.term_us, ${NOW} + $5::bigint * 1000)
+      else ${NOW} + $5::bigint * 1000 end,
+    keep_us = case when ${REPEATED} then greatest(r.term_us, ${NOW} + $5::bigint * 1000) else ${NOW} + $5::bigint * 1000 end
+      + $6::bigint * 1000
+  where ${NOW} >= r.keep_us
+    or (r.state = 0 and r.claim <> excluded.claim)
+    or (r.state = 1 and r.fingerprint = excluded.fingerprint
+      and (($7::boolean and ${NOW} >= r.term_us) or (r.claim = excluded.claim and ${NOW} < r.term_us)))
+  returning ${COLUMNS}
+), found as (
+  select true as ran, * from ran
+  union all
+  select false, ${COLUMNS} from ${name} where key = $1 and not exists (select from ran)
+)
+select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as inside) i left join found on true` : `${FOUND} from found`} where ${isNewCall(8)}`
+
+  return {
+    schema: [
+      `do $do$ begin
+  perform set_config('client_min_messages', 'warning', true), pg_advisory_xact_lock(hashtextextended(${literal(`holdfast ${name}`)}, 0));
+  if to_regnamespace(${literal(inSchema)}) is null then execute ${literal(`create schema ${inSchema}`)}; end if;
+end $do$`,
+      tableText(name),
+      closedToHttp([name]),
+    ],
+    close: closedToHttp([name]),
+    mark: `${ON_PRIMARY} select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true) where ${isNewCall(2)}`,
+    begin: begin(false),
+    beginInside: begin(true),
+    extend: `update ${name} set term_us = greatest(term_us, ${NOW} + $3::bigint * 1000),
+  keep_us = greatest(term_us, ${NOW} + $3::bigint * 1000) + $4::bigint * 1000
+where key = $1 and claim = $2 and state = 1 and term_us > ${NOW} and ${isNewCall(5)} returning 1 as one`,
+    done: `update ${name} set state = $4::smallint, end_text = $5::text, term_us = 0, keep_us = ${NOW} + $3::bigint * 1000
+where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} and ${isNewCall(6)} returning 1 as one`,
+    leave: `update ${name} set
+  state = case when after_unknown or not $4::boolean then 1 else 0 end,
+  fingerprint = case when after_unknown or not $4::boolean then fingerprint else '' end,
+  holder = case when after_unknown or not $4::boolean then holder else '' end,
+  term_us = case when after_unknown or not $4::boolean then least(term_us, ${NOW}) else 0 end,
+  keep_us = case when after_unknown or not $4::boolean then ${NOW} + $3::bigint * 1000
+    else greatest(term_us, ${NOW}) + ${ENDED_US} end
+where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} and ${isNewCall(5)} returning 1 as one`,
+    withdraw: `insert into ${name} as r (key, ${COLUMNS})
+values ($1, 0, '', $2, '', 0, 0, false, 0, ${NOW} + ${ENDED_US}, null)
+on conflict (key) do update set
+  claim = excluded.claim, end_text = null,
+  state = case when ${NOW} < r.keep_us and r.after_unknown then 1 else 0 end,
+  fingerprint = case when ${NOW} < r.keep_us and r.after_unknown then r.fingerprint else '' end,
+  holder = case when ${NOW} < r.keep_us and r.after_unknown then r.holder else '' end,
+  attempt = case when ${NOW} < r.keep_us then r.attempt else 0 end,
+  after_unknown = ${NOW} < r.keep_us and r.after_unknown,
+  term_us = case when ${NOW} < r.keep_us and r.after_unknown then least(r.term_us, ${NOW}) else 0 end,
+  keep_us = case when ${NOW} < r.keep_us and r.after_unknown then r.keep_us
+    else greatest(r.term_us, ${NOW}) + ${ENDED_US} end
+where (${NOW} >= r.keep_us or (r.state = 1 and r.claim = excluded.claim)) and ${isNewCall(3)}`,
+    look: `${ON_PRIMARY} select ${ROW}::text as found from ${name} where key = $1 and ${isNewCall(2)}`,
+    prune: `with gone as (
+  delete from ${name} where ctid >= $1::text::tid and ctid < $2::text::tid and keep_us <= ${NOW} returning 1
+)
+select (select count(*) from gone)::int as gone, (pg_relation_size(${literal(name)}::regclass) / current_setting('block_size')::int)::int as pages
+where ${isNewCall(3)}`,
+  }
+}
+
+/**
+ * The SQL that creates the table of idempotency records, to run by hand with `migrate: false`. It is one transaction,
+ * and can be run again.
+ *
+ * Throws InvalidArgumentError for names that Postgres would truncate or cannot carry.
+ *
+ * @example
+ * ```ts
+ * const sql = postgresRecordsSchema({ schema: 'billing' })
+ * ```
+ */
+export function postgresRecordsSchema(options: PostgresRecordsNames = {}): string {
+  checkOptions(options, RECORDS_OPTIONS)
+  return `-- Holdfast: records, version 1\nbegin;\n${recordsSql(options).schema.join(';\n')};\ncommit;\n`
+}

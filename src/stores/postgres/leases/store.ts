@@ -1,0 +1,295 @@
+// The store of leases in Postgres: one row for each key. Functions in the database decide, by the server's clock. The
+// store keeps no state in a session, so that it works through any pool or proxy.
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type {
+  AcquireRequest,
+  CallOptions,
+  Grant,
+  LeaseStore,
+  RenewOutcome,
+  RenewRequest,
+  StoreCapabilities,
+  WatchOptions,
+} from '../../../protocol/contract.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
+import { PushedWatches } from '../../shared/watches/pushed-watches.js'
+import { driverOf, type PostgresClient, type Statement } from '../driver/client.js'
+import { noWakeUps } from '../driver/failure.js'
+import { type Names, namesOf, type PostgresNames, STORE_OPTIONS } from '../driver/names.js'
+import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
+import { Server } from '../driver/server.js'
+import { Batches, callSingle } from './batches.js'
+import { list } from './list.js'
+import { NOW } from './one-key-sql.js'
+import { pruningOf } from './prune.js'
+import { readAcquire, readRecord, readRelease, readRenew } from './reply.js'
+
+/** The options of `postgresStore`. */
+export interface PostgresStoreOptions extends PostgresNames {
+  /**
+   * Whether missing tables and functions are created at the first use. Default true. With false, run the SQL of
+   * `postgresSchema`.
+   */
+  readonly migrate?: boolean
+  /**
+   * Whether named prepared statements are used. Default true. The store turns them off by itself behind a proxy without
+   * support.
+   */
+  readonly prepare?: boolean
+  /**
+   * The pool through which the store listens for wake-ups. Default: its own. Behind a proxy that assigns connections to
+   * transactions, such as PgBouncer, give it a pool that connects to the server itself, or `false`: waiting clients
+   * then poll.
+   */
+  readonly listen?: false | PostgresClient
+  /** After how many ms the row of a free key is deleted. Its tokens go on rising. Default: 24 hours. */
+  readonly retentionMs?: number
+  /**
+   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. Default 60,000; two ttls
+   * at least.
+   */
+  readonly endedRetentionMs?: number
+  /** For timeouts and background work. Default: the system clock. */
+  readonly clock?: Clock
+  /** For jitter. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in Postgres. */
+export interface PostgresStore extends LeaseStore {
+  /** Creates missing tables and functions. The first use does so too, unless `migrate` is false. */
+  install(): Promise<void>
+  /**
+   * Deletes the rows of free keys that were last used more than `olderThanMs` ago. Default: `retentionMs`. Returns
+   * their number.
+   */
+  prune(options?: { olderThanMs?: number }): Promise<number>
+  /** The server's system identifier and the database. A server and its standby have the same. */
+  serverId(): Promise<string>
+}
+
+/** What the Postgres store supports. */
+export const postgresCapabilities: StoreCapabilities = {
+  clock: 'server',
+  tokens: 'microseconds',
+  holdSurvives: ['client restart', 'store restart', 'power loss'],
+  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'push',
+  fair: true,
+  limit: true,
+  lastRenewal: true,
+  tokenFloor: true,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/**
+ * A store of leases in Postgres 12 or newer, through the application's own pool. While clients wait, it keeps one more
+ * connection open for wake-ups, which all stores on the same pool share.
+ *
+ * Throws InvalidArgumentError for invalid options, and unless the client is a Pool of pg or the sql of postgres.js.
+ *
+ * @example
+ * ```ts
+ * import pg from 'pg'
+ * const leases = createLeases({ store: postgresStore(new pg.Pool()) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function postgresStore(client: PostgresClient, options: PostgresStoreOptions = {}): PostgresStore {
+  checkOptions(options, STORE_OPTIONS)
+  const { clock = systemClock, random = systemRandom, migrate = true, prepare = true } = options
+  const driver = driverOf(client, clock)
+  const names = namesOf(options)
+  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const server = new Server({ driver, names, migrate, prepare, clock })
+  const listens = options.listen !== false
+  const listener = listens && options.listen !== undefined ? driverOf(options.listen, clock, 'listen') : driver
+  const watches = new PushedWatches({
+    silenceError: noWakeUps,
+    clock,
+    random,
+    open: (events) => listener.listen(names.channel, events),
+    watchKey: (key, claim) => server.call('a watch', 'look', [key, claim, '250']),
+    probe(message) {
+      const text = `${ON_PRIMARY} select pg_notify($1, $2) where ${isNewCall(3)}`
+      return server.run('a probe', { text, values: [names.channel, message] }, 2_000)
+    },
+  })
+  const pruning = new Pruning(pruningOf(server, retentionMs))
+  const schema = server.schemaVersion
+  let closed = false
+
+  function check(): void {
+    if (closed) throw closedError('postgres')
+  }
+
+  const common = { server, clock }
+  const acquires = new Batches<AcquireRequest>({
+    ...common,
+    fn: 'acquire',
+    label: 'an acquire',
+    encode: encodeAcquires,
+  })
+  const renewals = new Batches<RenewRequest>({ ...common, fn: 'renew', label: 'a renewal', encode: encodeRenewals })
+  const releases = new Batches<Grant>({ ...common, fn: 'release', label: 'a release', encode: encodeReleases })
+
+  function acquire(request: AcquireRequest, call: CallOptions | undefined) {
+    const { generation } = watches
+    return acquires.run(request, call, (reply) => {
+      const answer = readAcquire(reply, request.key, request.ttlMs)
+      watches.answered(request, answer, generation)
+      pruning.wrote()
+      server.closeTablesOnce()
+      return answer
+    })
+  }
+
+  async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
+    if (lease.last === true) {
+      const renewed = await server.run('a renewal', lastRenewal(names, lease), call?.timeoutMs)
+      if (renewed.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
+      // The lease is lost or has a limit. The function handles both.
+    }
+    return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
+  }
+
+  const store: PostgresStore = {
+    name: 'postgres',
+    contract: 1,
+    capabilities: listens ? postgresCapabilities : { ...postgresCapabilities, wakeUp: 'poll' },
+
+    acquire(request, call) {
+      if (closed) return Promise.reject(closedError('postgres'))
+      return (request.limit ?? 1) === 1
+        ? acquire(request, call)
+        : schema.withLimit(call, (own) => acquire(request, own))
+    },
+
+    async renew(leases, call) {
+      check()
+      return renewEach(leases, (lease) =>
+        schema.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
+      )
+    },
+
+    release(grant, call) {
+      if (closed) return Promise.reject(closedError('postgres'))
+      return schema.orUpgraded(call, () => releases.run(grant, call, readRelease))
+    },
+
+    async withdraw(key, claim, call) {
+      check()
+      watches.unqueued(claim)
+      await callSingle(common, 'a withdrawal', 'withdraw', [key, claim, endedRetentionMs], call)
+    },
+
+    async inspect(key, call) {
+      check()
+      await schema.refresh(call)
+      const statement = (version: number) => ({
+        text: `${ON_PRIMARY} select ${names.fn('record', version)}(l, ${NOW}) as record from ${names.leases} l
+        where key = $1 and ${isNewCall(2)}`,
+        values: [key],
+      })
+      const [row] = await server.read('an inspection', statement, call?.timeoutMs)
+      return readRecord(row?.[0])
+    },
+
+    async *list(listOptions) {
+      check()
+      yield* list(server, listOptions)
+    },
+
+    async revoke(key, { force = false } = {}, call) {
+      check()
+      await schema.refresh(call)
+      const row = await callSingle(common, 'a revocation', 'revoke', [key, force, endedRetentionMs], call)
+      return readRecord(row?.[0])
+    },
+
+    watch: (key: string, { claim, signal }: WatchOptions) => watches.watch(key, claim, signal),
+
+    async serverId() {
+      check()
+      const text = `${ON_PRIMARY} select (select system_identifier from pg_control_system())::text || ' ' || current_database() as id
+        where ${isNewCall(1)}`
+      const [row] = await server.run('a check of the server', { text, values: [] })
+      return `postgres ${row?.[0]}`
+    },
+
+    async install() {
+      check()
+      await server.install()
+    },
+
+    async prune({ olderThanMs = retentionMs } = {}) {
+      check()
+      return pruneAll(pruningOf(server, whole('olderThanMs', olderThanMs)))
+    },
+
+    async close() {
+      closed = true
+      watches.close()
+    },
+  }
+  if (!listens) delete store.watch
+  return checkingOptions(store)
+}
+
+const encodeAcquires = (requests: readonly AcquireRequest[]) => {
+  const rare = requests.map(rareFieldsOf)
+  return {
+    k: requests.map(({ key }) => key),
+    c: requests.map(({ claim }) => claim),
+    h: requests.map(({ holder }) => holder),
+    t: requests.map(({ ttlMs }) => ttlMs),
+    p: requests.map(({ queue }) => queue?.pollMs ?? 0),
+    ...(rare.some((fields) => fields !== null) ? { o: rare } : {}),
+  }
+}
+
+/** The fields that most requests lack. */
+function rareFieldsOf({ replaces, tokenFloor, meta = null, limit = 1 }: AcquireRequest): object | null {
+  if (replaces === undefined && tokenFloor === undefined && meta === null && limit === 1) return null
+  return {
+    replaces,
+    floor: tokenFloor,
+    meta: meta === null ? undefined : JSON.stringify(meta),
+    limit: limit === 1 ? undefined : limit,
+  }
+}
+
+/**
+ * The last renewal may shorten the lease. It is a statement, not a function, since the functions of version 1
+ * lack it. It wakes the first waiter, whose next poll may be due only after the new end.
+ */
+const lastRenewal = ({ leases, waiters, channel }: Names, { key, claim, ttlMs }: RenewRequest): Statement => ({
+  text: `${ON_PRIMARY} with renewed as (
+      update ${leases} set expires_us = ${NOW} + $3::bigint * 1000, ttl_ms = $3::bigint
+      where key = $1 and claim = $2 and expires_us > ${NOW} and not revoked returning key
+    )
+    select (select pg_notify($4, '!' || claim) from (select claim from ${waiters} where key = $1 order by place limit 1) head)
+    from renewed where ${isNewCall(5)}`,
+  values: [key, claim, ttlMs, channel],
+})
+
+const encodeRenewals = (leases: readonly RenewRequest[]) => ({
+  k: leases.map(({ key }) => key),
+  c: leases.map(({ claim }) => claim),
+  t: leases.map(({ ttlMs }) => ttlMs),
+  ...(leases.some(({ last }) => last) ? { l: leases.map(({ last }) => last === true) } : {}),
+})
+
+const encodeReleases = (grants: readonly Grant[]) => ({
+  k: grants.map(({ key }) => key),
+  c: grants.map(({ claim }) => claim),
+})

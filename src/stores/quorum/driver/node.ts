@@ -1,0 +1,229 @@
+// One node of a quorum: a store that may be slow, hung, or the same server as another node. Every request gets a reply
+// within a time limit. An answer that arrives later is passed on too, since the node has applied it.
+import type { Clock, Timer } from '../../../core/clock.js'
+import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
+import { messageOf } from '../../shared/common.js'
+
+/** The answer of a node, or its error. The outcome of a StoreError says whether the request may have been applied. */
+export type Reply<T> =
+  | { readonly is: 'answer'; readonly answer: T }
+  | { readonly is: 'failed'; readonly error: HoldfastError }
+
+/** Receives the reply of a node. */
+export interface Listener<T> {
+  /** Called once within the time limit, with the answer, an error or a timeout. */
+  reply(reply: Reply<T>): void
+  /** Called with a reply that arrives after the timeout. */
+  late?(reply: Reply<T>): void
+}
+
+/** Whether a failed request may have been applied, or may still be on its way. */
+export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
+
+/** The timeout of requests that are sent to several nodes together. They share one timer. */
+export class TimeLimit {
+  readonly ms: number
+  readonly #clock: Clock
+  readonly #keepAlive: boolean
+  readonly #open = new Set<() => void>()
+  #timer: Timer | undefined
+
+  /** `keepAlive`: whether the process must stay alive until then. */
+  constructor(clock: Clock, ms: number, keepAlive = true) {
+    this.ms = ms
+    this.#clock = clock
+    this.#keepAlive = keepAlive
+  }
+
+  /** Calls `onTimeout` at the timeout, unless `end` is called before. */
+  begin(onTimeout: () => void): void {
+    this.#open.add(onTimeout)
+    if (this.#timer !== undefined) return
+    this.#timer = this.#clock.setTimer(this.ms, () => {
+      const late = [...this.#open]
+      this.#open.clear()
+      for (const over of late) over()
+    })
+    if (!this.#keepAlive) this.#timer.keepAlive(false)
+  }
+
+  end(onTimeout: () => void): void {
+    if (!this.#open.delete(onTimeout) || this.#open.size > 0) return
+    this.#timer?.cancel()
+    this.#timer = undefined
+  }
+}
+
+/** The server ids of the nodes. */
+export class Servers {
+  readonly #ids = new Map<number, string>()
+  /** Set when two nodes turn out to be one server. All further calls fail with it. */
+  duplicate: InvalidArgumentError | undefined
+
+  /** Notes the server id of a node. Throws when another node has the same, since that server would vote twice. */
+  note(index: number, id: string): void {
+    const isNew = !this.#ids.has(index)
+    const other = [...this.#ids].find(([one, known]) => known === id && one !== index)?.[0]
+    if (other === undefined) {
+      this.#ids.set(index, id)
+      return
+    }
+    if (!isNew)
+      throw new StoreError(
+        `node ${index} leads to the server of node ${other} now, and has no vote: see where its address leads, or take it out`,
+        { outcome: 'none' },
+      )
+    this.duplicate = new InvalidArgumentError(
+      `stores[${Math.max(index, other)}]`,
+      id,
+      `must be another server than stores[${Math.min(index, other)}], and no replica of it: a server that is counted twice makes no majority`,
+    )
+    throw this.duplicate
+  }
+}
+
+/** How many background requests of one kind are under way at once, so that a node that comes back is not flooded. */
+export const BACKGROUND_MAX = 16
+
+export class Node {
+  readonly store: LeaseStore
+  /** Its index in the list of stores. */
+  readonly index: number
+  readonly #clock: Clock
+  readonly #servers: Servers
+  /** Whether its server id has been checked. A store without `serverId` is trusted. */
+  #known: boolean
+  /** How often its server id has been checked. */
+  #identities = 0
+  #identifying: Promise<void> | undefined
+  /** Requests that have neither been answered nor timed out. */
+  #underWay = 0
+  readonly #onIdle: (() => void)[] = []
+
+  constructor(store: LeaseStore, index: number, clock: Clock, servers: Servers) {
+    this.store = store
+    this.index = index
+    this.#clock = clock
+    this.#servers = servers
+    this.#known = store.serverId === undefined
+  }
+
+  get label(): string {
+    return `node ${this.index} (${this.store.name})`
+  }
+
+  /** Sends one request, and waits no longer than the limit. Never throws. */
+  ask<T>(
+    what: string,
+    limit: TimeLimit,
+    send: (store: LeaseStore, call: CallOptions) => Promise<T>,
+    listener: Listener<T>,
+  ): void {
+    let over = false
+    let sent = false
+    const known = this.#identities
+    const onTimeout = () => {
+      over = true
+      this.#failed(known)
+      const text = `${this.label} did not answer ${what} within ${Math.round(limit.ms)} ms`
+      listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
+      this.#ended()
+    }
+    this.#underWay++
+    limit.begin(onTimeout)
+    const settle = (reply: Reply<T>) => {
+      limit.end(onTimeout)
+      if (!over) {
+        if (reply.is === 'failed' && reply.error instanceof StoreError) this.#failed(known)
+        listener.reply(reply)
+        this.#ended()
+      } else if (sent) listener.late?.(reply)
+    }
+    const call = { timeoutMs: limit.ms }
+    const go = (): Promise<T> => {
+      if (over) return Promise.reject(new Error('too late to be sent'))
+      sent = true
+      return send(this.store, call)
+    }
+    this.#when(go, call).then(
+      (answer) => settle({ is: 'answer', answer }),
+      (thrown) => settle({ is: 'failed', error: this.#asError(what, thrown) }),
+    )
+  }
+
+  /** As `ask`, with a timeout that does not keep the process alive. Never rejects. */
+  askInBackground<T>(
+    what: string,
+    timeoutMs: number,
+    send: (store: LeaseStore, call: CallOptions) => Promise<T>,
+    late: (reply: Reply<T>) => void = () => {},
+  ): Promise<Reply<T>> {
+    return new Promise((reply) => this.ask(what, new TimeLimit(this.#clock, timeoutMs, false), send, { reply, late }))
+  }
+
+  /** Resolves when no request is under way. */
+  idle(): Promise<void> {
+    return this.#underWay === 0 ? Promise.resolve() : new Promise((resolve) => this.#onIdle.push(resolve))
+  }
+
+  #ended(): void {
+    this.#underWay--
+    if (this.#underWay === 0) for (const idle of this.#onIdle.splice(0)) idle()
+  }
+
+  /** Sends a request once the server id has been checked. */
+  #when<T>(go: () => Promise<T>, call: CallOptions): Promise<T> {
+    try {
+      return this.#known ? go() : this.#identified(call).then(go)
+    } catch (error) {
+      return Promise.reject(error)
+    }
+  }
+
+  /**
+   * After a failure the address may lead to another server, so the id is checked again, unless that happened since the
+   * request began. Other requests wait for the check, so a hung node gets one request at a time.
+   */
+  #failed(identities: number): void {
+    if (identities === this.#identities) this.#known = this.store.serverId === undefined
+  }
+
+  #identified(call: CallOptions): Promise<void> {
+    if (this.#identifying !== undefined) return this.#identifying
+    const limit = new TimeLimit(this.#clock, call.timeoutMs ?? 0, false)
+    const ended = () => {
+      if (this.#identifying === identifying) this.#identifying = undefined
+    }
+    const identifying = this.#identify(call).finally(() => {
+      limit.end(ended)
+      ended()
+    })
+    this.#identifying = identifying
+    limit.begin(ended) // its answer may be lost
+    return identifying
+  }
+
+  async #identify(call: CallOptions): Promise<void> {
+    let id: string | undefined
+    try {
+      id = await this.store.serverId?.(call)
+    } catch (cause) {
+      throw new StoreError(`${this.label} does not say which server it is: ${messageOf(cause)}`, {
+        outcome: 'none',
+        permanent: cause instanceof StoreError && cause.permanent,
+        cause,
+      })
+    }
+    if (id !== undefined) this.#servers.note(this.index, id)
+    this.#known = true
+    this.#identities++
+  }
+
+  /** Any error other than a HoldfastError leaves the outcome unknown. */
+  #asError(what: string, thrown: unknown): HoldfastError {
+    if (thrown instanceof HoldfastError) return thrown
+    const text = `${this.label} failed to answer ${what}: ${messageOf(thrown)}`
+    return new StoreError(text, { outcome: 'unknown', cause: thrown })
+  }
+}

@@ -1,0 +1,45 @@
+// Reads the holder, meta and token of a lease that this process took over with `adopt`, since healing needs them. The
+// greatest token of any majority is at least that of the grant, because two majorities have a node in common.
+import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
+import { idOf } from './claims.js'
+import { answersOf, type Quorum, round } from './quorum.js'
+
+/** Reads the state of a claim that a majority has just renewed. Then calls `learned`, unless the claim has ended. */
+export function learn(quorum: Quorum, { key, claim }: RenewRequest, untilMs: number, learned: () => void): void {
+  const { claims, clock, adoptions } = quorum
+  const id = idOf(key, claim)
+  const nowMs = clock.monoMs()
+  const state = claims.adopt(id, untilMs - nowMs, nowMs)
+  if (state === undefined) return
+  adoptions.add(async () => {
+    const record = await held(quorum, key, claim).catch(() => undefined) // the next renewal tries again
+    if (claims.get(id) !== state) return
+    if (record === undefined) {
+      claims.end(id)
+      return
+    }
+    state.holder = record.holder
+    state.meta = record.meta ?? undefined
+    state.token = record.token
+    learned()
+  })
+}
+
+/** The claim's record with the greatest token of a majority. Undefined if it has no majority, or is revoked. */
+async function held(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | undefined> {
+  const { nodes, majority } = quorum
+  const { record } = await round<LeaseRecord | null, { record: LeaseRecord | undefined }>(quorum, undefined, {
+    what: 'an inspection',
+    send: (store, options) => store.inspect(key, options),
+    judge(replies) {
+      const answers = answersOf(replies)
+      const mine = answers.filter((one) => one !== null && one.state === 'held' && one.claim === claim) as LeaseRecord[]
+      if (mine.some(({ revoked }) => revoked)) return { record: undefined }
+      const [first] = mine
+      if (first !== undefined && mine.length >= majority)
+        return { record: { ...first, token: Math.max(...mine.map(({ token }) => token)) } }
+      return mine.length + nodes.length - answers.length < majority ? { record: undefined } : undefined
+    },
+  })
+  return record
+}

@@ -1,0 +1,40 @@
+// Derives the capabilities of a quorum from those of its nodes, and from their number.
+import type { StoreCapabilities } from '../../../protocol/contract.js'
+import { majorityOf } from './vote.js'
+
+/** The values that all lists have, and `extra`. */
+const common = <T extends string>(lists: readonly (readonly T[])[], extra: readonly T[]): T[] => {
+  const shared = (lists[0] ?? []).filter((one) => lists.every((list) => list.includes(one)))
+  return [...new Set([...shared, ...extra])]
+}
+
+export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCapabilities {
+  const clocks = new Set(nodes.map(({ clock }) => clock))
+  const [only = 'server'] = clocks
+  const wakeUps = (kind: StoreCapabilities['wakeUp'][]) => nodes.filter(({ wakeUp }) => kind.includes(wakeUp)).length
+  const majority = majorityOf(nodes.length)
+  const mayLoseOne = majority < nodes.length
+  return {
+    clock: clocks.size === 1 ? only : 'server',
+    tokens: 'microseconds',
+    holdSurvives: common(
+      nodes.map(({ holdSurvives }) => holdSurvives),
+      mayLoseOne ? ['fail-over'] : [],
+    ),
+    // After a majority has lost its data, tokens rise only if the clients' clocks agree, so that is not promised.
+    tokensSurvive: common(
+      nodes.map(({ tokensSurvive }) => tokensSurvive),
+      mayLoseOne ? ['fail-over'] : [],
+    ).filter((what) => what !== 'data loss'),
+    ttlMsMin: Math.max(...nodes.map(({ ttlMsMin }) => ttlMsMin)),
+    ttlMsGrain: Math.max(...nodes.map(({ ttlMsGrain }) => ttlMsGrain)),
+    wakeUp: wakeUps(['push']) >= majority ? 'push' : wakeUps(['push', 'look']) >= majority ? 'look' : 'poll',
+    // The queues of the nodes would disagree about the order.
+    fair: false,
+    // With a limit of 2 on three nodes, three claims could hold two nodes each.
+    limit: false,
+    lastRenewal: nodes.every(({ lastRenewal }) => lastRenewal === true),
+    tokenFloor: true,
+    keyBytesMax: Math.min(...nodes.map(({ keyBytesMax }) => keyBytesMax)),
+  }
+}

@@ -1,0 +1,162 @@
+// The state of this process's claims. The token is kept for repeated acquires (G3) and for healing. Acquires in flight
+// are counted, so that a release does not overtake them (G6).
+import type { AcquireRequest, Json } from '../../../protocol/contract.js'
+
+/** One claim, as this process knows it. */
+export interface ClaimState {
+  holder: string
+  meta: Json | undefined
+  /** The proposed token. */
+  ballot: number
+  /** The token, once a majority has granted it. */
+  token: number | undefined
+  /** By this process's clock, the replaced claim had expired when this one was requested. */
+  replacedExpired: boolean
+  /** The claim was ended on a node, so that a lease of it could never include that node. */
+  isSpent: boolean
+  /** Until when a majority certainly holds it, on the monotonic clock. Before the grant: until when this is kept. */
+  untilMs: number
+  readonly inFlight: InFlight
+  /** Nodes whose vote for an earlier attempt arrived during a later one, which has to keep or undo it. */
+  readonly stray: Set<number>
+}
+
+/** The acquires of one claim that may still be on their way, by node. */
+export class InFlight {
+  readonly #counts: number[]
+  readonly #waiting: (() => void)[][]
+
+  constructor(nodes: number) {
+    this.#counts = Array.from({ length: nodes }, () => 0)
+    this.#waiting = Array.from({ length: nodes }, () => [])
+  }
+
+  sent(index: number): void {
+    this.#counts[index] = (this.#counts[index] ?? 0) + 1
+  }
+
+  /** The node has answered one acquire. */
+  arrived(index: number): void {
+    this.#counts[index] = (this.#counts[index] ?? 1) - 1
+    if (this.has(index)) return
+    for (const resolve of this.#waiting[index]?.splice(0) ?? []) resolve()
+  }
+
+  has(index: number): boolean {
+    return (this.#counts[index] ?? 0) > 0
+  }
+
+  get isEmpty(): boolean {
+    return this.#counts.every((count) => count === 0)
+  }
+
+  /** Resolves when nothing is on its way to the node any more. */
+  settled(index: number): Promise<void> {
+    return new Promise((resolve) => {
+      if (this.has(index)) this.#waiting[index]?.push(resolve)
+      else resolve()
+    })
+  }
+}
+
+/** A unique id for a key and a claim. */
+export const idOf = (key: string, claim: string): string => `${key.length}:${key}${claim}`
+
+const PRUNE_FROM = 1_000
+
+export class Claims {
+  readonly #nodes: number
+  readonly #claims = new Map<string, ClaimState>()
+  #pruneAt = PRUNE_FROM
+
+  constructor(nodes: number) {
+    this.#nodes = nodes
+  }
+
+  /** The state of the claim, which is created if necessary. */
+  begin(id: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
+    const known = this.#claims.get(id)
+    if (known !== undefined && !isExpired(known, nowMs)) {
+      known.untilMs = Math.max(known.untilMs, known.token === undefined ? nowMs + request.ttlMs : 0)
+      return known
+    }
+    if (this.#claims.size >= this.#pruneAt) this.#prune(nowMs)
+    const inFlight = known?.inFlight ?? new InFlight(this.#nodes)
+    const { holder, meta, ttlMs } = request
+    const state: ClaimState = {
+      holder,
+      meta,
+      ballot: 0,
+      token: undefined,
+      replacedExpired: false,
+      isSpent: false,
+      untilMs: nowMs + ttlMs,
+      inFlight,
+      stray: new Set(),
+    }
+    this.#claims.set(id, state)
+    return state
+  }
+
+  get(id: string): ClaimState | undefined {
+    return this.#claims.get(id)
+  }
+
+  /** Creates the state, without a token, of a claim that another process acquired. Undefined if the claim is known. */
+  adopt(id: string, ttlMs: number, nowMs: number): ClaimState | undefined {
+    const known = this.#claims.get(id)
+    if (known !== undefined && !isExpired(known, nowMs)) return undefined
+    return this.begin(id, { holder: '', ttlMs }, nowMs)
+  }
+
+  /** The claim's state if a majority holds it now, as far as this process knows. */
+  held(id: string, nowMs: number): ClaimState | undefined {
+    const state = this.#claims.get(id)
+    return state?.token === undefined || isExpired(state, nowMs) ? undefined : state
+  }
+
+  end(id: string): void {
+    this.#claims.delete(id)
+  }
+
+  /** Removes expired claims that were never released, such as those of lost leases. */
+  #prune(nowMs: number): void {
+    for (const [id, state] of this.#claims) if (isExpired(state, nowMs)) this.#claims.delete(id)
+    this.#pruneAt = Math.max(PRUNE_FROM, 2 * this.#claims.size)
+  }
+}
+
+const isExpired = (state: ClaimState, nowMs: number) => state.untilMs <= nowMs
+
+const KEYS_MAX = 1_000
+/** The microseconds of a ballot are random, which orders claims of the same ms. */
+const MICROS_PER_MS = 1_000
+
+/**
+ * Proposes tokens: the wall clock in µs, but above the key's last known token. Exclusion does not depend on the clock.
+ */
+export class Ballots {
+  readonly #last = new Map<string, number>()
+
+  next(key: string, wallMs: number, unit: number): number {
+    const ballot = Math.floor(wallMs) * MICROS_PER_MS + Math.floor(unit * MICROS_PER_MS)
+    return Math.min(Math.max(ballot, (this.#last.get(key) ?? 0) + 1), Number.MAX_SAFE_INTEGER)
+  }
+
+  /** A node has named this token. */
+  saw(key: string, token: number): void {
+    const last = this.#last.get(key) ?? 0
+    if (last === token) return
+    this.#last.delete(key)
+    this.#last.set(key, Math.max(last, token))
+    if (this.#last.size <= KEYS_MAX) return
+    for (const oldest of this.#last.keys()) {
+      this.#last.delete(oldest)
+      return
+    }
+  }
+
+  last(key: string): number {
+    return this.#last.get(key) ?? 0
+  }
+}

@@ -1,0 +1,112 @@
+// Release, withdrawal and revocation. Each is sent to every node, and succeeds when a majority has confirmed it. The
+// remaining nodes are handled in the background.
+import type { HoldfastError } from '../../../core/errors.js'
+import type { CallOptions, Grant, LeaseRecord, ReleaseOutcome } from '../../../protocol/contract.js'
+import { idOf } from './claims.js'
+import { heldBy, merge } from './inspect.js'
+import { answersOf, checkCall, limitOf, noMajority, type Quorum, type Replies, round } from './quorum.js'
+import { whyLost } from './vote.js'
+
+export async function release(quorum: Quorum, grant: Grant, call?: CallOptions): Promise<ReleaseOutcome> {
+  checkCall(quorum, call, 'a release')
+  const { key, claim } = grant
+  const id = idOf(key, claim)
+  const { attempts, claims, withdrawals, healing, nodes, majority } = quorum
+  const inFlight = claims.get(id)?.inFlight
+  attempts.cancel(id)
+  claims.end(id)
+  return round<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
+    what: 'a release',
+    async send(store, options, index) {
+      // Healing may have queued the claim on this node, and only a withdrawal removes it from a queue.
+      if (healing.stop(index, id)) {
+        await store.withdraw(key, claim, options)
+        return { is: 'released' }
+      }
+      // A release that overtakes an acquire would not be remembered by the node. So it waits until the acquire has been
+      // answered; if that takes too long the claim is withdrawn there, and refused when it arrives.
+      if (inFlight?.has(index) === true) {
+        await inFlight.settled(index)
+        if (withdrawals.of(id)?.has(index) === true) return { is: 'released' }
+      }
+      return store.release(grant, options)
+    },
+    judge(replies) {
+      const answers = answersOf(replies)
+      if (answers.filter(({ is }) => is === 'released').length >= majority) return { is: 'released' }
+      const reasons = answers.flatMap((answer) => (answer.is === 'lost' ? [answer.reason] : []))
+      if (reasons.length > nodes.length - majority) return { is: 'lost', reason: whyLost(reasons) }
+      return undefined
+    },
+    // If the outcome is unknown, the caller withdraws the claim on every node.
+    end: (replies, decision) => decision !== undefined && withdrawals.add(key, claim, failedOf(replies), 0),
+  })
+}
+
+export function withdraw(quorum: Quorum, key: string, claim: string, call?: CallOptions): Promise<void> {
+  return new Promise((resolve, reject) => {
+    checkCall(quorum, call, 'a withdrawal')
+    const id = idOf(key, claim)
+    const { attempts, claims, withdrawals, nodes, majority } = quorum
+    attempts.cancel(id)
+    claims.end(id)
+    const limit = limitOf(quorum, call)
+    const failed: { index: number; error: HoldfastError }[] = []
+    let confirmed = 0
+    for (const { index } of nodes) withdrawals.begin(id, index)
+    for (const node of nodes) {
+      node.ask('a withdrawal', limit, (store, options) => store.withdraw(key, claim, options), {
+        reply(reply) {
+          if (reply.is === 'failed') failed.push({ index: node.index, error: reply.error })
+          else {
+            confirmed++
+            withdrawals.done(id, node.index)
+          }
+          // A majority that refuses the claim leaves it too few nodes ever to be granted.
+          if (confirmed === majority) resolve()
+          if (confirmed + failed.length < nodes.length) return
+          for (const { index } of failed) withdrawals.done(id, index)
+          const errors = failed.map(({ error }) => error)
+          if (confirmed >= majority)
+            withdrawals.add(
+              key,
+              claim,
+              failed.map(({ index }) => index),
+              0,
+            )
+          else reject(noMajority(quorum, 'a withdrawal', errors, undefined, `${confirmed} confirmed`))
+        },
+      })
+    }
+  })
+}
+
+export async function revoke(
+  quorum: Quorum,
+  key: string,
+  options: { readonly force?: boolean },
+  call?: CallOptions,
+): Promise<LeaseRecord | null> {
+  checkCall(quorum, call, 'a revocation')
+  const { nodes, majority, withdrawals } = quorum
+  const { record } = await round<LeaseRecord | null, { record: LeaseRecord | null }>(quorum, call, {
+    what: 'a revocation',
+    send: (store, given) => store.revoke(key, options, given),
+    judge(replies) {
+      const answers = answersOf(replies)
+      const { claim, most } = heldBy(answers)
+      const left = nodes.length - answers.length
+      if (claim !== undefined && most >= majority) return { record: merge(key, answers, majority) }
+      return most + left < majority ? { record: null } : undefined
+    },
+    end(replies, decision) {
+      // A forced revocation also has to free the nodes that did not answer.
+      if (options.force === true && decision?.record)
+        withdrawals.add(key, decision.record.claim, failedOf(replies), decision.record.ttlMs)
+    },
+  })
+  return record
+}
+
+const failedOf = (replies: Replies<unknown>): number[] =>
+  replies.flatMap((reply, index) => (reply?.is === 'failed' ? [index] : []))

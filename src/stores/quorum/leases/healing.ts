@@ -1,0 +1,167 @@
+// Healing: copies a lease that a majority holds to the nodes that lack it, so that one more node may fail. That is safe
+// until the lease expires, since no other claim can get a majority. Rival claims may keep taking and undoing the vote
+// of such a node. So the lease joins the node's queue, which they never do, and is next.
+import type { Clock } from '../../../core/clock.js'
+import { JobQueue } from '../../../core/job-queue.js'
+import type {
+  AcquireRequest,
+  CallOptions,
+  Granted,
+  LeaseStore,
+  Refused,
+  RenewRequest,
+} from '../../../protocol/contract.js'
+import { DAY_MS } from '../../shared/common.js'
+import { BACKGROUND_MAX, isUnknown, type Node, type Reply } from '../driver/node.js'
+import { type ClaimState, type Claims, idOf } from './claims.js'
+import type { Withdrawals } from './withdrawals.js'
+
+/** A node that refused is asked again after this, then after twice as long, and so on. */
+const FIRST_DELAY_MS = 10
+const DELAY_MS_MAX = 500
+/**
+ * A lease with a longer ttl is stored data, such as the last run of a schedule. It changes by `replaces`, and a node
+ * that missed a change would keep the old claim for years. So healing replaces that claim.
+ */
+const LONG_TTL_MS = 365 * DAY_MS
+
+/** One lease that a node lacks. */
+interface Heal {
+  readonly key: string
+  readonly claim: string
+  readonly ttlMs: number
+  readonly id: string
+  /** How often the node was asked. */
+  asked: number
+}
+
+/** The parts of the quorum that healing uses. */
+interface Needs {
+  readonly nodes: readonly Node[]
+  readonly clock: Clock
+  readonly claims: Claims
+  readonly withdrawals: Withdrawals
+  readonly nodeTimeoutMs: number
+}
+
+export class Healing {
+  readonly #quorum: Needs
+  /** For each node, the leases that it lacks, by id. */
+  readonly #open: Map<string, Heal>[]
+  readonly #jobs: readonly JobQueue[]
+
+  constructor(quorum: Needs) {
+    this.#quorum = quorum
+    this.#open = quorum.nodes.map(() => new Map())
+    this.#jobs = quorum.nodes.map(() => new JobQueue(BACKGROUND_MAX))
+  }
+
+  /**
+   * Repeats an acquire on the node until it is granted or the lease ends. If the node fails, the next renewal starts
+   * again. `afterMs`: the delay before the first request.
+   */
+  add(index: number, { key, claim, ttlMs }: Pick<RenewRequest, 'key' | 'claim' | 'ttlMs'>, afterMs = 0): void {
+    const id = idOf(key, claim)
+    const open = this.#open[index]
+    if (open === undefined || open.has(id)) return
+    const heal = { key, claim, ttlMs, id, asked: 0 }
+    open.set(id, heal)
+    if (afterMs > 0) this.#later(index, heal, afterMs)
+    else this.#enqueue(index, heal)
+  }
+
+  /** Stops healing. Returns true if a request was sent, so that the claim has to be withdrawn from the node. */
+  stop(index: number, id: string): boolean {
+    const heal = this.#open[index]?.get(id)
+    this.#open[index]?.delete(id)
+    return heal !== undefined && heal.asked > 0
+  }
+
+  /** Stops healing, and withdraws the claim from the node if a request was sent. */
+  withdraw(index: number, { key, claim, ttlMs }: Pick<RenewRequest, 'key' | 'claim' | 'ttlMs'>): void {
+    if (this.stop(index, idOf(key, claim))) this.#quorum.withdrawals.add(key, claim, [index], ttlMs)
+  }
+
+  #enqueue(index: number, heal: Heal): void {
+    this.#jobs[index]?.add(() => this.#send(this.#quorum.nodes[index] as Node, heal))
+  }
+
+  #later(index: number, heal: Heal, delayMs: number): void {
+    this.#quorum.clock.setTimer(delayMs, () => this.#enqueue(index, heal)).keepAlive(false)
+  }
+
+  async #send(node: Node, heal: Heal): Promise<void> {
+    const { index } = node
+    const replaces = heal.ttlMs > LONG_TTL_MS ? await this.#outdatedClaim(node, heal) : undefined
+    if (this.#open[index]?.get(heal.id) !== heal) return // stopped
+    const state = this.#stateOf(index, heal)
+    if (state === undefined) return this.withdraw(index, heal)
+    const request = { ...this.#request(index, heal, state), ...(replaces === undefined ? {} : { replaces }) }
+    const noteArrival = (reply: Reply<unknown>) => {
+      if (reply.is === 'answer' || !isUnknown(reply.error)) state.inFlight.arrived(index)
+    }
+    heal.asked++
+    state.inFlight.sent(index)
+    const send = (store: LeaseStore, call: CallOptions) => store.acquire(request, call)
+    const reply = await node.askInBackground('a healing', this.#quorum.nodeTimeoutMs, send, (late) => {
+      noteArrival(late)
+      this.#withdrawIfEnded(index, heal, late)
+    })
+    noteArrival(reply)
+    this.#answered(index, heal, reply)
+  }
+
+  /** The claim of an older long lease on the node. If the node has a newer one, healing stops. */
+  async #outdatedClaim(node: Node, heal: Heal): Promise<string | undefined> {
+    const inspect = (store: LeaseStore, call: CallOptions) => store.inspect(heal.key, call)
+    const reply = await node.askInBackground('an inspection', this.#quorum.nodeTimeoutMs, inspect)
+    const record = reply.is === 'answer' ? reply.answer : null
+    const token = this.#stateOf(node.index, heal)?.token
+    if (token === undefined || record?.state !== 'held' || record.claim === heal.claim) return undefined
+    if (record.ttlMs <= LONG_TTL_MS) return undefined
+    if (record.token < token) return record.claim
+    this.stop(node.index, heal.id)
+    return undefined
+  }
+
+  /** Undefined if the lease has ended, or is being withdrawn from this node. */
+  #stateOf(index: number, { id }: Heal): ClaimState | undefined {
+    const { clock, claims, withdrawals } = this.#quorum
+    return withdrawals.of(id)?.has(index) === true ? undefined : claims.held(id, clock.monoMs())
+  }
+
+  /** Asks for the rest of the ttl, so that the lease expires on all nodes together. */
+  #request(index: number, { key, claim }: Heal, { holder, meta, token, untilMs }: ClaimState): AcquireRequest {
+    const { nodes, nodeTimeoutMs, clock } = this.#quorum
+    const isFair = nodes[index]?.store.capabilities.fair === true
+    return {
+      key,
+      claim,
+      holder,
+      ttlMs: Math.ceil(untilMs - clock.monoMs()),
+      ...(token === undefined ? {} : { tokenFloor: token }),
+      ...(meta === undefined ? {} : { meta }),
+      ...(isFair ? { queue: { pollMs: Math.ceil(DELAY_MS_MAX + nodeTimeoutMs) } } : {}),
+    }
+  }
+
+  #answered(index: number, heal: Heal, reply: Reply<Granted | Refused>): void {
+    if (this.#open[index]?.get(heal.id) !== heal) return
+    const isQueued =
+      reply.is === 'answer' &&
+      reply.answer.is === 'held' &&
+      (reply.answer.because === 'held' || reply.answer.because === 'reserved')
+    if (isQueued) this.#later(index, heal, Math.min(DELAY_MS_MAX, FIRST_DELAY_MS * 2 ** Math.min(heal.asked - 1, 10)))
+    else {
+      this.#open[index]?.delete(heal.id)
+      this.#withdrawIfEnded(index, heal, reply)
+    }
+  }
+
+  /** Withdraws a grant that arrives after the lease has ended. */
+  #withdrawIfEnded(index: number, { key, claim, ttlMs, id }: Heal, reply: Reply<Granted | Refused>): void {
+    const { claims, clock, withdrawals } = this.#quorum
+    if (reply.is !== 'answer' || reply.answer.is !== 'granted') return
+    if (claims.held(id, clock.monoMs()) === undefined) withdrawals.add(key, claim, [index], ttlMs)
+  }
+}

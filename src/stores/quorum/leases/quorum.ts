@@ -1,0 +1,142 @@
+// The state that the operations of a quorum share, and `round`, which asks all nodes until the outcome is certain.
+import type { Clock } from '../../../core/clock.js'
+import { type HoldfastError, StoreError } from '../../../core/errors.js'
+import type { JobQueue } from '../../../core/job-queue.js'
+import type { Random } from '../../../core/random.js'
+import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
+import { messageOf } from '../../shared/common.js'
+import { type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
+import type { Attempts } from './attempts.js'
+import type { Ballots, Claims } from './claims.js'
+import type { Healing } from './healing.js'
+import type { Withdrawals } from './withdrawals.js'
+
+export interface Quorum {
+  readonly nodes: readonly Node[]
+  readonly majority: number
+  readonly clock: Clock
+  readonly random: Random
+  readonly nodeTimeoutMs: number
+  /** A node that may have lost data within this time has no vote. 0 turns the check off. */
+  readonly waitAfterLossMs: number
+  readonly servers: Servers
+  readonly claims: Claims
+  readonly ballots: Ballots
+  readonly withdrawals: Withdrawals
+  readonly healing: Healing
+  /** The reads of adopted.ts. */
+  readonly adoptions: JobQueue
+  readonly attempts: Attempts
+}
+
+/** How long a node may take, so that `rounds` of them fit into the call. */
+export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
+  const partMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
+  return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
+}
+
+/** The time limit of a call that takes one round. */
+export const limitOf = (quorum: Quorum, call: CallOptions | undefined): TimeLimit =>
+  new TimeLimit(quorum.clock, nodeMs(quorum, call, 1))
+
+/** The nodes' replies so far, by index. */
+export type Replies<T> = readonly (Reply<T> | undefined)[]
+
+/** The request of a round, and how its replies are judged. */
+export interface Round<T, V> {
+  readonly what: string
+  send(store: LeaseStore, call: CallOptions, index: number): Promise<T>
+  /** Called after each reply. Gives undefined while the outcome is uncertain. */
+  judge(replies: Replies<T>): V | undefined
+  /** Called once every node has replied or run out of time, with the decision if there was one. */
+  end?(replies: Replies<T>, decision: V | undefined): void
+}
+
+/** Asks all nodes concurrently. Rejects if the outcome is still uncertain after the last reply. */
+export function round<T, V>(quorum: Quorum, call: CallOptions | undefined, how: Round<T, V>): Promise<V> {
+  const replies: (Reply<T> | undefined)[] = quorum.nodes.map(() => undefined)
+  let left = quorum.nodes.length
+  let decision: V | undefined
+  return new Promise<V>((resolve, reject) => {
+    const limit = limitOf(quorum, call)
+    for (const node of quorum.nodes) {
+      node.ask(how.what, limit, (store, options) => how.send(store, options, node.index), {
+        reply(reply) {
+          replies[node.index] = reply
+          left--
+          if (decision === undefined) {
+            decision = how.judge(replies)
+            if (decision !== undefined) resolve(decision)
+            else if (left === 0) reject(noMajority(quorum, how.what, errorsOf(replies)))
+          }
+          if (left === 0) how.end?.(replies, decision)
+        },
+      })
+    }
+  })
+}
+
+/** The answers among the replies. */
+export const answersOf = <T>(replies: Replies<T>): T[] =>
+  replies.flatMap((reply) => (reply?.is === 'answer' ? [reply.answer] : []))
+
+/** The errors among the replies. */
+const errorsOf = <T>(replies: Replies<T>): HoldfastError[] =>
+  replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
+
+/** The error for a round without a decision. An error of the request, such as an invalid key, is passed on as it is. */
+export function noMajority(
+  quorum: Quorum,
+  what: string,
+  errors: readonly HoldfastError[],
+  outcome: 'none' | 'unknown' = errors.some((error) => error instanceof StoreError && error.outcome === 'unknown')
+    ? 'unknown'
+    : 'none',
+  detail = '',
+): HoldfastError {
+  const refused = errors.find((error) => !(error instanceof StoreError))
+  if (refused !== undefined) return refused
+  const why = [...(detail === '' ? [] : [detail]), ...errors.map(({ message }) => message)].join('; ')
+  // The error is permanent if the nodes without a permanent error are fewer than a majority.
+  const permanent = errors.filter((error) => error instanceof StoreError && error.permanent).length
+  return new StoreError(
+    `no majority (${quorum.majority}) of the ${quorum.nodes.length} nodes of the quorum for ${what}: ${why}`,
+    {
+      outcome,
+      permanent: permanent > quorum.nodes.length - quorum.majority,
+      cause: errors.length === 1 ? errors[0] : new AggregateError(errors, why),
+    },
+  )
+}
+
+/** Throws if two nodes are one server, or if the call was aborted. */
+export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: string): void {
+  if (quorum.servers.duplicate !== undefined) throw quorum.servers.duplicate
+  if (call?.signal?.aborted === true)
+    throw new StoreError(`${what} was aborted before it was sent`, { outcome: 'none', cause: call.signal.reason })
+}
+
+/**
+ * The time since a node may have lost data, if that is shorter than `waitAfterLossMs`. Other clients may still rely on
+ * the votes that it lost, so until they expire it must not vote in grants or renewals. To be called after the node's
+ * answer, so that a restart just before the answer is noticed.
+ */
+export async function hasForgotten(
+  { waitAfterLossMs }: Quorum,
+  store: LeaseStore,
+  call: CallOptions,
+): Promise<number | undefined> {
+  if (waitAfterLossMs === 0 || store.keptForMs === undefined) return undefined
+  const keptForMs = await store.keptForMs(call).catch((cause: unknown) => {
+    // The acquire or renewal before this request has been applied, so the outcome must not be `none`.
+    const permanent = cause instanceof StoreError && cause.permanent
+    throw new StoreError(messageOf(cause), { outcome: 'unknown', permanent, cause })
+  })
+  return keptForMs >= waitAfterLossMs ? undefined : keptForMs
+}
+
+/** The error that stands for the answer of a recently restarted node. */
+export const noVote = (keptForMs: number): StoreError =>
+  new StoreError(`a node has no vote yet: it has kept what was written to it for ${Math.round(keptForMs)} ms only`, {
+    outcome: 'none',
+  })

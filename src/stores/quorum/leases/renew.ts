@@ -1,0 +1,127 @@
+// Renews leases on a majority. Nodes that have lost a lease are healed only after a majority has renewed it, because
+// that proves that no other claim has a majority.
+import { StoreError } from '../../../core/errors.js'
+import type { CallOptions, LeaseStore, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
+import type { Reply } from '../driver/node.js'
+import { learn } from './adopted.js'
+import { idOf } from './claims.js'
+import { checkCall, hasForgotten, limitOf, noMajority, noVote, type Quorum } from './quorum.js'
+import { judgeRenewal, type RenewVote } from './vote.js'
+
+/** One lease of a batch, with the votes of the nodes. */
+interface Renewal {
+  readonly request: RenewRequest
+  readonly votes: RenewVote[]
+  outcome: RenewOutcome | undefined
+  /** Once it is renewed: until when a majority certainly holds it. */
+  untilMs: number
+}
+
+/** Renews many leases, with one request to each node. */
+export function renew(quorum: Quorum, leases: readonly RenewRequest[], call?: CallOptions): Promise<RenewOutcome[]> {
+  if (leases.length === 0) return Promise.resolve([])
+  return new Promise((resolve, reject) => {
+    checkCall(quorum, call, 'a renewal')
+    const sentMs = quorum.clock.monoMs()
+    const renewals: Renewal[] = leases.map((request) => ({
+      request,
+      votes: quorum.nodes.map(() => undefined),
+      outcome: undefined,
+      untilMs: 0,
+    }))
+    const replies: Reply<RenewOutcome[]>[] = []
+    const limit = limitOf(quorum, call)
+    let undecided = renewals.length
+
+    const reply = (index: number, answer: Reply<RenewOutcome[]>) => {
+      replies.push(answer)
+      for (const [i, renewal] of renewals.entries()) {
+        const vote = voteOf(answer, i)
+        renewal.votes[index] = vote
+        if (renewal.outcome?.is === 'renewed') healWhereLost(quorum, renewal, index)
+        if (renewal.outcome !== undefined) continue
+        renewal.outcome = judgeRenewal(renewal.votes, quorum.majority)
+        if (renewal.outcome === undefined) continue
+        undecided--
+        settled(quorum, renewal, sentMs)
+      }
+      const last = replies.length === quorum.nodes.length
+      if (last && quorum.servers.duplicate !== undefined) reject(quorum.servers.duplicate)
+      else if (undecided === 0 || last) resolve(renewals.map((renewal) => renewal.outcome ?? unknown(quorum, renewal)))
+      if (last) for (const renewal of renewals) withdrawLost(quorum, renewal)
+    }
+    for (const node of quorum.nodes)
+      node.ask('a renewal', limit, (store, options) => renewOn(quorum, store, leases, options), {
+        reply: (answer) => reply(node.index, answer),
+      })
+  })
+}
+
+/** Renews on one node. A recently restarted node renews too, but its answer is not counted. */
+async function renewOn(quorum: Quorum, store: LeaseStore, leases: readonly RenewRequest[], call: CallOptions) {
+  const outcomes = await store.renew(leases, call)
+  const keptForMs = await hasForgotten(quorum, store, call)
+  if (keptForMs === undefined) return outcomes
+  const cause = noVote(keptForMs)
+  return outcomes.map((outcome): RenewOutcome => (outcome.is === 'renewed' ? { is: 'unknown', cause } : outcome))
+}
+
+function voteOf(reply: Reply<RenewOutcome[]>, i: number): RenewVote {
+  if (reply.is === 'failed') return { is: 'unknown', cause: reply.error }
+  return (
+    reply.answer[i] ?? { is: 'unknown', cause: new StoreError('a node left out a renewal', { outcome: 'unknown' }) }
+  )
+}
+
+/** After a majority has renewed the lease, notes the new expiry and heals the nodes that lack it. */
+function settled(quorum: Quorum, renewal: Renewal, sentMs: number): void {
+  const { key, claim } = renewal.request
+  const id = idOf(key, claim)
+  if (renewal.outcome?.is === 'renewed') {
+    const state = quorum.claims.get(id)
+    renewal.untilMs = sentMs + renewal.outcome.ttlMs
+    if (state?.token !== undefined)
+      state.untilMs = renewal.request.last === true ? renewal.untilMs : Math.max(state.untilMs, renewal.untilMs)
+    for (const { index } of quorum.nodes) healWhereLost(quorum, renewal, index)
+  }
+}
+
+/** Heals a node that has no record of the lease, or that has voted for a rival claim. */
+function healWhereLost(quorum: Quorum, renewal: Renewal, index: number): void {
+  const { request, votes } = renewal
+  const vote = votes[index]
+  if (vote?.is !== 'lost' || (vote.reason !== 'expired' && vote.reason !== 'taken')) return
+  const { claims, clock, healing } = quorum
+  if (claims.held(idOf(request.key, request.claim), clock.monoMs()) !== undefined) healing.add(index, request)
+  else {
+    const heal = () => {
+      for (const index of votes.keys()) healWhereLost(quorum, renewal, index)
+    }
+    learn(quorum, request, renewal.untilMs, heal)
+  }
+}
+
+/**
+ * Withdraws a lost lease from the nodes that still keep it. A revoked lease stays until it expires, so that its holder
+ * has time to stop.
+ */
+function withdrawLost(quorum: Quorum, { request, votes, outcome }: Renewal): void {
+  if (outcome?.is !== 'lost') return
+  const { key, claim, ttlMs } = request
+  for (const index of votes.keys()) quorum.healing.withdraw(index, request)
+  if (outcome.reason === 'revoked') return
+  quorum.claims.end(idOf(key, claim))
+  const indexes = votes.flatMap((vote, index) => (vote?.is === 'lost' ? [] : [index]))
+  quorum.withdrawals.add(key, claim, indexes, ttlMs)
+}
+
+function unknown(quorum: Quorum, { votes }: Renewal): RenewOutcome {
+  const errors = votes.flatMap((vote) =>
+    vote?.is === 'unknown'
+      ? [vote.cause instanceof StoreError ? vote.cause : new StoreError('a node cannot tell', { outcome: 'unknown' })]
+      : [],
+  )
+  const renewed = votes.filter((vote) => vote?.is === 'renewed').length
+  const cause = noMajority(quorum, 'a renewal', errors, 'unknown', `${renewed} renewed`)
+  return { is: 'unknown', cause }
+}

@@ -1,0 +1,191 @@
+// Leases that are held on a majority of independent stores, so that a minority may hang or fail. With Redis servers as
+// the stores, this is Redlock with fencing tokens.
+import { type Clock, systemClock, type Timer } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { JobQueue } from '../../../core/job-queue.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type { LeaseStore } from '../../../protocol/contract.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, duration } from '../../shared/common.js'
+import { Closing } from '../../shared/watches/closing.js'
+import { BACKGROUND_MAX, Node, Servers } from '../driver/node.js'
+import { acquire } from './acquire.js'
+import { Attempts } from './attempts.js'
+import { quorumCapabilities } from './capabilities.js'
+import { Ballots, Claims } from './claims.js'
+import { release, revoke, withdraw } from './ends.js'
+import { Healing } from './healing.js'
+import { inspect, list } from './inspect.js'
+import type { Quorum } from './quorum.js'
+import { renew } from './renew.js'
+import { majorityOf } from './vote.js'
+import { watch } from './watch.js'
+import { Withdrawals } from './withdrawals.js'
+
+/** Options of `quorumStore`. */
+export interface QuorumStoreOptions {
+  /**
+   * How long a node may take for one answer, in ms; in an acquire at most a third of the caller's timeout. Default 500.
+   */
+  nodeTimeoutMs?: number
+  /**
+   * A node that was restarted within this many ms has no vote in grants and renewals, since it may have lost leases.
+   * Give the longest ttl that is used on this quorum. Every node must offer `keptForMs`, which costs one more request
+   * for each grant and each batch of renewals. Default 0: restarts are ignored.
+   */
+  waitAfterLossMs?: number
+  /** Whether `close` closes the nodes' stores as well. Default true; give false when others use them. */
+  closeStores?: boolean
+  /** Time and timers. Default: this machine's. */
+  clock?: Clock
+  /** Jitter. Default: the platform's generator. */
+  random?: Random
+}
+
+const NODE_TIMEOUT_MS = 500
+/** The longest time that `close` waits for slow nodes. */
+const CLOSE_MS = 1_000
+
+/**
+ * A store on top of several independent ones: a lease is held when a majority of them grants it. Tokens rise as long as
+ * a majority keeps its data. The stores must honour `tokenFloor`, and be separate servers. A server given twice,
+ * or together with its replica, is refused if its store has `serverId`.
+ *
+ * Throws InvalidArgumentError for an invalid list or option. When no majority answers, calls reject with StoreError: a
+ * node that is down never makes a key look held.
+ *
+ * @example
+ * ```ts
+ * import { memoryStore } from 'holdfast/memory'
+ * import { quorumStore } from 'holdfast/quorum'
+ *
+ * const store = quorumStore([memoryStore(), memoryStore(), memoryStore()]) // in production: three servers
+ * const leases = createLeases({ store })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * await leases.close()
+ * ```
+ */
+export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreOptions = {}): LeaseStore {
+  checkOptions(options, ['nodeTimeoutMs', 'waitAfterLossMs', 'closeStores', 'clock', 'random'])
+  checkStores(stores)
+  const { clock = systemClock, random = systemRandom, closeStores = true } = options
+  const nodeTimeoutMs = duration('nodeTimeoutMs', options.nodeTimeoutMs ?? NODE_TIMEOUT_MS)
+  if (nodeTimeoutMs === 0) throw new InvalidArgumentError('nodeTimeoutMs', 0, 'must be above 0')
+  const waitAfterLossMs = duration('waitAfterLossMs', options.waitAfterLossMs ?? 0)
+  if (waitAfterLossMs > 0) checkKeptFor(stores)
+  if (typeof closeStores !== 'boolean')
+    throw new InvalidArgumentError('closeStores', closeStores, 'must be true or false')
+
+  const servers = new Servers()
+  const nodes = stores.map((store, index) => new Node(store, index, clock, servers))
+  const claims = new Claims(nodes.length)
+  const withdrawals = new Withdrawals(nodes, clock, random, nodeTimeoutMs)
+  const quorum: Quorum = {
+    nodes,
+    majority: majorityOf(nodes.length),
+    clock,
+    random,
+    nodeTimeoutMs,
+    waitAfterLossMs,
+    servers,
+    claims,
+    ballots: new Ballots(),
+    withdrawals,
+    healing: new Healing({ nodes, clock, claims, withdrawals, nodeTimeoutMs }),
+    adoptions: new JobQueue(BACKGROUND_MAX),
+    attempts: new Attempts(),
+  }
+  const watched = stores.filter((store) => store.watch !== undefined).length >= quorum.majority
+  const closing = new Closing()
+
+  const open = async <T>(run: () => Promise<T>): Promise<T> => {
+    if (closing.isClosed) throw closedError('quorum')
+    return run()
+  }
+
+  return checkingOptions({
+    name: 'quorum',
+    contract: 1,
+    capabilities: quorumCapabilities(stores.map(({ capabilities }) => capabilities)),
+    acquire: (request, call) => open(() => acquire(quorum, request, call)),
+    renew: (leases, call) => open(() => renew(quorum, leases, call)),
+    release: (grant, call) => open(() => release(quorum, grant, call)),
+    withdraw: (key, claim, call) => open(() => withdraw(quorum, key, claim, call)),
+    inspect: (key, call) => open(() => inspect(quorum, key, call)),
+    revoke: (key, how = {}, call) => open(() => revoke(quorum, key, how, call)),
+    async *list(how = {}) {
+      if (closing.isClosed) throw closedError('quorum')
+      yield* list(quorum, how)
+    },
+    ...(watched
+      ? {
+          watch: (key, { claim, signal }) =>
+            closing.until(signal, (either) => watch(quorum, key, { claim, signal: either })),
+        }
+      : {}),
+    async close() {
+      if (closing.isClosed) return
+      closing.close()
+      await settled(nodes, clock, Math.min(nodeTimeoutMs, CLOSE_MS))
+      quorum.withdrawals.close()
+      if (closeStores) await closeAll(stores)
+    },
+  })
+}
+
+/**
+ * Waits for the requests under way. A process may close as soon as a majority has confirmed a release, and a slower
+ * node that misses the release would keep the lease until it expires.
+ */
+async function settled(nodes: readonly Node[], clock: Clock, mostMs: number): Promise<void> {
+  let timer: Timer | undefined
+  const late = new Promise<void>((resolve) => {
+    timer = clock.setTimer(mostMs, resolve)
+  })
+  await Promise.race([Promise.all(nodes.map((node) => node.idle())), late])
+  timer?.cancel()
+}
+
+/** Closes every store, even if one of them fails. */
+async function closeAll(stores: readonly LeaseStore[]): Promise<void> {
+  const ends = await Promise.allSettled(stores.map((store) => store.close()))
+  for (const end of ends) if (end.status === 'rejected') throw end.reason
+}
+
+const METHODS = ['acquire', 'renew', 'release', 'withdraw', 'inspect', 'list', 'revoke', 'close'] as const
+
+function checkStores(stores: unknown): asserts stores is readonly LeaseStore[] {
+  if (!Array.isArray(stores) || stores.length === 0)
+    throw new InvalidArgumentError('stores', stores, 'must be a list of stores, such as [store, store, store]')
+  for (const [index, store] of (stores as unknown[]).entries()) {
+    const given = store as Partial<LeaseStore> | null
+    if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
+      throw new InvalidArgumentError(`stores[${index}]`, store, 'must be a store, such as memoryStore()')
+    if (given.capabilities?.tokenFloor !== true)
+      throw new InvalidArgumentError(
+        `stores[${index}]`,
+        given.name,
+        'must be a store that honours tokenFloor: otherwise the nodes cannot agree on a token',
+      )
+    if (given.capabilities.clock === 'observed')
+      throw new InvalidArgumentError(`stores[${index}]`, given.name, 'must be a store whose own clock decides expiry')
+    const first = (stores as unknown[]).indexOf(store)
+    if (first !== index)
+      throw new InvalidArgumentError(
+        `stores[${index}]`,
+        given.name,
+        `must be another store than stores[${first}]: one that is counted twice makes no majority`,
+      )
+  }
+}
+
+function checkKeptFor(stores: readonly LeaseStore[]): void {
+  const index = stores.findIndex((store) => store.keptForMs === undefined)
+  if (index >= 0)
+    throw new InvalidArgumentError(
+      `stores[${index}]`,
+      stores[index]?.name,
+      'must be able to tell for how long it has kept everything (keptForMs): leave out waitAfterLossMs, or use another store',
+    )
+}

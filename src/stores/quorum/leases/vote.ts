@@ -1,0 +1,126 @@
+// Decides on the votes of the nodes. The functions are pure, so that the model checker runs the same code as the store.
+// A majority is counted of all configured nodes, including those that do not answer.
+
+import type { HoldfastError } from '../../../core/errors.js'
+import type { Granted, Refused, RenewOutcome, StoreLostReason } from '../../../protocol/contract.js'
+
+/** More than half, for even numbers too: 1 of 1, 2 of 2, 2 of 3, 3 of 4, 3 of 5. */
+export const majorityOf = (nodes: number): number => Math.floor(nodes / 2) + 1
+
+/** The answer of a node to an acquire. */
+export type Vote =
+  | { readonly is: 'pending' }
+  | { readonly is: 'granted'; readonly granted: Granted }
+  | { readonly is: 'held'; readonly held: Refused }
+  /** `applied` is `yes` for the grant of a recently restarted node, which does not count. */
+  | { readonly is: 'failed'; readonly error: HoldfastError; readonly applied: 'no' | 'maybe' | 'yes' }
+
+/** The result of the votes so far. */
+export type Decision =
+  /** Wait for more. */
+  | { readonly is: 'open' }
+  /** A majority has granted one and the same token. */
+  | { readonly is: 'granted'; readonly token: number }
+  /** A majority has granted, but different tokens: the greatest is written back before any of them counts. */
+  | { readonly is: 'raise'; readonly token: number }
+  /** A majority is out of reach. `refused`: because of the refusals alone, whatever the failed nodes would answer. */
+  | { readonly is: 'impossible'; readonly refused: boolean }
+
+/** Judges an acquire. */
+export function judge(votes: readonly Vote[], majority: number): Decision {
+  const pending = count(votes, 'pending')
+  if (pending + count(votes, 'granted') < majority) {
+    const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
+    // A node that is down fails at once. Wait for the others, if they can still show that the key is held (G13).
+    return refusals < enough && refusals + pending >= enough ? OPEN : { is: 'impossible', refused: refusals >= enough }
+  }
+  if (count(votes, 'granted') < majority) return OPEN
+  let greatest = 0
+  for (const vote of votes) {
+    if (vote.is !== 'granted') continue
+    const { token } = vote.granted
+    if (votes.filter((other) => other.is === 'granted' && other.granted.token === token).length >= majority)
+      return { is: 'granted', token }
+    greatest = Math.max(greatest, token)
+  }
+  return { is: 'raise', token: greatest }
+}
+
+const OPEN: Decision = { is: 'open' }
+
+/**
+ * Whether a claim keeps its votes after a split vote, and asks the other nodes again. All claims but one have to
+ * withdraw, or none would get a majority: the smallest ballot stays. A current holder has a smaller ballot than a new
+ * claim, so new claims always withdraw for it.
+ */
+export function isFirst(votes: readonly Vote[], ballot: number, majority: number): boolean {
+  const mine = count(votes, 'granted')
+  const rivals = votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held] : []))
+  if (mine === 0 || mine + rivals.length < majority) return false
+  return !isHeldByAnother(votes, majority) && rivals.every(({ token }) => token > ballot)
+}
+
+const isRival = ({ because }: Refused) => because === 'held' || because === 'reserved'
+
+/** Whether a majority has refused with the same token, which means that one other claim holds the key. */
+export function isHeldByAnother(votes: readonly Vote[], majority: number): boolean {
+  const tokens = votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held.token] : []))
+  return tokens.some((token) => tokens.filter((other) => other === token).length >= majority)
+}
+
+/** Merges the refusals of the nodes into one. */
+export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
+  const refusals = votes.flatMap((vote) => (vote.is === 'held' ? [vote.held] : []))
+  const last = [...refusals].sort((a, b) => b.token - a.token)[0]
+  // The key is free as soon as it is free on a majority.
+  const remaining = refusals.map(({ remainingMs }) => remainingMs).sort((a, b) => a - b)
+  return {
+    is: 'held',
+    because: most(refusals.map(({ because }) => because)) ?? 'held',
+    holder: most(refusals.map(({ holder }) => holder).filter((holder) => holder !== '')) ?? '',
+    token: last?.token ?? 0,
+    remainingMs: remaining[Math.min(majority, remaining.length) - 1] ?? 0,
+  }
+}
+
+/** Whether the replaced claim was still the holder: false only if it cannot have had a majority. */
+export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
+  const answers = votes.flatMap((vote) => {
+    const replaced = vote.is === 'granted' ? vote.granted.replaced : vote.is === 'held' ? vote.held.replaced : undefined
+    return replaced === undefined ? [] : [replaced]
+  })
+  if (answers.length === 0) return undefined
+  return answers.filter((replaced) => !replaced).length <= votes.length - majority
+}
+
+/** The answer of a node to a renewal; undefined while it is pending. */
+export type RenewVote = RenewOutcome | undefined
+
+/** Renewed by a majority, or lost on so many nodes that a majority is out of reach. Undefined while uncertain. */
+export function judgeRenewal(votes: readonly RenewVote[], majority: number): RenewOutcome | undefined {
+  const ttls = votes.flatMap((vote) => (vote?.is === 'renewed' ? [vote.ttlMs] : []))
+  if (ttls.length >= majority) return { is: 'renewed', ttlMs: Math.min(...ttls) }
+  const reasons = votes.flatMap((vote) => (vote?.is === 'lost' ? [vote.reason] : []))
+  if (reasons.length > votes.length - majority) return { is: 'lost', reason: whyLost(reasons) }
+  return undefined
+}
+
+const BY_WEIGHT: readonly StoreLostReason[] = ['revoked', 'taken', 'released', 'expired']
+
+/** The reason that most nodes give. In a tie, the more specific one. */
+export const whyLost = (reasons: readonly StoreLostReason[]): StoreLostReason =>
+  most([...reasons].sort((a, b) => BY_WEIGHT.indexOf(a) - BY_WEIGHT.indexOf(b))) ?? 'expired'
+
+/** How many votes are of this kind. */
+export function count(votes: readonly Vote[], is: Vote['is']): number {
+  let found = 0
+  for (const vote of votes) if (vote.is === is) found++
+  return found
+}
+
+/** The most frequent value. In a tie, the first. */
+export function most<T>(values: readonly T[]): T | undefined {
+  const counts = new Map<T, number>()
+  for (const value of values) counts.set(value, (counts.get(value) ?? 0) + 1)
+  return [...counts].sort(([, a], [, b]) => b - a)[0]?.[0]
+}

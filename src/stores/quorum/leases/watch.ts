@@ -1,0 +1,60 @@
+// Merges the wake-ups of all nodes. A release reaches the nodes one after the other, and an undone vote frees only a
+// minority. So the waiter is woken when a majority of the nodes has sent a wake-up.
+import type { WatchOptions } from '../../../protocol/contract.js'
+import type { Quorum } from './quorum.js'
+
+export async function* watch(quorum: Quorum, key: string, { claim, signal }: WatchOptions): AsyncGenerator<void> {
+  const { nodes, majority } = quorum
+  const ending = new AbortController()
+  const end = () => ending.abort()
+  const woken = new Set<number>()
+  let pending = false
+  let running = 0
+  let failed = 0
+  let cause: unknown
+  let wake: (() => void) | undefined
+
+  const onWakeUp = (index: number) => {
+    woken.add(index)
+    if (woken.size < Math.min(majority, running)) return
+    woken.clear()
+    pending = true
+    wake?.()
+  }
+  const listen = async (index: number) => {
+    const wakeUps = nodes[index]?.store.watch?.(key, { claim, signal: ending.signal })
+    if (wakeUps === undefined) return
+    try {
+      for await (const _ of wakeUps) onWakeUp(index)
+    } catch (error) {
+      failed++
+      cause = error
+    }
+    running--
+    wake?.()
+  }
+
+  signal.addEventListener('abort', end)
+  if (signal.aborted) end()
+  try {
+    const watched = nodes.filter(({ store }) => store.watch !== undefined)
+    running = watched.length
+    for (const { index } of watched) void listen(index)
+    while (!signal.aborted) {
+      if (pending) {
+        pending = false
+        yield
+        continue
+      }
+      // With too few watches left, the caller has to start a new one. Watches that end without an error were closed.
+      if (failed > 0 && running < Math.min(majority, watched.length)) throw cause
+      if (running === 0) return
+      await new Promise<void>((resolve) => {
+        wake = resolve
+      })
+    }
+  } finally {
+    signal.removeEventListener('abort', end)
+    end()
+  }
+}

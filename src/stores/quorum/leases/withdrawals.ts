@@ -1,0 +1,111 @@
+// Prevents orphaned leases on single nodes (G6). An abandoned claim is withdrawn in the background until each node has
+// confirmed it. Until then, grants of that node to that claim do not count.
+import type { Clock } from '../../../core/clock.js'
+import { JobQueue } from '../../../core/job-queue.js'
+import type { Random } from '../../../core/random.js'
+import type { Grant } from '../../../protocol/contract.js'
+import { BACKGROUND_MAX, type Node } from '../driver/node.js'
+import { idOf } from './claims.js'
+
+const FIRST_DELAY_MS = 100
+const DELAY_MS_MAX = 5_000
+/**
+ * How long a withdrawal is retried at least. At worst, a minority of nodes then keeps an orphaned lease for one ttl.
+ */
+const TRY_FOR_MS = 60_000
+
+interface Withdrawal {
+  readonly key: string
+  readonly claim: string
+  readonly untilMs: number
+  /** Set if a release is enough, because no acquire of the claim can still reach the node. */
+  grant: Grant | undefined
+  attempt: number
+}
+
+export class Withdrawals {
+  readonly #nodes: readonly Node[]
+  readonly #clock: Clock
+  readonly #random: Random
+  readonly #timeoutMs: number
+  readonly #jobs: readonly JobQueue[]
+  /** For each claim, the nodes on which it has not been confirmed yet. */
+  readonly #open = new Map<string, Set<number>>()
+  #closed = false
+
+  constructor(nodes: readonly Node[], clock: Clock, random: Random, timeoutMs: number) {
+    this.#nodes = nodes
+    this.#clock = clock
+    this.#random = random
+    this.#timeoutMs = timeoutMs
+    this.#jobs = nodes.map(() => new JobQueue(BACKGROUND_MAX))
+  }
+
+  /** The nodes on which the claim is being withdrawn: they have no vote for it. */
+  of(id: string): ReadonlySet<number> | undefined {
+    return this.#open.get(id)
+  }
+
+  /** Withdraws a claim on these nodes, and retries for at least two ttls. */
+  add(key: string, claim: string, indexes: readonly number[], ttlMs: number): void {
+    for (const index of indexes) this.#add(index, key, claim, ttlMs, undefined)
+  }
+
+  /** Releases the grant of one node. No acquire of the claim may be in flight to it. */
+  release(index: number, grant: Grant, ttlMs: number): void {
+    this.#add(index, grant.key, grant.claim, ttlMs, grant)
+  }
+
+  #add(index: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
+    if (this.#closed || !this.begin(idOf(key, claim), index)) return
+    const untilMs = this.#clock.monoMs() + Math.max(TRY_FOR_MS, 2 * ttlMs)
+    this.#enqueue(index, { key, claim, untilMs, grant, attempt: 0 })
+  }
+
+  /** Notes that a withdrawal is on its way. False when there is one already. */
+  begin(id: string, index: number): boolean {
+    const open = this.#open.get(id) ?? new Set()
+    if (open.has(index)) return false
+    this.#open.set(id, open.add(index))
+    return true
+  }
+
+  /** The node has confirmed it, or it was given up. */
+  done(id: string, index: number): void {
+    const open = this.#open.get(id)
+    open?.delete(index)
+    if (open?.size === 0) this.#open.delete(id)
+  }
+
+  close(): void {
+    this.#closed = true
+  }
+
+  #enqueue(index: number, withdrawal: Withdrawal): void {
+    const { key, claim, grant } = withdrawal
+    this.#jobs[index]?.add(async () => {
+      if (this.#closed) return
+      withdrawal.attempt++
+      const reply = await this.#nodes[index]?.askInBackground<unknown>(
+        'a withdrawal',
+        this.#timeoutMs,
+        (store, call) => (grant === undefined ? store.withdraw(key, claim, call) : store.release(grant, call)),
+      )
+      if (reply?.is === 'failed') this.#later(index, withdrawal)
+      else this.done(idOf(key, claim), index)
+    })
+  }
+
+  #later(index: number, withdrawal: Withdrawal): void {
+    withdrawal.grant = undefined
+    if (this.#closed || this.#clock.monoMs() >= withdrawal.untilMs) {
+      this.done(idOf(withdrawal.key, withdrawal.claim), index)
+      return
+    }
+    const longestMs = Math.min(DELAY_MS_MAX, FIRST_DELAY_MS * 2 ** Math.min(withdrawal.attempt - 1, 10))
+    const timer = this.#clock.setTimer(longestMs * (1 - this.#random.unit() / 2), () =>
+      this.#enqueue(index, withdrawal),
+    )
+    timer.keepAlive(false)
+  }
+}

@@ -1,0 +1,214 @@
+// The Lua scripts of the cache. cache/backend/contract.ts says what each of them does. An entry has up to three keys in one
+// slot: its text, `:load` with the ticket, and `:writes`. The last is a hash with the expiry of each marker by its
+// token, and with the fields `lock` and `next` for the holder of the lock and the first waiting writer.
+import { NEXT_WRITER_MS } from '../../../cache/backend/contract.js'
+import { scriptOf } from '../leases/scripts.js'
+
+const HELPERS = `
+local call = redis.call
+local function digits(number) return string.format('%.0f', number) end
+local function clock()
+  local time = call('TIME')
+  return time[1] * 1000 + math.floor(time[2] / 1000)
+end
+local function startsWith(text, start) return string.sub(text, 1, #start) == start end
+-- Hex digits that differ for each key and microsecond. math.random repeats itself in scripts before Redis 7.
+local function unique(key, length)
+  local time = call('TIME')
+  return string.sub(redis.sha1hex(key .. time[1] .. '.' .. time[2]), 1, length)
+end
+local function startCounter(key)
+  local value = digits(1e14 + tonumber(unique(key, 12), 16))
+  call('SET', key, value)
+  return value
+end
+`
+
+/** Removes expired markers, lets the hash expire with its last marker, and returns whether one is left. */
+const PRUNE = `
+local function prune(writes, now)
+  local fields, last = call('HGETALL', writes), 0
+  for i = 1, #fields, 2 do
+    if fields[i] ~= 'lock' and fields[i] ~= 'next' then
+      local expiry = tonumber(fields[i + 1])
+      if expiry <= now then call('HDEL', writes, fields[i]) else last = math.max(last, expiry) end
+    end
+  end
+  if #fields > 0 then call('PEXPIREAT', writes, digits(math.max(last, now + ${NEXT_WRITER_MS}))) end
+  return last > 0
+end
+`
+
+/** Keys: the number of the last message, then the epochs. */
+const STATUS = `
+local answer = { digits(clock()), call('GET', KEYS[1]) or startCounter(KEYS[1]) }
+for i = 2, #KEYS do
+  local epoch = call('GET', KEYS[i])
+  if not epoch then
+    epoch = unique(KEYS[i], 8)
+    call('SET', KEYS[i], epoch)
+  end
+  answer[i + 1] = epoch
+end
+return answer
+`
+
+/** Keys: three for each entry. Arguments: token, timeout, then the start of the unusable text of each entry. */
+const CLAIM = `${PRUNE}
+local now, own, answers = clock(), ARGV[1] .. ' ', {}
+for i = 1, #KEYS / 3 do
+  local load, unusable = KEYS[3 * i - 1], ARGV[2 + i]
+  local text, ticket = unpack(call('MGET', KEYS[3 * i - 2], load))
+  if text and startsWith(text, '1 ') and (unusable == '' or not startsWith(text, unusable)) then
+    answers[i] = { 'cached', text }
+  elseif prune(KEYS[3 * i], now) then
+    answers[i] = { 'writing' }
+  elseif ticket and not startsWith(ticket, own) then
+    answers[i] = { 'loading', ticket }
+  else
+    call('SET', load, own .. digits(now), 'PX', ARGV[2])
+    answers[i] = { 'granted', digits(now) }
+  end
+end
+return answers
+`
+
+/**
+ * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each. SET comes before DEL, because Redis
+ * stops applying maxmemory to a script after its first write.
+ */
+const FILL = `
+local now, answers = clock(), {}
+for i = 1, #KEYS / 2 do
+  local entry, load, expiry = KEYS[2 * i - 1], KEYS[2 * i], ARGV[3 * i]
+  answers[i] = 0
+  if call('GET', load) == ARGV[3 * i - 2] then
+    if tonumber(expiry) > now then
+      call('SET', entry, ARGV[3 * i - 1], 'PXAT', expiry)
+      answers[i] = 1
+    else
+      call('DEL', entry)
+    end
+    call('DEL', load)
+  end
+end
+return answers
+`
+
+/** Keys: the tickets. Argument: the token. */
+const ABANDON = `
+for _, load in ipairs(KEYS) do
+  if startsWith(call('GET', load) or '', ARGV[1] .. ' ') then call('DEL', load) end
+end
+return {}
+`
+
+/** Keys: the counter, then the tags. Argument: how long to keep them. */
+const TAG_VERSIONS = `
+local answer = { call('GET', KEYS[1]) or startCounter(KEYS[1]) }
+for i = 2, #KEYS do
+  answer[i] = call('GET', KEYS[i]) or answer[1]
+  if call('PTTL', KEYS[i]) < tonumber(ARGV[1]) then call('SET', KEYS[i], answer[i], 'PX', ARGV[1]) end
+end
+return answer
+`
+
+/** Keys: the three of the entry. Arguments: token, timeout, and whether to lock. */
+const BEGIN_WRITE = `${PRUNE}
+local now, writes, token = clock(), KEYS[3], ARGV[1]
+if ARGV[3] == 'true' then
+  local holder, line = unpack(call('HMGET', writes, 'lock', 'next'))
+  if holder ~= token then
+    local waiter, waitsUntil = string.match(line or '', '^(%S+) (%d+)$')
+    if waiter and waiter ~= token and tonumber(waitsUntil) > now then return 0 end
+    if holder and tonumber(call('HGET', writes, holder) or 0) > now then
+      call('HSET', writes, 'next', token .. ' ' .. digits(now + ${NEXT_WRITER_MS}))
+      return 0
+    end
+    call('HSET', writes, 'lock', token)
+    call('HDEL', writes, 'next')
+  end
+end
+call('HSET', writes, token, digits(now + ARGV[2]))
+prune(writes, now)
+call('DEL', KEYS[1], KEYS[2])
+return 1
+`
+
+/**
+ * Runs a list of steps. Each takes its kind from the arguments, and then its own keys and arguments. Each begins with a
+ * command that Redis allows at maxmemory, after which it allows the rest of the script too.
+ */
+const INVALIDATE = `${PRUNE}
+local keysTaken, argsTaken = 0, 0
+local function key() keysTaken = keysTaken + 1 return KEYS[keysTaken] end
+local function arg() argsTaken = argsTaken + 1 return ARGV[argsTaken] end
+local function increment(counter)
+  if argsTaken <= 2 then call('PERSIST', counter) end
+  local value = call('INCR', counter)
+  return value == 1 and startCounter(counter) or digits(value)
+end
+
+while argsTaken < #ARGV do
+  local kind = arg()
+  if kind == 'entry' then
+    call('DEL', key(), key())
+  elseif kind == 'publish' then
+    local counter, names = key(), arg()
+    -- Without the right to publish, readers still notice that the number has grown.
+    redis.pcall('PUBLISH', counter, increment(counter) .. ' ' .. names)
+  elseif kind == 'tag' then
+    local tag, counter = key(), key()
+    call('SET', tag, increment(counter), 'XX', 'KEEPTTL')
+  elseif kind == 'epoch' then
+    call('DEL', key())
+  elseif kind == 'checkpoint' then
+    local checkpoint, from, to = key(), arg(), arg()
+    -- It expires a day after its last follower has gone.
+    call('EXPIRE', checkpoint, 86400)
+    if (call('GET', checkpoint) or '') == from then call('SET', checkpoint, to, 'EX', 86400) end
+  elseif kind == 'end-write' then
+    call('DEL', key(), key())
+    local writes, token, keepMarker = key(), arg(), arg()
+    if call('HGET', writes, 'lock') == token then call('HDEL', writes, 'lock') end
+    if keepMarker ~= 'true' then call('HDEL', writes, token) end
+    prune(writes, clock())
+  elseif kind == 'replace' then
+    local entry, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg()
+    call('DEL', key())
+    local kept, freshUntil, old, oldTags =
+      string.match(call('MGET', entry)[1] or '', '^(1 [^ ]+ (%d+) [^ ]* )(%d+) ([^\\n]*)\\n')
+    -- Versions are compared as text, because a Lua number cannot hold 64 bits.
+    local isOutdated = kept and (#old > #version or (#old == #version and old > version))
+    if not isOutdated then
+      if kept and old ~= version and oldTags == tags and tonumber(freshUntil) <= clock() + ttl then
+        call('SET', entry, kept .. version .. ' ' .. tags .. '\\n' .. payload, 'XX', 'KEEPTTL')
+      else
+        call('DEL', entry)
+      end
+    end
+  end
+end
+return {}
+`
+
+/** The steps 'entry' and 'publish' for one entry. This most common write defines no functions, which take time. */
+const INVALIDATE_ONE = `
+redis.call('DEL', KEYS[1], KEYS[2])
+local number = string.format('%.0f', redis.call('INCR', KEYS[3]))
+if number == '1' then ${HELPERS} number = startCounter(KEYS[3]) end
+redis.pcall('PUBLISH', KEYS[3], number .. ' ' .. ARGV[1])
+return {}
+`
+
+export const cacheScripts = {
+  invalidateOne: scriptOf(INVALIDATE_ONE),
+  status: scriptOf(HELPERS + STATUS),
+  claim: scriptOf(HELPERS + CLAIM),
+  fill: scriptOf(HELPERS + FILL),
+  abandon: scriptOf(HELPERS + ABANDON),
+  tagVersions: scriptOf(HELPERS + TAG_VERSIONS),
+  beginWrite: scriptOf(HELPERS + BEGIN_WRITE),
+  invalidate: scriptOf(HELPERS + INVALIDATE),
+  probe: scriptOf("return redis.call('SET', KEYS[1], '', 'PX', 1000)"),
+}

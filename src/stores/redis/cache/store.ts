@@ -1,0 +1,254 @@
+// The entries of a cache in Redis. A read is a plain MGET; everything else is a script of cache-lua.ts.
+import type {
+  Backend,
+  CacheStore,
+  CheckpointMove,
+  Claim,
+  ClaimAnswer,
+  Fill,
+  Invalidation,
+  MessageListener,
+  StoreStatus,
+  TagVersions,
+  Write,
+} from '../../../cache/backend/contract.js'
+import { chunks, groupBy } from '../../../cache/lists.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { checkKey } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Command, type RedisClient, wireOf } from '../driver/client.js'
+import { failure, isCrossSlot } from '../driver/failure.js'
+import { Server } from '../driver/server.js'
+import { slotOf } from '../driver/slot.js'
+import { cacheScripts } from './lua.js'
+
+/** The options of `redisCacheStore`. */
+export interface RedisCacheStoreOptions {
+  /** The start of all keys and of the channel in Redis. Default `holdfast:cache:`. */
+  readonly prefix?: string
+}
+
+/** The key with the number of the last message, and the channel of the messages. */
+const MESSAGES = '{meta}:changes'
+const TAG_COUNTER = '{meta}:tags'
+/** The most entries in a command. The clients pass its words as arguments of a function, whose number is limited. */
+const ITEMS_MAX = 2_000
+
+/**
+ * Keeps the entries of a cache in Redis 6.2 or newer, through your own client of ioredis or node-redis: a single
+ * server, Sentinel or Cluster.
+ *
+ * @example
+ * ```ts
+ * import { createCache } from 'holdfast/cache'
+ * import { redisCacheStore } from 'holdfast/redis'
+ * import { Redis } from 'ioredis'
+ * const cache = createCache({ store: redisCacheStore(new Redis(process.env.REDIS_URL ?? 'redis://localhost')) })
+ * ```
+ */
+export function redisCacheStore(client: RedisClient, options: RedisCacheStoreOptions = {}): CacheStore {
+  checkOptions(options, ['prefix'])
+  const { prefix = 'holdfast:cache:' } = options
+  checkKey('prefix', prefix, 128)
+  if (prefix.includes('{}')) {
+    throw new InvalidArgumentError('prefix', prefix, 'must not contain {}, which turns off the hash tags of a Cluster')
+  }
+  const wire = wireOf(client)
+  const { scaleReads = 'master', role } = (client as { options?: Record<string, unknown> }).options ?? {}
+  if (scaleReads !== 'master' || role === 'slave') {
+    const reason = "a replica can still have an invalidated value, so leave scaleReads and role at 'master'"
+    throw new InvalidArgumentError('client', client, `must read from the primary: ${reason}`)
+  }
+  return new RedisCacheStore(new Server({ client, wire, replicas: 0, replicasTimeoutMs: 0 }), prefix)
+}
+
+/** A step of the script that invalidates. */
+interface Step {
+  readonly keys: readonly string[]
+  readonly args: readonly string[]
+}
+
+class RedisCacheStore implements Backend {
+  readonly kind = 'cache-store'
+  readonly #server: Server
+  readonly #prefix: string
+
+  constructor(server: Server, prefix: string) {
+    this.#server = server
+    this.#prefix = prefix
+  }
+
+  read(names: readonly string[]): Promise<(string | undefined)[]> {
+    // Most hits need no splitting, and save the time of an async function.
+    if (names.length === 1) return this.#mget(names)
+    return this.#bySlot(names, (part) => this.#mget(part))
+  }
+
+  async status(epochNames: readonly string[]): Promise<StoreStatus> {
+    const [nowMs, sequence, ...epochs] = await this.#run('status', [MESSAGES, ...epochNames], [])
+    return { nowMs: Number(nowMs), sequence: Number(sequence), epochs: epochs.map(String) }
+  }
+
+  claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
+    return this.#bySlot(claims, async (part) => {
+      const keys = part.flatMap(({ name }) => allKeys(name))
+      const args = [token, String(timeoutMs), ...part.map(({ unusable }) => unusable)]
+      return (await this.#run('claim', keys, args)).map(claimAnswer)
+    })
+  }
+
+  fill(fills: readonly Fill[]): Promise<boolean[]> {
+    return this.#bySlot(fills, async (part) => {
+      const keys = part.flatMap(({ name }) => [name, ticketKey(name)])
+      const args = part.flatMap(({ ticket, text, expiresAtMs }) => [ticket, text, String(expiresAtMs)])
+      return (await this.#run('fill', keys, args)).map((stored) => Number(stored) === 1)
+    })
+  }
+
+  async abandon(names: readonly string[], token: string): Promise<void> {
+    await this.#bySlot(names, (part) => this.#run('abandon', part.map(ticketKey), [token]))
+  }
+
+  async tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions> {
+    const [counter, ...versions] = await this.#run('tagVersions', [TAG_COUNTER, ...names], [String(keepMs)])
+    return { counter: Number(counter), versions: versions.map(Number) }
+  }
+
+  async beginWrite({ name, token, timeoutMs, lock }: Write): Promise<boolean> {
+    return Number(await this.#run('beginWrite', allKeys(name), [token, String(timeoutMs), String(lock)])) === 1
+  }
+
+  async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
+    let isPublished = true
+    await this.#bySlot(invalidations, (part) => {
+      const { kind, name } = part[0] as Invalidation
+      if (part.length === 1 && kind === 'entry' && !this.#server.clustered) {
+        return this.#run('invalidateOne', [name, ticketKey(name), MESSAGES], [name])
+      }
+      const steps = part.map(stepOf)
+      // In a Cluster, only tags and epochs are in the slot of the message number.
+      if (!this.#server.clustered || name.startsWith('{meta}')) steps.push(publishing(part))
+      else isPublished = false
+      return this.#runSteps(steps)
+    })
+    // The message comes last. Otherwise a process could drop its copy and then read the old entry again.
+    if (!isPublished) await this.#runSteps([publishing(invalidations)])
+  }
+
+  async advance(invalidations: readonly Invalidation[], move: CheckpointMove): Promise<void> {
+    await this.#bySlot([move], async () => {
+      const steps: Step[] = []
+      if (this.#server.clustered) await this.invalidate(invalidations)
+      else if (invalidations.length > 0) steps.push(...invalidations.map(stepOf), publishing(invalidations))
+      return this.#runSteps([...steps, { keys: [move.name], args: ['checkpoint', move.from, move.to] }])
+    })
+  }
+
+  async clusterEpoch(): Promise<string> {
+    if (!this.#server.clustered) return ''
+    // Some managed services refuse this command.
+    const info = await this.#server.wire.send(this.#prefix + MESSAGES, ['cluster', 'info']).catch(() => '')
+    return /cluster_current_epoch:(\d+)/.exec(String(info))?.[1] ?? ''
+  }
+
+  subscribe(onMessage: MessageListener): () => void {
+    // The cache notices missing messages by their numbers, and then subscribes again.
+    const subscribe = (): void => void subscriber.subscribe(this.#prefix + MESSAGES).catch(() => {})
+    const subscriber = this.#server.wire.subscriber(false, {
+      onUp: subscribe,
+      onMessage(_channel, message) {
+        const [sequence, ...names] = message.split(' ')
+        onMessage(Number(sequence), names)
+      },
+    })
+    subscribe()
+    return () => subscriber.close()
+  }
+
+  async probe(): Promise<void> {
+    await this.#run('probe', ['{meta}:probe'], [])
+  }
+
+  #mget(names: readonly string[]): Promise<(string | undefined)[]> {
+    const command: Command = ['mget']
+    for (const name of names) command.push(this.#prefix + name)
+    try {
+      return this.#server.wire.send(command[1], command).then(textsOf, rejection)
+    } catch (error) {
+      return rejection(error)
+    }
+  }
+
+  #runSteps(steps: readonly Step[]): Promise<unknown[]> {
+    const keys: string[] = []
+    const args: string[] = []
+    for (const step of steps) {
+      keys.push(...step.keys)
+      args.push(...step.args)
+    }
+    return this.#run('invalidate', keys, args)
+  }
+
+  #run(script: keyof typeof cacheScripts, names: readonly string[], args: readonly string[]): Promise<unknown[]> {
+    const keys = names.map((name) => this.#prefix + name)
+    return this.#server.run('a command of the cache', cacheScripts[script], keys, args) as Promise<unknown[]>
+  }
+
+  /** Sends one command for all items, or in a Cluster one for each slot. Returns the answers in the items' order. */
+  async #bySlot<Item extends string | { readonly name: string }, Answer>(
+    items: readonly Item[],
+    send: (part: readonly Item[]) => Promise<Answer[]>,
+  ): Promise<Answer[]> {
+    if (items.length === 0) return []
+    const wasClustered = this.#server.clustered
+    try {
+      const ready = this.#server.ready()
+      if (ready !== undefined) await ready
+      const { clustered } = this.#server
+      if (items.length <= (clustered ? 1 : ITEMS_MAX)) return await send(items)
+      const slot = (item: Item) =>
+        clustered ? slotOf(this.#prefix + (typeof item === 'string' ? item : item.name)) : 0
+      const parts = [...groupBy(items, slot).values()].flatMap((group) => chunks(group, ITEMS_MAX))
+      const answers = (await Promise.all(parts.map(send))).flat()
+      const byItem = new Map(parts.flat().map((item, i) => [item, answers[i]]))
+      return items.map((item) => byItem.get(item) as Answer)
+    } catch (error) {
+      if (wasClustered || !isCrossSlot(error)) throw failure(error, 'a command of the cache')
+      this.#server.clustered = true // it is a Cluster behind a single address
+      return this.#bySlot(items, send)
+    }
+  }
+}
+
+const textsOf = (reply: unknown) => (reply as unknown[]).map((text) => (text === null ? undefined : String(text)))
+const rejection = (error: unknown): Promise<never> => Promise.reject(failure(error, 'a read of the cache'))
+
+const ticketKey = (name: string): string => `${name}:load`
+const allKeys = (name: string): string[] => [name, ticketKey(name), `${name}:writes`]
+
+function publishing(invalidations: readonly Invalidation[]): Step {
+  return { keys: [MESSAGES], args: ['publish', invalidations.map(({ name }) => name).join(' ')] }
+}
+
+function stepOf(one: Invalidation): Step {
+  const { kind, name } = one
+  switch (kind) {
+    case 'entry':
+      return { keys: [name, ticketKey(name)], args: [kind] }
+    case 'tag':
+      return { keys: [name, TAG_COUNTER], args: [kind] }
+    case 'epoch':
+      return { keys: [name], args: [kind] }
+    case 'end-write':
+      return { keys: allKeys(name), args: [kind, one.token, String(one.keepMarker)] }
+    case 'replace':
+      return { keys: [name, ticketKey(name)], args: [kind, one.version, one.tags.join(), `${one.ttlMs}`, one.payload] }
+  }
+}
+
+function claimAnswer(reply: unknown): ClaimAnswer {
+  const [is, detail = ''] = (reply as unknown[]).map(String)
+  if (is === 'granted') return { is, atMs: Number(detail) }
+  if (is === 'cached') return { is, text: detail }
+  return is === 'loading' ? { is, ticket: detail } : { is: 'writing' }
+}

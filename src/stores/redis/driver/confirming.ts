@@ -1,0 +1,80 @@
+// The connection on which stores wait for replicas. Redis answers nothing else on a connection while WAIT runs there,
+// so it must not be the application's own.
+import { systemClock, type Timer } from '../../../core/clock.js'
+import { beside } from '../../shared/memoize-on-client.js'
+import type { Command, Confirmer, Wire } from './client.js'
+import { codeOf } from './failure.js'
+
+/**
+ * How often to look whether the application has closed its client: then this connection must not keep the process
+ * alive.
+ */
+const CHECK_EVERY_MS = 1_000
+
+/** One for all stores on a client. */
+export const confirmingBeside = (client: object, wire: Wire): ConfirmingConnection =>
+  beside(client, 'redis.confirming.1', () => new ConfirmingConnection(wire))
+
+export class ConfirmingConnection {
+  readonly #wire: Wire
+  #own: Confirmer | undefined
+  #timer: Timer | undefined
+  #underWay = 0
+  /** A store has closed, so the connection ends with the last call. A store that still needs it opens another. */
+  #ending = false
+
+  constructor(wire: Wire) {
+    this.#wire = wire
+  }
+
+  /** Sends a command, then waits for replicas. Gives the answers to the command and to WAIT. */
+  async send(key: string, command: Command, replicas: number, timeoutMs: number): Promise<[unknown, unknown]> {
+    this.#underWay++
+    this.#ending = false
+    try {
+      const database = this.#own === undefined ? await this.#database() : undefined
+      this.#own ??= this.#open(database)
+      return await this.#own.send(key, command, replicas, timeoutMs)
+    } finally {
+      this.#underWay--
+      if (this.#ending) this.close()
+    }
+  }
+
+  close(): void {
+    this.#ending = true
+    if (this.#underWay === 0) this.#drop()
+  }
+
+  #open(database: number | undefined): Confirmer {
+    this.#check()
+    return this.#wire.confirmer(database)
+  }
+
+  /** The application may have chosen its database by SELECT, of which a duplicate of its client knows nothing. */
+  async #database(): Promise<number | undefined> {
+    if (this.#wire.cluster) return undefined
+    try {
+      const [, database] = / db=(\d+)/.exec(String(await this.#wire.send(undefined, ['client', 'info']))) ?? []
+      return database === undefined ? undefined : Number(database)
+    } catch (error) {
+      if (codeOf(error) === undefined) throw error
+      return undefined // the user has no right to ask
+    }
+  }
+
+  #check(): void {
+    this.#timer?.cancel()
+    this.#timer = systemClock.setTimer(CHECK_EVERY_MS, () => {
+      if (this.#own?.ended() === true || this.#wire.unusable() !== undefined) this.#drop()
+      else this.#check()
+    })
+    this.#timer.keepAlive(false)
+  }
+
+  #drop(): void {
+    this.#timer?.cancel()
+    this.#own?.close()
+    this.#own = undefined
+  }
+}

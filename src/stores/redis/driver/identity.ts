@@ -1,0 +1,29 @@
+// Reads from INFO which server this is, and for how long it has run. Some Redis-compatible servers lack a field.
+import { StoreError } from '../../../core/errors.js'
+import type { Server } from './server.js'
+
+/** In order of preference: a replica shares the replication id of its primary, but not the process id. */
+const FIELDS = [
+  ['replication', 'master_replid'],
+  ['server', 'run_id'],
+] as const
+
+/** An id that a server shares only with its replicas. `unnamed`: the id for a server that does not give one. */
+export async function idOf(server: Server, unnamed: string): Promise<string> {
+  for (const [section, field] of FIELDS) {
+    const ids = (await server.info(section, field)).filter((id) => /[^0]/.test(id)) // some proxies give zeros
+    if (ids.length > 0) return `redis ${ids.sort()[0]}`
+  }
+  return `redis ${unnamed}`
+}
+
+/** How long the server has run. In a Cluster, the server that was started last. */
+export async function uptimeMs(server: Server): Promise<number> {
+  const seconds = await server.info('server', 'uptime_in_seconds')
+  if (seconds.includes(''))
+    throw new StoreError(
+      'INFO of this server has no uptime_in_seconds, by which a quorum sees whether the server may have lost data: leave out waitAfterLossMs',
+      { outcome: 'none', permanent: true },
+    )
+  return Math.min(...seconds.map(Number)) * 1_000
+}

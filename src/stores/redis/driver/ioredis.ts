@@ -1,0 +1,169 @@
+// Sends commands through the clients of ioredis 5 and 6. The interfaces name only what is called.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { type Breaks, breaksOf } from './breaks.js'
+import type { Command, Confirmer, Subscriber, SubscriberEvents, Wire } from './client.js'
+import { redirectionOf } from './failure.js'
+
+/** `Redis` of ioredis, connected directly or through Sentinel. */
+export interface IoredisClient {
+  readonly status: string
+  readonly options: object
+  call(command: string, ...args: string[]): Promise<unknown>
+  duplicate(override?: object): unknown
+}
+
+/** `Cluster` of ioredis. */
+export interface IoredisCluster {
+  readonly status: string
+  readonly options: object
+  readonly isCluster: boolean
+  call(command: string, ...args: string[]): Promise<unknown>
+  duplicate(nodes?: never[], override?: object): unknown
+  nodes(role?: 'master'): { call(command: string, ...args: string[]): Promise<unknown> }[]
+}
+
+/** A duplicate of either, for subscriptions. */
+interface Listener {
+  on(event: string, listener: (...values: string[]) => void): unknown
+  subscribe(channel: string): Promise<unknown>
+  unsubscribe(channel: string): Promise<unknown>
+  ssubscribe(channel: string): Promise<unknown>
+  sunsubscribe(channel: string): Promise<unknown>
+  disconnect(): void
+}
+
+interface Piped {
+  pipeline(commands: (readonly (string | number)[])[]): {
+    exec(): Promise<[Error | null, unknown][] | null>
+  }
+}
+
+interface Place {
+  readonly host: string
+  readonly port: number
+}
+
+/** For clients outside the network of a Cluster: where to reach a node whose address is known there only. */
+type NatMap = Readonly<Record<string, Place>> | ((address: string) => Place | null | undefined)
+
+export function ioredisWire(client: IoredisClient | IoredisCluster, cluster: boolean): Wire {
+  const { keyPrefix, redisOptions } = client.options as { keyPrefix?: string; redisOptions?: { keyPrefix?: string } }
+  if (keyPrefix || redisOptions?.keyPrefix) {
+    throw new InvalidArgumentError(
+      'client',
+      client,
+      `must have no keyPrefix, which is not applied to every command: give it none, and redisStore(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
+    )
+  }
+  const call = (command: Command) => client.call(...command)
+  const breaks = breaksOf(client, cluster ? '-node' : 'close')
+  return {
+    client: cluster ? 'the ioredis Cluster' : 'the ioredis client',
+    cluster,
+    breaks,
+
+    send: (_key, command) => call(command),
+
+    confirmer: (database) => confirmer(client, cluster, breaks, database),
+
+    async masters() {
+      if (!cluster) return [call]
+      return (client as IoredisCluster).nodes('master').map((node) => (command: Command) => node.call(...command))
+    },
+
+    subscriber(sharded, events) {
+      // A subscription may take longer than a command. It is repeated when the connection has broken, not after a
+      // timeout.
+      const noTimeout = { commandTimeout: undefined }
+      const options = { ...noTimeout, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
+      // All options again, with password and TLS, since ioredis 5 replaces the object as a whole.
+      const shards = {
+        redisOptions: { ...redisOptions, ...noTimeout },
+        shardedSubscribers: sharded,
+        lazyConnect: false,
+      }
+      const listener = (
+        cluster
+          ? (client as IoredisCluster).duplicate([], shards)
+          : (client as IoredisClient).duplicate({ ...options, lazyConnect: false })
+      ) as Listener
+      return listen(listener, sharded, events)
+    },
+
+    unusable() {
+      const { manuallyClosing } = client as { manuallyClosing?: boolean }
+      if (client.status !== 'end' && manuallyClosing !== true) return undefined
+      return 'the ioredis client has been closed: give the store one that is open, and close the store before the client'
+    },
+  }
+}
+
+function confirmer(
+  client: IoredisClient | IoredisCluster,
+  cluster: boolean,
+  breaks: Breaks,
+  database: number | undefined,
+): Confirmer {
+  const own = (
+    cluster
+      ? (client as IoredisCluster).duplicate([], { lazyConnect: false })
+      : (client as IoredisClient).duplicate({ lazyConnect: false, ...(database !== undefined && { db: database }) })
+  ) as IoredisClient & Listener
+  own.on('error', () => {}) // it reconnects by itself
+  breaksOf(own, cluster ? '-node' : 'close', breaks)
+  const opened = new Promise<void>((resolve, reject) => {
+    own.on('ready', () => resolve())
+    own.on('end', () => reject(new Error('Connection is closed.')))
+  })
+  opened.catch(() => {})
+  return {
+    async send(key, command, replicas, timeoutMs) {
+      const both = async (to: unknown, ...before: string[][]): Promise<[unknown, unknown]> => {
+        const answers = await (to as Piped).pipeline([...before, command, ['wait', replicas, timeoutMs]]).exec()
+        const [first, second] = (answers ?? []).slice(before.length)
+        if (first?.[0]) throw first[0]
+        return [first?.[1], second?.[0] ?? second?.[1]]
+      }
+      await opened
+      try {
+        return await both(own)
+      } catch (error) {
+        const redirection = redirectionOf(error)
+        if (!cluster || redirection === undefined) throw error
+        // A pipeline does not follow a redirection when WAIT was answered. A single command does, and then Cluster
+        // knows the new node.
+        await own.call('pttl', key)
+        if (!redirection.asks) return await both(own)
+        const node = nodeAt(own as unknown as IoredisCluster, redirection.address)
+        if (node === undefined) throw error
+        return await both(node, ['asking'])
+      }
+    },
+    ended: () => own.status === 'end',
+    close: () => own.disconnect(),
+  }
+}
+
+/** The client of the node that has this address in the Cluster. */
+function nodeAt(client: IoredisCluster, address: string): unknown {
+  const { natMap } = client.options as { natMap?: NatMap }
+  const colon = address.lastIndexOf(':')
+  const named: Place = { host: address.slice(0, colon), port: Number(address.slice(colon + 1)) }
+  const { host, port } = (typeof natMap === 'function' ? natMap(address) : natMap?.[address]) ?? named
+  return client.nodes('master').find((node) => {
+    const { options } = node as { options?: Partial<Place> }
+    return options?.host === host && options.port === port
+  })
+}
+
+function listen(listener: Listener, sharded: boolean, events: SubscriberEvents): Subscriber {
+  listener.on('error', () => {}) // it reconnects by itself
+  listener.on('ready', () => events.onUp())
+  if (sharded) listener.on('subscribersReady', () => events.onUp()) // a shard is back; Cluster itself stayed ready
+  listener.on(sharded ? 'smessage' : 'message', (channel = '', message = '') => events.onMessage(channel, message))
+  return {
+    subscribe: (channel) => (sharded ? listener.ssubscribe(channel) : listener.subscribe(channel)),
+    unsubscribe: (channel) => (sharded ? listener.sunsubscribe(channel) : listener.unsubscribe(channel)),
+    close: () => listener.disconnect(),
+  }
+}

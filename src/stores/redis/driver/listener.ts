@@ -1,0 +1,91 @@
+// The connection for wake-ups: one for each client of the application, shared by all stores on it. A store subscribes
+// as if the connection were its own, and receives the messages of its own channels.
+import { beside } from '../../shared/memoize-on-client.js'
+import type { Subscriber, SubscriberEvents } from './client.js'
+
+/** What a store sees of the connection. */
+export interface Listener extends Subscriber {
+  /**
+   * Ends the store's use of the connection. The last store closes it. `halfOpen`: the connection receives nothing any
+   * more, so it is replaced for the other stores.
+   */
+  close(halfOpen?: boolean): void
+}
+
+interface Member {
+  readonly events: SubscriberEvents
+  /**
+   * The connection that this store has last known to be up. When it reports a half-open connection, it means this one.
+   */
+  lastUp: Subscriber | undefined
+  readonly channels: Set<string>
+}
+
+/** Makes a store share the connection that belongs to `client`. `open` opens it for the first store. */
+export const listenBeside = (
+  client: object,
+  open: (events: SubscriberEvents) => Subscriber,
+  events: SubscriberEvents,
+): Listener => beside(client, 'redis.listener.1', () => new Connection(open)).join(events)
+
+class Connection {
+  readonly #open: (events: SubscriberEvents) => Subscriber
+  readonly #members = new Set<Member>()
+  #subscriber: Subscriber | undefined
+
+  constructor(open: (events: SubscriberEvents) => Subscriber) {
+    this.#open = open
+  }
+
+  join(events: SubscriberEvents): Listener {
+    const member: Member = { events, lastUp: this.#connect(), channels: new Set() }
+    this.#members.add(member)
+    return {
+      subscribe: (channel) => {
+        member.channels.add(channel)
+        return this.#connect().subscribe(channel)
+      },
+      unsubscribe: async (channel) => {
+        member.channels.delete(channel)
+        if (!this.#isUsed(channel)) await this.#subscriber?.unsubscribe(channel)
+      },
+      close: (halfOpen = false) => this.#leave(member, halfOpen),
+    }
+  }
+
+  #connect(): Subscriber {
+    if (this.#subscriber !== undefined) return this.#subscriber
+    const subscriber = this.#open({
+      onMessage: (channel, message) => {
+        for (const { channels, events } of this.#members) if (channels.has(channel)) events.onMessage(channel, message)
+      },
+      onUp: () => {
+        // A connection that was replaced may still report that it is up.
+        if (this.#subscriber !== subscriber) return
+        for (const member of this.#members) {
+          member.lastUp = subscriber
+          member.events.onUp()
+        }
+      },
+    })
+    this.#subscriber = subscriber
+    return subscriber
+  }
+
+  #leave(member: Member, halfOpen: boolean): void {
+    if (!this.#members.delete(member)) return
+    if (this.#members.size === 0 || (halfOpen && member.lastUp === this.#subscriber)) {
+      this.#subscriber?.close()
+      this.#subscriber = undefined
+    } else {
+      for (const channel of member.channels)
+        if (!this.#isUsed(channel)) this.#subscriber?.unsubscribe(channel).catch(() => {})
+    }
+    if (this.#members.size > 0) this.#connect()
+  }
+
+  #isUsed(channel: string): boolean {
+    for (const { channels } of this.#members) if (channels.has(channel)) return true
+    return false
+  }
+}

@@ -1,0 +1,307 @@
+// Sends commands through the clients of node-redis 5 and 6. The interfaces name only what is called.
+import { systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { type Breaks, breaksOf } from './breaks.js'
+import type { Command, Confirmer, Subscriber, SubscriberEvents, Wire } from './client.js'
+import { redirectionOf } from './failure.js'
+import { slotOf } from './slot.js'
+
+const NONE: Breaks = { count: 0 }
+
+type OnMessage = (message: string, channel: string) => void
+
+/** A connection for subscriptions. */
+interface Subscribes {
+  subscribe(channel: string, listener: OnMessage): Promise<unknown>
+  unsubscribe(channel: string, listener: OnMessage): Promise<unknown>
+}
+
+/** The client of `createClient`. */
+export interface NodeRedisClient {
+  readonly isOpen: boolean
+  readonly isReady: boolean
+  connect(): Promise<unknown>
+  sendCommand(command: string[]): Promise<unknown>
+  subscribe(channel: string, listener: never): Promise<unknown>
+  duplicate(): unknown
+}
+
+/** The client of `createCluster`. */
+export interface NodeRedisCluster {
+  readonly isOpen: boolean
+  readonly masters: readonly object[]
+  connect(): Promise<unknown>
+  sendCommand(key: string | undefined, readonly: boolean | undefined, command: string[]): Promise<unknown>
+  duplicate(): unknown
+  nodeClient(node: never): unknown
+}
+
+/** The client of `createSentinel`. */
+export interface NodeRedisSentinel {
+  readonly isOpen: boolean
+  connect(): Promise<unknown>
+  sendCommand(readonly: boolean | undefined, command: string[]): Promise<unknown>
+  getMasterNode(): unknown
+  /** Not called: `createSentinel` is recognised by it. */
+  use(work: never): Promise<unknown>
+}
+
+type Known =
+  | { readonly kind: 'client'; readonly client: NodeRedisClient }
+  | { readonly kind: 'cluster'; readonly client: NodeRedisCluster }
+  | { readonly kind: 'sentinel'; readonly client: NodeRedisSentinel }
+
+interface Sends {
+  sendCommand(command: string[]): Promise<unknown>
+}
+
+interface Duplicated {
+  duplicate(options?: object): unknown
+}
+
+/** A duplicate for commands. */
+interface Own extends Sends {
+  readonly isOpen: boolean
+  on(event: 'error', listener: () => void): unknown
+  connect(): Promise<unknown>
+  destroy(): void
+}
+
+/** The client that `createSentinel` has for the primary. */
+interface Primary extends Duplicated {
+  readonly options?: { readonly socket?: { readonly host?: string; readonly port?: number } }
+}
+
+/** What the client of `createSentinel` has beside its commands. */
+interface Sentinel {
+  on(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
+  off(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
+  /** Calls `work` with the client for the primary, and calls it again when the primary is replaced meanwhile. */
+  _execute<T>(readonly: false, work: (primary: Primary) => Promise<T>): Promise<T>
+}
+
+/** A duplicate of a client, for subscriptions. */
+interface Listener extends Subscribes {
+  on(event: string, listener: () => void): unknown
+  connect(): Promise<unknown>
+  destroy(): void
+  sSubscribe(channel: string, listener: OnMessage): Promise<unknown>
+  sUnsubscribe(channel: string, listener: OnMessage): Promise<unknown>
+  /** In a Cluster: the node of each slot, and its connection for subscriptions. */
+  readonly slots?: readonly { readonly master?: { readonly pubSub?: { readonly client: Reconnects } } }[]
+}
+
+interface Reconnects {
+  on(event: 'ready', listener: () => void): unknown
+}
+
+export function nodeRedisWire(known: Known): Wire {
+  const { kind, client } = known
+  if ((client as { _keyPrefix?: unknown })._keyPrefix) {
+    throw new InvalidArgumentError(
+      'client',
+      client,
+      'must have no keyPrefix, which is not applied to every command: give the prefix to redisStore instead',
+    )
+  }
+  return {
+    client: kind === 'client' ? 'the node-redis client' : `the node-redis ${kind} client`,
+    cluster: kind === 'cluster',
+    // The other clients never repeat a command that may have been applied.
+    breaks: kind === 'sentinel' ? breaksOf(client, 'client-error') : NONE,
+
+    send(key, command) {
+      const words = command
+      if (known.kind === 'client') return known.client.sendCommand(words)
+      if (known.kind === 'sentinel') return known.client.sendCommand(false, words)
+      return known.client.sendCommand(key, false, words)
+    },
+
+    confirmer: (database) =>
+      known.kind === 'sentinel'
+        ? confirmAtPrimary(known.client as unknown as Sentinel)
+        : confirmer(known.kind, known.client as unknown as Duplicated, database),
+
+    async masters() {
+      if (known.kind !== 'cluster') return [(command) => this.send(undefined, command)]
+      const nodes = known.client.masters.map((node) => known.client.nodeClient(node as never) as Sends | Promise<Sends>)
+      return (await Promise.all(nodes)).map((node) => (command: Command) => node.sendCommand(command))
+    },
+
+    subscriber: (sharded, events) =>
+      known.kind === 'sentinel'
+        ? listenToPrimary(known.client as unknown as Sentinel, events)
+        : listen(known.client.duplicate() as Listener, sharded, events),
+
+    unusable() {
+      if (client.isOpen) return undefined
+      return `${this.client} is not connected: await client.connect() before the first lease, and close the store before the client`
+    },
+  }
+}
+
+function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: number | undefined): Confirmer {
+  const own = client.duplicate(database === undefined ? {} : { database }) as Own
+  own.on('error', () => {}) // it reconnects by itself
+  const opened = own.connect()
+  opened.catch(() => {})
+  return {
+    async send(key, command, replicas, timeoutMs) {
+      const both = (to: Sends): Promise<[unknown, unknown]> =>
+        Promise.all([to.sendCommand(command), to.sendCommand(['WAIT', String(replicas), String(timeoutMs)])])
+      await opened
+      if (kind === 'client') return await both(own)
+      const cluster = own as unknown as NodeRedisCluster
+      try {
+        return await both(await nodeOf(cluster, key))
+      } catch (error) {
+        const redirection = redirectionOf(error)
+        if (redirection === undefined) throw error
+        // The client of one node does not follow redirections. The Cluster client does, and then knows the new node.
+        await cluster.sendCommand(key, false, ['PTTL', key])
+        if (!redirection.asks) return await both(await nodeOf(cluster, key))
+        const node = await nodeAt(cluster, redirection.address)
+        if (node === undefined) throw error
+        const [, answers] = await Promise.all([node.sendCommand(['ASKING']), both(node)])
+        return answers
+      }
+    },
+    ended: () => !own.isOpen,
+    close: () => destroyAfter([opened], own),
+  }
+}
+
+/** A connection to the primary that the sentinels name, and after a failover to the next one. */
+function confirmAtPrimary(client: Sentinel): Confirmer {
+  let address = ''
+  let own: Confirmer | undefined
+  return {
+    async send(...command) {
+      const primary = await client._execute(false, async (node) => node)
+      const { host, port } = primary.options?.socket ?? {}
+      if (own === undefined || own.ended() || address !== `${host}:${port}`) {
+        own?.close()
+        address = `${host}:${port}`
+        own = confirmer('client', primary, undefined)
+      }
+      return await own.send(...command)
+    },
+    ended: () => false,
+    close: () => own?.close(),
+  }
+}
+
+/** How long a connection that is being opened may take before it is ended anyway. */
+const OPENING_MS = 2_000
+
+/** node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. */
+function destroyAfter(opening: Iterable<Promise<unknown>>, own: { destroy(): void }): void {
+  const timer = systemClock.setTimer(OPENING_MS, () => destroy(own))
+  timer.keepAlive(false)
+  void Promise.allSettled(opening).then(() => {
+    timer.cancel()
+    destroy(own)
+  })
+}
+
+/** Ends a connection, also one that has ended already. */
+function destroy(own: { destroy(): void }): void {
+  try {
+    own.destroy()
+  } catch {}
+}
+
+/** The client of the master that has the key. */
+async function nodeOf(client: NodeRedisCluster, key: string): Promise<Sends> {
+  const { slots } = client as unknown as { slots: readonly { master: object }[] }
+  return (await client.nodeClient(slots[slotOf(key)]?.master as never)) as Sends
+}
+
+/** The client of the node that has this address in the Cluster. */
+async function nodeAt(client: NodeRedisCluster, address: string): Promise<Sends | undefined> {
+  const { nodeByAddress } = client as unknown as { nodeByAddress: ReadonlyMap<string, object> }
+  const node = nodeByAddress.get(address)
+  return node === undefined ? undefined : ((await client.nodeClient(node as never)) as Sends)
+}
+
+function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents): Subscriber {
+  let events = receiver
+  const heard: OnMessage = (message, channel) => events.onMessage(channel, message)
+  const shards = new WeakSet<Reconnects>()
+  listener.on('error', () => {}) // it reconnects by itself
+  listener.on('ready', () => events.onUp())
+  const connected = listener.connect()
+  connected.then(
+    () => sharded && events.onUp(),
+    () => {},
+  )
+  const subscribe = async (channel: string) => {
+    await connected
+    if (!sharded) return void (await listener.subscribe(channel, heard))
+    await listener.sSubscribe(channel, heard)
+    // When the connection to a shard is back, node-redis subscribes again by itself. Only that connection emits an
+    // event.
+    const shard = listener.slots?.[slotOf(channel)]?.master?.pubSub?.client
+    if (shard === undefined || shards.has(shard)) return
+    shards.add(shard)
+    shard.on('ready', () => events.onUp())
+  }
+  // In a Cluster, a subscription can open another connection.
+  const opening = new Set<Promise<unknown>>([connected])
+  return {
+    subscribe(channel) {
+      const subscribing = subscribe(channel)
+      opening.add(subscribing)
+      return subscribing.finally(() => opening.delete(subscribing))
+    },
+    async unsubscribe(channel) {
+      await (sharded ? listener.sUnsubscribe(channel, heard) : listener.unsubscribe(channel, heard))
+    },
+    close() {
+      // The connection may still come up, and the receiver would then subscribe again.
+      events = { onMessage() {}, onUp() {} }
+      destroyAfter(opening, listener)
+    },
+  }
+}
+
+/**
+ * Subscribes at the primary that the sentinels name, and after a failover at the next one. The client could subscribe
+ * by itself, but emits no event when that connection is back, and cannot replace one that is half-open.
+ */
+function listenToPrimary(client: Sentinel, events: SubscriberEvents): Subscriber {
+  let opening: Promise<Subscriber> | undefined
+  const open = async () => {
+    const primary = await client._execute(false, async (node) => node)
+    return listen(primary.duplicate() as Listener, false, events)
+  }
+  const close = () => {
+    opening?.then((subscriber) => subscriber.close()).catch(() => {})
+    opening = undefined
+  }
+  const changed = ({ type }: { readonly type: string }) => {
+    if (type !== 'MASTER_CHANGE' || opening === undefined) return
+    close()
+    events.onUp()
+  }
+  client.on('topology-change', changed)
+  return {
+    async subscribe(channel) {
+      opening ??= open()
+      const asked = opening
+      try {
+        await (await asked).subscribe(channel)
+      } catch (error) {
+        if (opening === asked) close()
+        throw error
+      }
+    },
+    async unsubscribe(channel) {
+      await (await opening)?.unsubscribe(channel)
+    },
+    close() {
+      client.off('topology-change', changed)
+      close()
+    },
+  }
+}

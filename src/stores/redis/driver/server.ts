@@ -1,0 +1,179 @@
+// Runs scripts on the server: by their SHA, or with their text when the server does not have them. Before the first
+// script it checks the version of the server.
+import { ClosedError, StoreError } from '../../../core/errors.js'
+import { type Kept, type Script, type Scripts, scriptsFor } from '../leases/scripts.js'
+import type { Command, Wire } from './client.js'
+import { type ConfirmingConnection, confirmingBeside } from './confirming.js'
+import { codeOf, failure, isCrossSlot, isNoScript } from './failure.js'
+
+/** The oldest version of Redis that Holdfast supports. */
+const OLDEST = [6, 2] as const
+
+const IN_MULTI =
+  'this client is in the middle of a MULTI, so that nothing is answered before EXEC: give the store another one, client.duplicate()'
+
+/** Options of a script call. */
+interface RunOptions {
+  /** How many operations are in the batch. Default 1. */
+  readonly operations?: number
+  /** Whether to wait for replicas, if the store does so. */
+  readonly confirm?: boolean
+}
+
+/** The error of a command that the client has repeated, perhaps to another server. The first may have been applied. */
+function afterRepeat(error: Error): Error {
+  if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
+  return new StoreError(`${error.message}; sent before, over a connection that broke, it may have been carried out`, {
+    outcome: 'unknown',
+    permanent: error.permanent,
+    cause: error.cause,
+  })
+}
+
+export interface ServerOptions {
+  /** The application's client. */
+  readonly client: object
+  readonly wire: Wire
+  /** The settings of the lease scripts. Needed by the lease store only. */
+  readonly kept?: Kept
+  /** How many replicas have to confirm a grant or a renewal. */
+  readonly replicas: number
+  readonly replicasTimeoutMs: number
+}
+
+export class Server {
+  readonly wire: Wire
+  /** Whether messages are sent only to the shard of their key. Known after `ready`. */
+  sharded = false
+  /**
+   * Whether the server is a Cluster, where all keys of a command must be in one slot. A client that is not made for
+   * Clusters can be connected to one behind a single address. The store finds out in `ready`, or when the server
+   * refuses a command.
+   */
+  clustered: boolean
+  scripts: Scripts
+  readonly #options: ServerOptions
+  readonly #confirming: ConfirmingConnection | undefined
+  #checking: Promise<void> | undefined
+  #checked = false
+  #underWay = 0
+
+  constructor(options: ServerOptions) {
+    this.#options = options
+    this.wire = options.wire
+    this.clustered = options.wire.cluster
+    if (options.replicas > 0) this.#confirming = confirmingBeside(options.client, options.wire)
+    this.scripts = this.#scriptsFor('PUBLISH')
+  }
+
+  /** Checks the server at the first use. Undefined when that is done. Rejects with an error that says what to do. */
+  ready(): Promise<void> | undefined {
+    const why = this.wire.unusable()
+    if (why !== undefined) throw new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
+    if (this.#checked) return undefined
+    this.#checking ??= this.#check().finally(() => {
+      this.#checking = undefined
+    })
+    return this.#checking
+  }
+
+  /** Whether the server has been checked, and no script call is under way. */
+  get idle(): boolean {
+    return this.#checked && this.#underWay === 0
+  }
+
+  /** Runs a script on keys of one slot. */
+  async run(
+    what: string,
+    script: keyof Scripts | Script,
+    keys: readonly string[],
+    args: readonly string[],
+    { operations = 1, confirm = false }: RunOptions = {},
+  ): Promise<unknown> {
+    const ready = this.ready()
+    if (ready !== undefined) await ready.catch((error) => Promise.reject(failure(error, what, operations)))
+    const { text, sha } = typeof script === 'string' ? this.scripts[script] : script
+    const breaksBefore = this.wire.breaks.count
+    this.#underWay++
+    try {
+      let reply: unknown
+      try {
+        reply = await this.#send(what, ['evalsha', sha, String(keys.length), ...keys, ...args], confirm)
+      } catch (error) {
+        if (!isNoScript(error)) throw error
+        reply = await this.#send(what, ['eval', text, String(keys.length), ...keys, ...args], confirm)
+      }
+      if (reply === 'QUEUED') throw new StoreError(IN_MULTI, { outcome: 'unknown' })
+      return reply
+    } catch (cause) {
+      if (isCrossSlot(cause)) this.clustered = true
+      const error = failure(cause, what, operations)
+      throw this.wire.breaks.count === breaksBefore ? error : afterRepeat(error)
+    } finally {
+      this.#underWay--
+    }
+  }
+
+  /** Closes the connection for replicas. The client stays open: it is the application's. */
+  close(): void {
+    this.#confirming?.close()
+  }
+
+  /** The value of a field of INFO, from each master. */
+  async info(section: string, field: string): Promise<string[]> {
+    try {
+      await this.ready()
+      const texts = (await this.wire.masters()).map((send) => send(['info', section]))
+      const line = new RegExp(`^${field}:(.*?)\\r?$`, 'm')
+      return (await Promise.all(texts)).map((text) => line.exec(String(text))?.[1] ?? '')
+    } catch (error) {
+      throw failure(error, `a read of ${field}`)
+    }
+  }
+
+  #send(what: string, command: Command, confirm: boolean): Promise<unknown> {
+    const key = command[3]
+    if (!confirm || this.#confirming === undefined) return this.wire.send(key, command)
+    return this.#sendConfirmed(this.#confirming, what, key ?? '', command)
+  }
+
+  async #sendConfirmed(
+    connection: ConfirmingConnection,
+    what: string,
+    key: string,
+    command: Command,
+  ): Promise<unknown> {
+    const { replicas, replicasTimeoutMs } = this.#options
+    const [answer, confirmed] = await connection.send(key, command, replicas, replicasTimeoutMs)
+    if (Number(confirmed) >= replicas) return answer
+    const how = confirmed instanceof Error ? confirmed.message : `${String(confirmed)} did`
+    throw new StoreError(
+      `${what} was written, but ${replicas} replicas were to confirm it within ${replicasTimeoutMs} ms, and ${how}: check the replicas, or lower the option replicas`,
+      { outcome: 'unknown' },
+    )
+  }
+
+  #scriptsFor(publish: 'PUBLISH' | 'SPUBLISH'): Scripts {
+    return scriptsFor(publish, this.#options.kept ?? { retentionMs: 0, endedRetentionMs: 0 })
+  }
+
+  async #check(): Promise<void> {
+    let info = ''
+    try {
+      info = String(await this.wire.send(undefined, ['info', 'server']))
+    } catch (error) {
+      if (codeOf(error) !== 'NOPERM') throw error // without the right to INFO the version is not checked
+    }
+    const [major = 0, minor = 0] = (/redis_version:(\S+)/.exec(info)?.[1] ?? '').split('.').map(Number)
+    if (major > 0 && (major < OLDEST[0] || (major === OLDEST[0] && minor < OLDEST[1]))) {
+      throw new StoreError(
+        `this server is Redis ${major}.${minor}, and Holdfast needs ${OLDEST.join('.')} or newer: older ones have no ACL for channels, and what Holdfast promises was never tried on them`,
+        { outcome: 'none', permanent: true },
+      )
+    }
+    if (/redis_mode:cluster/.test(info)) this.clustered = true
+    this.sharded = this.wire.cluster && major >= 7
+    if (this.sharded) this.scripts = this.#scriptsFor('SPUBLISH')
+    this.#checked = true
+  }
+}

@@ -1,0 +1,66 @@
+// Makes a fenced script run once, although clients and proxies repeat commands whose answer was lost. Each call carries
+// a number, which the server stores together with the answer: a repeated call gets that answer. The number is stored
+// under a call key, which this process uses again for a later call. So there are as many call keys as it has had calls
+// under way at the same time.
+import { systemClock } from '../../../core/clock.js'
+import { systemRandom } from '../../../core/random.js'
+import { RAN_BEFORE } from '../driver/failure.js'
+
+/** How long a call key lives. Most repeats come within seconds, a few after a long outage. */
+const CALL_TTL_MS = 86_400_000
+/** A longer answer is not stored, only that the call has run. */
+const ANSWER_BYTES_MAX = 10_000
+
+/**
+ * Wraps a script so that it runs once for each call. The last of KEYS is the call key, and the last of ARGV the number
+ * of the call. A script that fails counts as run, since it may have written before.
+ */
+export const once = (text: string): string => `local function run()
+${text}
+end
+local call, number = KEYS[#KEYS], ARGV[#ARGV]
+local last = redis.call('GET', call)
+if last and string.sub(last, 1, 16) >= number then
+  if string.sub(last, 1, 16) == number and #last > 16 then return cmsgpack.unpack(string.sub(last, 17)) end
+  return redis.error_reply('${RAN_BEFORE} it has run before')
+end
+local complete, answer = pcall(run)
+local packed = complete and cmsgpack.pack(answer) or ''
+if #packed > ${ANSWER_BYTES_MAX} then packed = '' end
+redis.call('SET', call, number .. packed, 'PX', ${CALL_TTL_MS})
+if not complete then error(answer, 0) end
+return answer
+`
+
+/** A call under way. */
+export interface Call {
+  /** The call key. */
+  readonly key: string
+  /** 16 digits, greater than the number of each earlier call. */
+  readonly number: string
+}
+
+/** The call keys that are free for reuse, by prefix. In a Cluster, each slot has its own prefix. */
+const free = new Map<string, string[]>()
+let thisProcess = ''
+let keys = 0
+let lastNumber = 0
+
+/** Takes a call key and a number. `endCall` gives the key back when the call is answered or has failed. */
+export function beginCall(prefix: string): Call {
+  // The number follows the clock: a virtual machine that was restored from a snapshot uses the same call keys as
+  // before, and must not use the same numbers.
+  lastNumber = Math.max(lastNumber + 1, systemClock.wallMs() * 1_000)
+  return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
+}
+
+export function endCall(prefix: string, { key }: Call): void {
+  const others = free.get(prefix)
+  if (others === undefined) free.set(prefix, [key])
+  else others.push(key)
+}
+
+function newKey(prefix: string): string {
+  if (thisProcess === '') thisProcess = systemRandom.claim()
+  return `${prefix}${thisProcess}.${++keys}`
+}

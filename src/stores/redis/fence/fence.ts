@@ -1,0 +1,289 @@
+// Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
+// biggest token admitted for a resource is stored beside the data, without a ttl. When Redis has lost its data, and the
+// fences with it, an old holder must not be the first to write: then a token older than the dataset is refused.
+import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { checkKey } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.js'
+import type { Grant } from '../../../protocol/contract.js'
+import { type RedisClient, wireOf } from '../driver/client.js'
+import { failure, isCrossSlot } from '../driver/failure.js'
+import { Server } from '../driver/server.js'
+import { SLOTS, slotOf, tagOf } from '../driver/slot.js'
+import { type Script, scriptOf } from '../leases/scripts.js'
+import { beginCall, endCall, once } from './deduplicate.js'
+
+/** Options of `redisFence`. */
+export interface RedisFenceOptions {
+  /** The prefix of the keys in which the fence stores tokens. Default `holdfast-fence:`. */
+  readonly prefix?: string
+  /**
+   * Whether a token older than the dataset is refused where no fence is remembered. Default true. Only tokens that
+   * follow a clock can be compared with the age of the dataset. Those of leases in etcd, NATS and Kubernetes are
+   * counters: after its data was lost, a fence admits any of them.
+   */
+  readonly birthMark?: boolean
+}
+
+/** A script of the application, which runs only if the token is admitted. */
+export interface FencedScript {
+  /** Lua. KEYS and ARGV are `keys` and `args`. */
+  readonly script: string
+  readonly keys?: readonly string[]
+  readonly args?: readonly (string | number)[]
+}
+
+/** A fence for the application's data in Redis. */
+export interface RedisFence {
+  /**
+   * Stores the time as the birth mark of the dataset, unless it has one. Call it before the first lease is acquired,
+   * for instance at each start. It takes one command; in a Cluster one for each of the 16,384 slots.
+   */
+  install(): Promise<void>
+  /**
+   * Sets a key if the grant is admitted. Throws StaleTokenError when a bigger token was admitted before, or an equal
+   * one of another claim. `ttlMs`: after how many ms Redis deletes the value. Default: never.
+   */
+  set(
+    grant: Grant,
+    key: string,
+    value: string | number,
+    options?: AdmitOptions & { readonly ttlMs?: number },
+  ): Promise<void>
+  /** Deletes keys if the grant is admitted. Gives how many of them existed. Throws StaleTokenError as `set` does. */
+  del(grant: Grant, keys: string | readonly string[], options?: AdmitOptions): Promise<number>
+  /**
+   * Runs a script of the application if the grant is admitted, in the same atomic step. Gives its answer. Throws
+   * StaleTokenError as `set` does.
+   */
+  run(grant: Grant, script: FencedScript, options?: AdmitOptions): Promise<unknown>
+}
+
+/**
+ * Tokens that follow a clock are µs since 1970. A token below this one, which is of 1973, is a counter, and tells
+ * nothing of its age.
+ */
+const CLOCK_TOKEN_MIN = 1e14
+
+/**
+ * The time in µs, followed by ".0", which exempts counters from the comparison. Older versions store the time alone,
+ * and their mark keeps its meaning: it refuses every smaller token. All versions read both forms as a number.
+ */
+const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
+
+/** Of how many scripts of the application the SHA is kept. */
+const SCRIPTS_MAX = 500
+/** How many birth marks are written at a time. */
+const MARKS_AT_ONCE = 256
+
+const SET = "redis.call('SET', KEYS[1], ARGV[1], unpack(ARGV, 2)) return 1"
+// Lua's unpack gives some thousands of values at most.
+const DEL = `local count = 0
+for i = 1, #KEYS, 1000 do count = count + redis.call('DEL', unpack(KEYS, i, math.min(i + 999, #KEYS))) end
+return count`
+
+/**
+ * Puts a script of the application behind the check of the token. Keys: the fence, the birth mark, the script's own,
+ * the call key (once.ts). Arguments: token, claim, whether to compare the token with the birth mark, the script's own,
+ * the number of the call.
+ *
+ * Answers with 1 and the answer of the application's script; with 0 and the token that was admitted before; with -2 and
+ * the birth mark, when the token is older; with -9 and a key whose value Holdfast did not write.
+ */
+const behindFence = (text: string) => `local function write(KEYS, ARGV)
+${text}
+end
+local token = tonumber(ARGV[1])
+local function get(key)
+  local v = redis.pcall('GET', key)
+  if type(v) ~= 'table' then return v end
+  if string.find(v.err, 'WRONGTYPE', 1, true) then return 'of another type' end
+  error(v.err)
+end
+local seen = get(KEYS[1])
+if seen then
+  local admitted, claim = string.match(seen, '^(%d+):(.+)$')
+  if not admitted then return { -9, KEYS[1] } end
+  if tonumber(admitted) > token or (tonumber(admitted) == token and claim ~= ARGV[2]) then return { 0, admitted } end
+elseif ARGV[3] == '1' then
+  local born = get(KEYS[2])
+  if born and not tonumber(born) then return { -9, KEYS[2] } end
+  if not born then
+    local time = redis.call('TIME')
+    born = ${BIRTH_MARK}
+    redis.call('SET', KEYS[2], born)
+  end
+  local isExempt = token < ${CLOCK_TOKEN_MIN} and string.sub(born, -2) == '.0'
+  if token < tonumber(born) and not isExempt then return { -2, born } end
+end
+if seen ~= ARGV[1] .. ':' .. ARGV[2] then redis.call('SET', KEYS[1], ARGV[1] .. ':' .. ARGV[2]) end
+local keys, args = {}, {}
+for i = 3, #KEYS - 1 do keys[i - 2] = KEYS[i] end
+for i = 4, #ARGV - 1 do args[i - 3] = ARGV[i] end
+return { 1, (write(keys, args)) }
+`
+
+const INSTALL = scriptOf(`local time = redis.call('TIME') redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') return 1`)
+
+/**
+ * A fence for data that the application keeps in Redis, with the application's own client.
+ *
+ * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
+ *
+ * @example
+ * ```ts
+ * import { Redis } from 'ioredis'
+ * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * await fence.install() // at the start, before the first lease
+ * await leases.hold('invoice:42', async ({ grant }) => {
+ *   await fence.set(grant, '{invoice:42}:paid', 'yes') // throws StaleTokenError when a later holder has written
+ * })
+ * ```
+ */
+export function redisFence(client: RedisClient, options: RedisFenceOptions = {}): RedisFence {
+  checkOptions(options, ['prefix', 'birthMark'])
+  const { prefix = 'holdfast-fence:', birthMark = true } = options
+  checkKey('prefix', prefix, 128)
+  if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must have no braces')
+  if (typeof birthMark !== 'boolean') throw new InvalidArgumentError('birthMark', birthMark, 'must be true or false')
+  const server = new Server({ client, wire: wireOf(client), replicas: 0, replicasTimeoutMs: 0 })
+  const scripts = new Map<string, Script>()
+
+  /** In a Cluster this part of a key's name puts it into the slot of the resource. */
+  const tag = (slot: number) => (server.clustered ? `{${tagOf(slot)}}:` : '')
+  const markOf = (slot: number) => `${prefix}${tag(slot)}birth`
+  const fenceOf = (resource: string, slot: number) => `${prefix}${tag(slot)}of:${resource}`
+
+  function behind(text: string): Script {
+    const known = scripts.get(text)
+    if (known !== undefined) return known
+    if (scripts.size >= SCRIPTS_MAX) scripts.clear()
+    const script = scriptOf(once(behindFence(text)))
+    scripts.set(text, script)
+    return script
+  }
+
+  /**
+   * A server may turn out to be a Cluster only when it refuses a command. `work` is then done once more, and gives its
+   * keys the names that they have in a Cluster.
+   */
+  async function findingSlots<Answer>(work: () => Promise<Answer>): Promise<Answer> {
+    const { clustered } = server
+    try {
+      return await work()
+    } catch (error) {
+      if (clustered || !isCrossSlot(error)) throw error
+      return await work()
+    }
+  }
+
+  async function run(grant: Grant, fenced: FencedScript, admit?: AdmitOptions): Promise<unknown> {
+    checkGrant(grant)
+    const resource = resourceOf(grant, admit)
+    const { script, keys = [], args = [] } = fenced ?? {}
+    if (typeof script !== 'string')
+      throw new InvalidArgumentError('script', script, 'must be the text of a script, in Lua')
+    checkList('keys', keys)
+    for (const key of keys) {
+      if (typeof key !== 'string' || key === '')
+        throw new InvalidArgumentError('key', key, 'must be a non-empty string')
+    }
+    checkList('args', args)
+    for (const [place, value] of args.entries()) checkValue(`args[${place}]`, value)
+    return await findingSlots(() => send(grant, resource, script, keys, args.map(String)))
+  }
+
+  async function send(
+    { token, claim }: Grant,
+    resource: string,
+    script: string,
+    keys: readonly string[],
+    args: readonly string[],
+  ): Promise<unknown> {
+    const slot = slotOf(resource)
+    for (const key of keys) checkSlot(key, resource, slot)
+    const calls = `${prefix}${tag(slot)}call:`
+    const call = beginCall(calls)
+    const allKeys = [fenceOf(resource, slot), markOf(slot), ...keys, call.key]
+    const allArgs = [String(token), claim, birthMark ? '1' : '0', ...args, call.number]
+    // Counts as two operations, since a script that fails may have written before.
+    const reply = await server
+      .run('a fenced write', behind(script), allKeys, allArgs, { operations: 2 })
+      .finally(() => endCall(calls, call))
+    const [admitted, answer] = reply as [unknown, unknown]
+    if (answer instanceof Error) throw failure(answer, 'a fenced write', 2)
+    if (Number(admitted) === FOREIGN) throw foreign(answer)
+    if (Number(admitted) === OLDER) throw older(resource, token, Number(answer))
+    if (Number(admitted) !== 1) throw new StaleTokenError(resource, token, Number(answer))
+    return answer ?? null
+  }
+
+  function checkSlot(key: string, resource: string, slot: number): void {
+    if (!server.clustered || slotOf(key) === slot) return
+    throw new InvalidArgumentError(
+      'key',
+      key,
+      `must be in the slot of its resource "${resource}", since a script in a Cluster sees one slot: name it {${resource}}:..., or give both a common part in braces`,
+    )
+  }
+
+  return {
+    async install() {
+      const mark = (...keys: string[]) => server.run('a birth mark', INSTALL, keys, [])
+      await findingSlots(async () => {
+        // The second key is in another slot, so that a Cluster refuses the command.
+        if (!server.clustered) return void (await mark(markOf(0), otherSlot(markOf(0))))
+        const slots = Array.from({ length: SLOTS }, (_, slot) => slot)
+        for (let first = 0; first < SLOTS; first += MARKS_AT_ONCE)
+          await Promise.all(slots.slice(first, first + MARKS_AT_ONCE).map((slot) => mark(markOf(slot))))
+      })
+    },
+
+    async set(grant, key, value, { ttlMs, ...admit } = {}) {
+      checkValue('value', value)
+      if (ttlMs !== undefined && !(Number.isSafeInteger(ttlMs) && ttlMs > 0)) {
+        throw new InvalidArgumentError('ttlMs', ttlMs, 'must be a whole number of ms, 1 or more')
+      }
+      const args = ttlMs === undefined ? [value] : [value, 'PX', ttlMs]
+      await run(grant, { script: SET, keys: [key], args }, admit)
+    },
+
+    async del(grant, keys, admit) {
+      const list = typeof keys === 'string' ? [keys] : keys
+      checkList('keys', list)
+      return Number(await run(grant, { script: DEL, keys: list }, admit))
+    },
+
+    run,
+  }
+}
+
+/** A name with the same prefix, in another slot. */
+const otherSlot = (name: string): string => (slotOf(`${name}1`) === slotOf(name) ? `${name}2` : `${name}1`)
+
+const OLDER = -2
+const FOREIGN = -9
+
+function older(resource: string, token: number, born: number): StaleTokenError {
+  const error = new StaleTokenError(resource, token, born)
+  error.message = `token ${token} is older than this dataset in Redis (${born}), and no fence for "${resource}" is stored: the data was lost, or install() was not called before the lease was acquired; acquire the lease again`
+  if (token < CLOCK_TOKEN_MIN)
+    error.message = `token ${token} is a counter, and the birth mark that an older version of Holdfast stored in this Redis refuses counters: give redisFence the option birthMark: false`
+  return error
+}
+
+const foreign = (key: unknown) =>
+  new StoreError(
+    `"${String(key)}" has a value in Redis that Holdfast did not write, and leaves alone: give redisFence another prefix, or remove it`,
+    { outcome: 'none', permanent: true },
+  )
+
+function checkList(option: string, list: unknown): asserts list is readonly unknown[] {
+  if (!Array.isArray(list)) throw new InvalidArgumentError(option, list, 'must be a list')
+}
+
+/** Refuses what Redis would store as "undefined", "NaN" or "[object Object]", and buffers, whose bytes would change. */
+function checkValue(option: string, value: unknown): void {
+  if (typeof value === 'string' || (typeof value === 'number' && Number.isFinite(value))) return
+  throw new InvalidArgumentError(option, value, 'must be a string or a finite number')
+}

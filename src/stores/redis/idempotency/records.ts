@@ -1,0 +1,170 @@
+// Idempotency records in Redis, by the server's clock. Redis deletes a record by its ttl when the retention is over.
+// The record of a run is kept for the retention after the run has expired, so that a run that crashed differs from
+// one that never began.
+
+import { StoreError } from '../../../core/errors.js'
+import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type { Begun, End, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
+import { recordsClosedError, whole } from '../../shared/common.js'
+import { type RedisClient, wireOf } from '../driver/client.js'
+import { Server } from '../driver/server.js'
+import { Batcher } from '../leases/batches.js'
+import { recordScripts } from './lua.js'
+
+/** Options of `redisRecords`. */
+export interface RedisRecordsOptions {
+  /** The prefix of the keys in Redis. Default `holdfast-record:`. */
+  readonly prefix?: string
+  /** How many replicas have to confirm each claim and each result (WAIT). Default 0. */
+  readonly replicas?: number
+  /** How long the replicas may take, in ms. Default 1,000. */
+  readonly replicasTimeoutMs?: number
+}
+
+/**
+ * What records in Redis can do and promise, as data. Whether they survive a restart of Redis depends on its persistence
+ * settings.
+ */
+export const redisRecordsCapabilities: RecordsCapabilities = {
+  clock: 'server',
+  survives: ['client restart'],
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+type Kind = keyof typeof recordScripts
+
+/** A result of more characters is sent outside of batches. */
+const LARGE = 4_096
+
+const ENDS = { forgotten: '0', unknown: '1', returned: '2', threw: '3' } as const
+const STATES = ['free', 'running', 'done', 'done', 'unknown'] as const
+
+/**
+ * Records of `once` in Redis 6.2 or newer, through the application's own client. Redis must not evict them
+ * (`maxmemory-policy noeviction`). A failover may lose the last ones, unless `replicas` confirm them.
+ *
+ * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
+ *
+ * @example
+ * ```ts
+ * import { Redis } from 'ioredis'
+ * const records = redisRecords(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
+ * const receipt = await once(records, options, () => charge(100))
+ * ```
+ */
+export function redisRecords(client: RedisClient, options: RedisRecordsOptions = {}): Records {
+  checkOptions(options, ['prefix', 'replicas', 'replicasTimeoutMs'])
+  const wire = wireOf(client)
+  const { prefix = 'holdfast-record:', replicas = 0, replicasTimeoutMs = 1_000 } = options
+  checkKey('prefix', prefix, 128)
+  whole('replicas', replicas, 0)
+  whole('replicasTimeoutMs', replicasTimeoutMs, 1)
+  const server = new Server({ client, wire, replicas, replicasTimeoutMs })
+  let closed = false
+
+  const batcher = new Batcher(server)
+  let large = 0
+
+  async function run(
+    what: string,
+    kind: Kind,
+    key: string,
+    args: readonly (string | number)[],
+    confirm = false,
+  ): Promise<unknown> {
+    if (closed) throw recordsClosedError()
+    // A large result is not put in a batch, where other operations would wait for its bytes.
+    const id = String(args[3] ?? '').length > LARGE ? `large ${++large}` : kind
+    const call = { id, label: what, script: recordScripts[kind], args: [], confirm }
+    const reply = await batcher.run(call, prefix + key, args.map(String))
+    if (Array.isArray(reply) && Number(reply[0]) === -9) {
+      throw new StoreError(
+        `"${prefix}${key}" has a value in Redis that Holdfast did not write, and leaves alone: give redisRecords another prefix, or remove it`,
+        { outcome: 'none' },
+      )
+    }
+    return reply
+  }
+
+  return {
+    name: 'redis',
+    contract: 1,
+    capabilities: redisRecordsCapabilities,
+
+    async begin({ key, claim, fingerprint, holder, ttlMs, retentionMs, takeOver }) {
+      const args = [claim, fingerprint, holder, ttlMs, retentionMs, ttlMs + retentionMs, takeOver ? 1 : 0]
+      return readBegun(await run('a claim', 'begin', key, args, true))
+    },
+
+    async extend({ key, claim }, ttlMs, retentionMs) {
+      return Number(await run('a renewal', 'extend', key, [claim, ttlMs, retentionMs])) === 1 ? 'extended' : 'lost'
+    },
+
+    async finish({ key, claim }, end, retentionMs) {
+      const args = [claim, ENDS[end.is], retentionMs, textOf(end)]
+      return Number(await run('a record', 'finish', key, args, true)) === 1 ? 'recorded' : 'lost'
+    },
+
+    async withdraw({ key, claim }) {
+      await run('a withdrawal', 'withdraw', key, [claim])
+    },
+
+    inspect: async (key) => readView(key, await run('an inspection', 'inspect', key, [])),
+
+    /** Redis deletes records by their ttl. */
+    prune: async () => 0,
+
+    async close() {
+      closed = true
+      server.close()
+    },
+  }
+}
+
+const textOf = (end: End) => ('text' in end ? end.text : '')
+
+/** The script answers with the token alone when the key is new, and else with a list. */
+function readBegun(reply: unknown): Begun {
+  if (!Array.isArray(reply)) return { is: 'run', token: Number(reply), attempt: 1, afterUnknown: false }
+  const [kind, ...rest] = reply as unknown[]
+  const [a, b, c, d] = rest
+  switch (Number(kind)) {
+    case 1:
+      return { is: 'run', token: Number(a), attempt: Number(b), afterUnknown: Number(c) === 1 }
+    case 2:
+      return { is: 'done', end: endOf(Number(a), d), token: Number(b), attempt: Number(c) }
+    case 3:
+      return { is: 'running', holder: String(a), token: Number(b), remainingMs: Number(c) }
+    case 4:
+      return { is: 'unknown', holder: String(a), token: Number(b), attempt: Number(c), forMs: Number(d) }
+    case -2:
+      return { is: 'reused', state: REUSED[Number(a)] ?? 'done' }
+    default:
+      return { is: 'ended' }
+  }
+}
+
+const REUSED = ['unknown', 'running'] as const
+
+const endOf = (state: number, text: unknown): StoredEnd => ({
+  is: state === 3 ? 'threw' : 'returned',
+  text: String(text),
+})
+
+function readView(key: string, reply: unknown): RecordView | null {
+  if (!Array.isArray(reply)) return null
+  const [state, fingerprint, holder, token, attempt, remainingMs, text] = reply as unknown[]
+  const code = Number(state)
+  return {
+    key,
+    state: STATES[code] ?? 'unknown',
+    fingerprint: String(fingerprint),
+    holder: String(holder),
+    token: Number(token),
+    attempt: Number(attempt),
+    remainingMs: Number(remainingMs),
+    end: code === 2 || code === 3 ? endOf(code, text) : null,
+  }
+}

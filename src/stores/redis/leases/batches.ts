@@ -1,0 +1,101 @@
+// Sends operations in batches: those requested in the same turn of the event loop share a call of their script.
+import { isSplit } from '../driver/failure.js'
+import type { Server } from '../driver/server.js'
+import { slotOf } from '../driver/slot.js'
+import type { Script, Scripts } from './scripts.js'
+
+/** The most operations in a batch: they take the server about half a ms. */
+export const BATCH_MAX = 128
+/** Small batches overlap: the server executes one while this process writes the next. */
+const URGENT_BATCH_MAX = 16
+/** How often a group is sent without batches after a Cluster has refused one. By then its slot has probably moved. */
+const UNBATCHED_TIMES = 32
+
+/** What the operations of a batch have in common. */
+export interface ScriptCall {
+  /** Only operations whose calls have the same id share a batch. */
+  readonly id: string
+  /** Names the operation in errors: "an acquire". */
+  readonly label: string
+  readonly script: keyof Scripts | Script
+  /** The first arguments of the script, sent once for a batch. */
+  readonly args: readonly string[]
+  /** Whether to wait for replicas, if the store does so. */
+  readonly confirm: boolean
+  /** A caller waits for the answer: batches are small, and an idle connection sends the operation at once. */
+  readonly urgent?: boolean
+}
+
+interface Operation {
+  readonly call: ScriptCall
+  readonly key: string
+  readonly args: readonly string[]
+  readonly rare: string
+  resolve(reply: unknown): void
+  reject(error: unknown): void
+}
+
+export class Batcher {
+  readonly #server: Pick<Server, 'run' | 'idle' | 'clustered'>
+  #waiting: Operation[] = []
+  /** Groups of which a batch was refused, and how many more times they are sent without batches. */
+  readonly #unbatched = new Map<string, number>()
+
+  constructor(server: Pick<Server, 'run' | 'idle' | 'clustered'>) {
+    this.#server = server
+  }
+
+  /**
+   * Runs an operation on one key, and gives its part of the reply. The script gets the arguments of the call, then
+   * `args` of each operation, then `rare` of each operation unless all of these are empty.
+   */
+  run(call: ScriptCall, key: string, args: readonly string[], rare = ''): Promise<unknown> {
+    if (call.urgent && this.#waiting.length === 0 && this.#server.idle && rare === '')
+      return this.#server.run(call.label, call.script, [key], [...call.args, ...args], call)
+    if (this.#waiting.length === 0) void Promise.resolve().then(() => this.#flush())
+    return new Promise((resolve, reject) => this.#waiting.push({ call, key, args, rare, resolve, reject }))
+  }
+
+  #flush(): void {
+    const groups = new Map<string, Operation[]>()
+    for (const operation of this.#waiting) {
+      const { call, key } = operation
+      const group = this.#server.clustered ? `${slotOf(key)} ${call.id}` : call.id
+      const others = groups.get(group)
+      if (others === undefined) groups.set(group, [operation])
+      else others.push(operation)
+    }
+    this.#waiting = []
+    for (const [group, operations] of groups) {
+      const { call } = operations[0] as Operation
+      const size = this.#isUnbatched(group) ? 1 : call.urgent ? URGENT_BATCH_MAX : BATCH_MAX
+      for (let at = 0; at < operations.length; at += size) void this.#send(call, operations.slice(at, at + size), group)
+    }
+  }
+
+  #isUnbatched(group: string): boolean {
+    const times = this.#unbatched.get(group)
+    if (times === undefined) return false
+    if (times > 1) this.#unbatched.set(group, times - 1)
+    else this.#unbatched.delete(group)
+    return true
+  }
+
+  async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
+    const keys = batch.map(({ key }) => key)
+    const args = [...call.args]
+    for (const operation of batch) args.push(...operation.args)
+    if (batch.some(({ rare }) => rare !== '')) for (const { rare } of batch) args.push(rare)
+    try {
+      const options = { operations: batch.length, confirm: call.confirm }
+      const reply = await this.#server.run(call.label, call.script, keys, args, options)
+      // For one key a script answers without a list around it.
+      for (const [i, { resolve }] of batch.entries()) resolve(batch.length === 1 ? reply : (reply as unknown[])[i])
+    } catch (error) {
+      if (batch.length > 1 && isSplit(error)) {
+        this.#unbatched.set(group, UNBATCHED_TIMES)
+        for (const operation of batch) void this.#send(call, [operation], group)
+      } else for (const { reject } of batch) reject(error)
+    }
+  }
+}

@@ -1,0 +1,64 @@
+// The arguments of the scripts that acquire, renew and release. Each argument costs time, so values that a batch has in
+// common are sent once, then the claims. Rare values come last, or not at all. The store's settings are in the scripts.
+import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
+import type { ScriptCall } from './batches.js'
+
+export class LeaseCalls {
+  readonly release: ScriptCall = {
+    id: 'release',
+    label: 'a release',
+    script: 'release',
+    args: [],
+    confirm: false,
+    urgent: true,
+  }
+  readonly #retentionMs: number
+  readonly #inbox: string
+  /** Nearly all acquires of a process have the same call, so the last one is reused. */
+  #last: { holder: string; ttlMs: number; pollMs: number | undefined; call: ScriptCall } | undefined
+
+  constructor(retentionMs: number, inbox: string) {
+    this.#retentionMs = retentionMs
+    this.#inbox = inbox
+  }
+
+  /** Arguments: holder, ttl, ttl of the record, and the waiter's poll interval with its channel (0: no waiting). */
+  acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
+    const last = this.#last
+    if (last?.holder === holder && last.ttlMs === ttlMs && last.pollMs === pollMs) return last.call
+    const args = [holder, ...this.#ttls(ttlMs), pollMs === undefined ? '0' : `${pollMs} ${this.#inbox}`]
+    const id = `acquire ${ttlMs} ${pollMs} ${holder}`
+    const call: ScriptCall = { id, label: 'an acquire', script: 'acquire', args, confirm: true, urgent: true }
+    this.#last = { holder, ttlMs, pollMs, call }
+    return call
+  }
+
+  /** Arguments: ttl, and ttl of the record. */
+  renew(ttlMs: number): ScriptCall {
+    return { id: `renew ${ttlMs}`, label: 'a renewal', script: 'renew', args: this.#ttls(ttlMs), confirm: true }
+  }
+
+  #ttls(ttlMs: number): string[] {
+    return [String(ttlMs), String(ttlMs + this.#retentionMs)]
+  }
+}
+
+/** A token floor alone is sent as a number, a replaced claim alone after `=`, and everything else as JSON. */
+export function rareOfAcquire({ replaces, tokenFloor, limit = 1, meta = null }: Omit<AcquireRequest, 'key'>): string {
+  if (meta === null && limit === 1) {
+    if (tokenFloor === undefined) return replaces === undefined ? '' : `=${replaces}`
+    if (replaces === undefined && Number.isSafeInteger(tokenFloor) && tokenFloor > 0) return String(tokenFloor)
+  }
+  return JSON.stringify({
+    replaces,
+    floor: tokenFloor,
+    limit: limit === 1 ? undefined : limit,
+    meta: meta === null ? undefined : JSON.stringify(meta),
+  })
+}
+
+/** For a local handover, the new token and the previous claim. For the last renewal of a claim, `last`. */
+export function rareOfRenewal({ succeeds, last }: RenewRequest): string {
+  if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`
+  return last === true ? 'last' : ''
+}

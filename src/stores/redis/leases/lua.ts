@@ -1,0 +1,318 @@
+// The operations of protocol/protocol.ts in Lua, with the same names. They run when the fast paths of scripts.ts cannot
+// decide: for a key with a queue, ended claims, a revocation, meta, a watcher or a limit. reply.ts reads their answers.
+import { RECORD } from './lua-record.js'
+
+/** The functions that the operations share. Needs `keep`: for how many ms an ended claim is remembered. */
+export const GENERAL = `${RECORD}
+-- ioredis 6 reads integers near 2^53 wrong by one, so those are sent as text.
+local function exact(number)
+  return number > 9007199254740900 and string.format('%.0f', number) or number
+end
+
+local function msUntil(time) return math.max(0, math.ceil((time - now) / 1000)) end
+
+local function find(entries, claim)
+  for i = 1, #entries do if entries[i][CLAIM] == claim then return entries[i], i end end
+end
+
+-- Gives the index that the claim had, or nil.
+local function remove(entries, claim)
+  local _, index = find(entries, claim)
+  if index then table.remove(entries, index) end
+  return index
+end
+
+local function isHeldExclusively(s) return s.main[CLAIM] ~= '' and now < s.main[EXPIRES] end
+local function isHeld(s) return isHeldExclusively(s) or #s.shared > 0 end
+local function holdersOf(s) return isHeldExclusively(s) and { s.main } or s.shared end
+local function leaseOf(s, claim) return (find(holdersOf(s), claim)) end
+local function hasEnded(s, claim) return s.last == claim or find(s.ended, claim) ~= nil end
+
+-- Whether this claim released the key last. A repeated release or handover then gets the same answer again.
+local function wasReleased(s, claim)
+  local entry = find(s.ended, claim)
+  return s.last == claim and not (entry and entry[FORCED] ~= 0)
+end
+
+-- 0: expired, -1: taken, -2: revoked, -3: released.
+local function whyLost(s, claim)
+  if s.main[CLAIM] == claim then return s.main[REVOKED] ~= 0 and -2 or 0 end
+  local entry = find(s.ended, claim)
+  if entry then return entry[FORCED] ~= 0 and -2 or -3 end
+  if s.last == claim then return -3 end
+  return s.main[CLAIM] == '' and 0 or -1
+end
+
+-- Removes a claim from the queue, and ends its lease if it has one.
+local function endClaim(s, claim)
+  local main = s.main
+  if remove(s.queue, claim) == 1 then s.reserved = 0 end
+  if main[CLAIM] == claim then main[CLAIM], main[EXPIRES], main[REVOKED], s.last = '', 0, 0, claim
+  elseif remove(s.shared, claim) then s.last = claim end
+end
+
+-- Ends a claim and remembers it, so that a late acquire of it is refused (G6).
+local function forget(s, claim, forced, answer)
+  s.ended[#s.ended + 1] = { claim, now + math.max(keep, 2 * s.ttl) * 1000, forced, answer }
+  endClaim(s, claim)
+end
+
+-- Reserves a free key for the first waiter, for one of its poll intervals. Drops a waiter that has let its reservation
+-- pass, and all waiters that have stopped polling.
+local function passTurn(s)
+  if #s.queue == 0 or isHeld(s) then return end
+  local before = s.queue[1]
+  if s.reserved ~= 0 and now >= s.reserved then table.remove(s.queue, 1) end
+  s.queue = unexpired(s.queue, EXPIRES)
+  local first = s.queue[1]
+  if not first then s.reserved = 0
+  elseif first ~= before or s.reserved == 0 then s.reserved = now + first[POLL] * 1000 end
+end
+
+local function smallest(entries, field)
+  local least = math.huge
+  for i = 1, #entries do if entries[i][field] < least then least = entries[i][field] end end
+  return least
+end
+
+-- Wakes a waiter; without one, the watchers outside the queue. Clients of every version expect a number after the "!".
+local function wake(s, waiter)
+  if waiter then
+    redis.call('PUBLISH', waiter[CHANNEL] ~= '' and waiter[CHANNEL] or s.key, '!0 ' .. waiter[CLAIM])
+  elseif s.watched ~= 0 then
+    s.watched = 0
+    redis.call('PUBLISH', s.key, '*')
+  end
+end
+
+local function wakeWaitersWithRoom(s)
+  if #s.queue == 0 or isHeldExclusively(s) then return end
+  local count, places = #s.shared, smallest(s.shared, LIMIT)
+  for _, waiter in ipairs(s.queue) do
+    if waiter[EXPIRES] > now then
+      count, places = count + 1, math.min(places, waiter[WAITER_LIMIT] or 1)
+      if count > places then return end
+      wake(s, waiter)
+    end
+  end
+end
+
+-- Passes the turn after a claim has ended.
+local function freed(s)
+  if isHeldExclusively(s) then return end
+  passTurn(s)
+  if #s.queue == 0 then wake(s) else wakeWaitersWithRoom(s) end
+end
+`
+
+/** Gives the function that answers operation `i` of a batch: code, token, replaced, and for a refusal ms and holder. */
+export const ACQUIRE = `
+local function refusal(s, because)
+  local holders = holdersOf(s)
+  local first = holders[1] or s.queue[1]
+  local remaining = msUntil(#holders > 0 and smallest(holders, EXPIRES) or s.reserved)
+  return { because, exact(s.main[TOKEN]), -1, first and remaining or 0, first and first[HOLDER] or '' }
+end
+
+-- The holders, the waiters ahead of the claim and the claim itself must not outnumber the smallest of their limits.
+local function hasRoom(s, claim, limit)
+  if isHeldExclusively(s) then return false end
+  local count, places = #s.shared + 1, math.min(limit, smallest(s.shared, LIMIT))
+  for _, waiter in ipairs(s.queue) do
+    if waiter[CLAIM] == claim or count > places then break end
+    if waiter[EXPIRES] > now then count, places = count + 1, math.min(places, waiter[WAITER_LIMIT] or 1) end
+  end
+  return count <= places
+end
+
+local holder, ttl = ARGV[1], tonumber(ARGV[2])
+local poll, channel = string.match(ARGV[4], '^(%d+) ?(.*)$')
+poll = tonumber(poll)
+
+-- A claim keeps its place for two poll intervals.
+local function joinQueue(s, claim, limit)
+  local waiter = find(s.queue, claim)
+  if not waiter then
+    waiter = { claim, holder, now }
+    s.queue = unexpired(s.queue, EXPIRES)
+    s.queue[#s.queue + 1] = waiter
+  end
+  waiter[POLL], waiter[EXPIRES], waiter[CHANNEL] = poll, now + 2000 * poll, channel
+  if limit > 1 then waiter[7], waiter[8], waiter[WAITER_LIMIT] = 0, 0, limit else waiter[WAITER_LIMIT] = nil end
+end
+
+local function decide(s, claim, limit, floor, meta)
+  local own, expires = leaseOf(s, claim), now + ttl * 1000
+  if own then
+    if own[REVOKED] ~= 0 then return refusal(s, -4) end
+    own[TOKEN], own[EXPIRES] = math.max(own[TOKEN], floor), math.max(own[EXPIRES], expires)
+    return { 1, exact(own[TOKEN]) }
+  end
+  if not hasRoom(s, claim, limit) then
+    local answer = refusal(s, isHeld(s) and -1 or -2)
+    if poll > 0 then joinQueue(s, claim, limit) end
+    return answer
+  end
+  -- One token is skipped, which the last holder may have used for a local handover. A quorum (floor) makes none.
+  local token = floor > 0 and math.max(s.main[TOKEN] + 1, floor) or math.max(s.main[TOKEN] + 2, now)
+  if token > 9007199254740991 then return { -8 } end
+  remove(s.queue, claim)
+  s.ended, s.ttl, s.changes, s.reserved = unexpired(s.ended, UNTIL), ttl, s.changes + 1, 0
+  s.main = { claim, holder, now, token, expires, 0, limit, meta }
+  if limit > 1 then
+    s.shared[#s.shared + 1] = s.main
+    s.main = { '', holder, now, token, 0, 0, 1, meta }
+  end
+  return { 1, exact(token) }
+end
+
+return function(key, v, claim, i)
+  local s, foreign = read(key, v)
+  if not s then return { -9, foreign } end
+  if hasEnded(s, claim) then return refusal(s, -3) end
+  local text = ARGV[4 + #KEYS + i] or ''
+  local rare = (text == '' and {}) or (tonumber(text) and { floor = tonumber(text) })
+    or (string.sub(text, 1, 1) == '=' and { replaces = string.sub(text, 2) }) or cjson.decode(text)
+  local replaced, reservedBefore, waitersBefore = -1, s.reserved, #s.queue
+  if rare.replaces then
+    replaced = (leaseOf(s, rare.replaces) or wasReleased(s, rare.replaces)) and 1 or 0
+    endClaim(s, rare.replaces)
+  end
+  passTurn(s)
+  local mayHaveRoom = rare.replaces or s.reserved ~= reservedBefore
+  local answer = decide(s, claim, rare.limit or 1, rare.floor or 0, rare.meta or '')
+  if answer[1] == -8 then return answer end
+  answer[3] = replaced
+  if mayHaveRoom then wakeWaitersWithRoom(s) end
+  if answer[1] == 1 or poll > 0 or mayHaveRoom or #s.queue ~= waitersBefore then write(s) end
+  return answer
+end
+`
+
+export const RENEW = `
+-- A local handover: the claim takes over from the holder, with the token that was skipped for it.
+local function handOver(s, claim, token, previous)
+  local main = s.main
+  if main[CLAIM] ~= previous or not isHeldExclusively(s) or main[REVOKED] ~= 0 then return false end
+  if token <= main[TOKEN] then return false end
+  main[CLAIM], main[TOKEN], main[GRANTED], main[META] = claim, token, now, ''
+  s.ended, s.last, s.changes = unexpired(s.ended, UNTIL), previous, s.changes + 1
+  return true
+end
+
+return function(key, v, claim, i)
+  local s = read(key, v)
+  if not s then return -9 end
+  local rare = ARGV[2 + #KEYS + i] or ''
+  local token, previous = string.match(rare, '^(%d+) (.*)$')
+  local known = not previous or s.main[CLAIM] == claim or hasEnded(s, claim)
+    or handOver(s, claim, tonumber(token), previous)
+  local lease = leaseOf(s, claim)
+  if not lease then return whyLost(s, known and claim or previous) end
+  if lease[REVOKED] ~= 0 then return -2 end
+  s.ttl = tonumber(ARGV[1])
+  local expires = now + s.ttl * 1000
+  if rare ~= 'last' then expires = math.max(expires, lease[EXPIRES]) end
+  -- If the lease is shortened, the first waiter has to learn the new expiry.
+  if expires < lease[EXPIRES] then wake(s, s.queue[1]) end
+  lease[EXPIRES] = expires
+  write(s)
+  return 1
+end
+`
+
+export const RELEASE = `
+return function(key, v, claim)
+  local s, foreign = read(key, v)
+  if not s then return { -9, foreign } end
+  if not leaseOf(s, claim) then return wasReleased(s, claim) and 1 or whyLost(s, claim) end
+  endClaim(s, claim)
+  freed(s)
+  write(s)
+  return 1
+end
+`
+
+export const WITHDRAW = `
+local s, foreign = read(KEYS[1])
+if not s then return { -9, foreign } end
+s.ended = unexpired(s.ended, UNTIL)
+remove(s.ended, ARGV[1])
+forget(s, ARGV[1], 0)
+freed(s)
+write(s)
+return 1
+`
+
+/** The state as `inspect` shows it; false for a key that was never granted and has no queue. */
+const DESCRIBE = `
+local function msSince(time) return math.max(0, math.floor((now - time) / 1000)) end
+
+local function describe(s)
+  if s.changes == 0 and #s.queue == 0 then return false end
+  local held, oldest, waiters, holders = isHeld(s), s.shared[1] or s.main, {}, {}
+  for i, waiter in ipairs(unexpired(s.queue, EXPIRES)) do waiters[i] = { waiter[HOLDER], msSince(waiter[SINCE]) } end
+  for i, lease in ipairs(s.shared) do
+    holders[i] = { lease[HOLDER], lease[CLAIM], exact(lease[TOKEN]), lease[LIMIT], msSince(lease[GRANTED]),
+      msUntil(lease[EXPIRES]), lease[META] }
+  end
+  return { held and 1 or 0, oldest[HOLDER], oldest[CLAIM], exact(s.main[TOKEN]), s.ttl,
+    msUntil(latest(holdersOf(s), EXPIRES, 0)), held and msSince(oldest[GRANTED]) or 0, s.changes,
+    held and oldest[REVOKED] or 0, oldest[META], waiters, holders }
+end
+`
+
+/**
+ * Arguments: force, and an id for this call. The id is stored among the ended claims, with the answer, so that a
+ * revocation that the client sends again does not hit the next holder.
+ */
+export const REVOKE = `${DESCRIBE}
+local s, foreign = read(KEYS[1])
+if not s then return { -9, foreign } end
+local earlier = find(s.ended, ARGV[2])
+if earlier then return earlier[ANSWER] end
+if not isHeld(s) then return 0 end
+local before = describe(s)
+forget(s, ARGV[2], 0, before)
+if ARGV[1] == '1' then
+  s.ended = unexpired(s.ended, UNTIL)
+  for _ = 1, #holdersOf(s) do forget(s, holdersOf(s)[1][CLAIM], 1) end
+  freed(s)
+else
+  for _, lease in ipairs(holdersOf(s)) do lease[REVOKED] = 1 end
+end
+write(s)
+return before
+`
+
+export const INSPECT = `${DESCRIBE}
+local out = {}
+for i = 1, #KEYS do
+  local s, foreign = read(KEYS[i])
+  out[i] = s and describe(s) or (foreign and { -9, foreign }) or false
+end
+return out
+`
+
+/** Asks for a message when the key is free, for a claim that is not in the queue. */
+export const WATCH = `
+local s = read(KEYS[1])
+if s and s.watched == 0 and not find(s.queue, ARGV[1]) then
+  s.watched = 1
+  write(s)
+end
+return 1
+`
+
+/** Deletes the records of free keys that were not used for the given ms, and that hold nothing but an old token. */
+export const PRUNE = `
+local count, older = 0, tonumber(ARGV[1])
+for i = 1, #KEYS do
+  local s = read(KEYS[i])
+  if s and s.changes > 0 and not isHeld(s) and latest(s.queue, EXPIRES, latest(s.ended, UNTIL, s.main[TOKEN])) <= now
+    and (older == 0 or s.ttl + retention - redis.call('PTTL', KEYS[i]) >= older) then
+    count = count + redis.call('DEL', KEYS[i])
+  end
+end
+return count
+`

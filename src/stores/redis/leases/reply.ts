@@ -1,0 +1,99 @@
+// Reads the answers of the lease scripts (lua.ts): a number for a token or a code, or a list that begins with a code.
+// Some clients give numbers as text, and text as buffers.
+import { StoreError } from '../../../core/errors.js'
+import type {
+  Grant,
+  Granted,
+  HolderRecord,
+  Json,
+  LeaseRecord,
+  Refused,
+  ReleaseOutcome,
+  RenewOutcome,
+  RenewRequest,
+} from '../../../protocol/contract.js'
+import { acquireOutcome, releaseOutcome, renewOutcome } from '../../shared/answer-codes.js'
+
+/** The key has a value that Holdfast did not write. The other codes are those of answer-codes.ts. */
+const FOREIGN = -9
+
+export function readAcquire(reply: unknown, key: string, ttlMs: number): Granted | Refused {
+  if (!Array.isArray(reply)) return { is: 'granted', token: Number(reply), ttlMs }
+  checkOurs(reply, key)
+  const [code = 0, token = 0, replaced = -1, remainingMs = 0] = reply.slice(0, 4).map(Number)
+  return acquireOutcome({ code, token, replaced, remainingMs, holder: String(reply[4] ?? '') }, key, ttlMs)
+}
+
+export function readRenew(reply: unknown, { key, ttlMs }: RenewRequest): RenewOutcome {
+  const code = Number(reply)
+  return code === FOREIGN ? { is: 'unknown', cause: foreign(key, 'something else') } : renewOutcome(code, ttlMs)
+}
+
+export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
+  checkOurs(reply, key)
+  return releaseOutcome(Number(reply))
+}
+
+/**
+ * The answer to a release that the client may have sent twice. The record keeps only the last claim that was released.
+ * When another claim was granted and released in between, the second request cannot tell whether the first one was
+ * applied.
+ */
+export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome {
+  const outcome = readRelease(reply, grant)
+  if (outcome.is === 'released' || outcome.reason === 'revoked') return outcome
+  throw new StoreError(
+    'the connection to Redis broke during a release, which was sent again: whether the first one released the lease, or it was lost before, is unknown',
+    { outcome: 'unknown' },
+  )
+}
+
+/** The record of a key; null when the script found none. */
+export function readRecord(reply: unknown, key: string): LeaseRecord | null {
+  if (!Array.isArray(reply)) return null
+  checkOurs(reply, key)
+  const [held, holder, claim, token, ttlMs, remainingMs, heldMs, changes, revoked, meta, waiters, holders] =
+    reply as unknown[]
+  return {
+    key,
+    state: Number(held) === 1 ? 'held' : 'free',
+    holder: String(holder),
+    claim: String(claim),
+    token: Number(token),
+    ttlMs: Number(ttlMs),
+    remainingMs: Number(remainingMs),
+    heldMs: Number(heldMs),
+    changes: Number(changes),
+    revoked: Number(revoked) === 1,
+    meta: readMeta(meta),
+    waiters: (waiters as Rows).map(([name, waitedMs]) => ({ holder: String(name), waitedMs: Number(waitedMs) })),
+    ...((holders as Rows).length === 0 ? {} : { holders: (holders as Rows).map(readHolder) }),
+  }
+}
+
+type Rows = readonly (readonly unknown[])[]
+
+const readMeta = (meta: unknown): Json => (String(meta) === '' ? null : JSON.parse(String(meta)))
+
+const readHolder = ([holder, claim, token, limit, heldMs, remainingMs, meta]: readonly unknown[]): HolderRecord => ({
+  holder: String(holder),
+  claim: String(claim),
+  token: Number(token),
+  limit: Number(limit),
+  heldMs: Number(heldMs),
+  remainingMs: Number(remainingMs),
+  meta: readMeta(meta),
+})
+
+/** Whether the key has a value that Holdfast did not write. */
+export const isForeign = (reply: unknown): boolean => Array.isArray(reply) && Number(reply[0]) === FOREIGN
+
+export function checkOurs(reply: unknown, key: string): void {
+  if (isForeign(reply)) throw foreign(key, (reply as unknown[])[1])
+}
+
+const foreign = (key: string, type: unknown) =>
+  new StoreError(
+    `"${key}" has a value in Redis that Holdfast did not write (a ${String(type)}), and leaves alone: give redisStore another prefix, or remove it`,
+    { outcome: 'none', permanent: true },
+  )

@@ -1,0 +1,204 @@
+// Leases in Redis: one string for each key, and one script for each operation, which decides by the server's clock.
+// Redis runs one script at a time, so operations are atomic (G1). The record outlives the lease, so tokens rise (G2).
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { type RedisClient, wireOf } from '../driver/client.js'
+import { idOf, uptimeMs } from '../driver/identity.js'
+import { Server } from '../driver/server.js'
+import { Batcher } from './batches.js'
+import { LeaseCalls, rareOfAcquire, rareOfRenewal } from './calls.js'
+import { list, prune } from './list.js'
+import { checkOurs, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
+import { watchesOf } from './watch.js'
+
+/** Options of `redisStore`. */
+export interface RedisStoreOptions {
+  /** The prefix of the keys in Redis. Default `holdfast:`. In a Cluster, a part in braces puts all into one slot. */
+  readonly prefix?: string
+  /** After how many ms a key that is free is forgotten (its token goes on rising). Default: 24 hours. */
+  readonly retentionMs?: number
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  readonly endedRetentionMs?: number
+  /** How many replicas have to confirm each grant and each renewal (WAIT). Default 0. */
+  readonly replicas?: number
+  /** How long they may take, in ms. Default 1,000. */
+  readonly replicasTimeoutMs?: number
+  /** The clock for the timers of wake-ups. Default: this machine's. */
+  readonly clock?: Clock
+  /** The source of jitter and ids. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in Redis. */
+export interface RedisStore extends LeaseStore {
+  /** The prefix of the keys in Redis. */
+  readonly prefix: string
+  /**
+   * Deletes the records of free keys that were last used more than `olderThanMs` ago, and gives their number. Default:
+   * the retention, after which Redis deletes them by itself.
+   */
+  prune(options?: { olderThanMs?: number }): Promise<number>
+  /**
+   * The replication id of the primary (in a Cluster, of one of them), which its replicas share. If INFO lacks it, the
+   * id of the server's process. If INFO lacks that too, a random id of this store.
+   */
+  serverId(): Promise<string>
+  /** The uptime of the server in ms; in a Cluster, the shortest one. A failover does not reset it. */
+  keptForMs(): Promise<number>
+  /** Gives a wake-up when the key may be free for the claim. The server pushes it (G8). */
+  watch(key: string, options: WatchOptions): AsyncIterable<void>
+}
+
+/** What the Redis store can do and promise, as data. */
+export const redisCapabilities: StoreCapabilities = {
+  clock: 'server',
+  tokens: 'microseconds',
+  holdSurvives: ['client restart'],
+  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'push',
+  fair: true,
+  successors: true,
+  lastRenewal: true,
+  tokenFloor: true,
+  limit: true,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+/**
+ * A store that keeps leases in Redis 6.2 or newer, through the application's own client: standalone, Sentinel or
+ * Cluster. While callers wait, one more connection is open for wake-ups, shared by all stores on this client.
+ *
+ * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis, and for invalid options.
+ *
+ * @example
+ * ```ts
+ * import { Redis } from 'ioredis'
+ * const leases = createLeases({ store: redisStore(new Redis(process.env.REDIS_URL ?? 'redis://localhost')) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function redisStore(client: RedisClient, options: RedisStoreOptions = {}): RedisStore {
+  checkOptions(options, [
+    'prefix',
+    'retentionMs',
+    'endedRetentionMs',
+    'replicas',
+    'replicasTimeoutMs',
+    'clock',
+    'random',
+  ])
+  const wire = wireOf(client)
+  const { clock = systemClock, random = systemRandom, prefix = 'holdfast:' } = options
+  checkKey('prefix', prefix, 128)
+  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const replicas = whole('replicas', options.replicas ?? 0)
+  const server = new Server({
+    client,
+    wire,
+    kept: { retentionMs, endedRetentionMs },
+    replicas,
+    replicasTimeoutMs: whole('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, 1),
+  })
+  // The NUL keeps this channel apart from those of keys. A Cluster has none, since messages stay in the key's shard.
+  const inbox = wire.cluster ? '' : `${prefix}\0${random.claim()}`
+  const watches = watchesOf({ client, server, prefix, inbox, clock, random })
+  /** The id for a server that reports none. */
+  const unnamed = random.claim()
+  let closed = false
+
+  function check(): void {
+    if (closed) throw closedError('redis')
+  }
+
+  const batcher = new Batcher(server)
+  const calls = new LeaseCalls(retentionMs, inbox)
+
+  return checkingOptions({
+    name: 'redis',
+    contract: 1,
+    capabilities: redisCapabilities,
+    prefix,
+
+    async acquire(request) {
+      check()
+      const { key, claim, holder, ttlMs, queue } = request
+      const { generation } = watches
+      const call = calls.acquire(holder, ttlMs, queue?.pollMs)
+      const reply = await batcher.run(call, prefix + key, [claim], rareOfAcquire(request))
+      const answer = readAcquire(reply, key, ttlMs)
+      watches.answered(request, answer, generation)
+      return answer
+    },
+
+    async release(grant) {
+      check()
+      const breaksBefore = wire.breaks.count
+      const reply = await batcher.run(calls.release, prefix + grant.key, [grant.claim])
+      return wire.breaks.count === breaksBefore ? readRelease(reply, grant) : readSecondRelease(reply, grant)
+    },
+
+    async renew(leases) {
+      check()
+      return await renewEach(leases, async (lease) => {
+        const { key, claim, ttlMs } = lease
+        return readRenew(await batcher.run(calls.renew(ttlMs), prefix + key, [claim], rareOfRenewal(lease)), lease)
+      })
+    },
+
+    async withdraw(key, claim) {
+      check()
+      watches.unqueued(claim)
+      checkOurs(await server.run('a withdrawal', 'withdraw', [prefix + key], [claim]), key)
+    },
+
+    async inspect(key) {
+      check()
+      const reply = await server.run('an inspection', 'inspect', [prefix + key], [])
+      return readRecord((reply as unknown[])[0], key)
+    },
+
+    async *list(listOptions = {}) {
+      check()
+      yield* list(server, prefix, listOptions)
+    },
+
+    async revoke(key, { force = false } = {}) {
+      check()
+      const args = [force ? '1' : '0', random.claim()]
+      const reply = await server.run('a revocation', 'revoke', [prefix + key], args)
+      checkOurs(reply, key)
+      return readRecord(reply, key)
+    },
+
+    watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
+
+    async serverId() {
+      check()
+      return await idOf(server, unnamed)
+    },
+
+    async keptForMs() {
+      check()
+      return await uptimeMs(server)
+    },
+
+    async prune({ olderThanMs = retentionMs } = {}) {
+      check()
+      return await prune(server, prefix, whole('olderThanMs', olderThanMs))
+    },
+
+    async close() {
+      closed = true
+      watches.close()
+      server.close()
+    },
+  })
+}

@@ -1,0 +1,48 @@
+// The numbers with which the scripts and procedures of Redis, Postgres and MySQL answer, and their outcomes.
+import { StoreError } from '../../core/errors.js'
+import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } from '../../protocol/contract.js'
+
+/** Another transaction has locked the row of the key; nothing was changed. */
+export const LOCKED = -7
+const NO_TOKEN_LEFT = -8
+
+const REFUSED: Record<number, Refused['because']> = { [-1]: 'held', [-2]: 'reserved', [-3]: 'ended', [-4]: 'revoked' }
+const LOST: Record<number, StoreLostReason> = { 0: 'expired', [-1]: 'taken', [-2]: 'revoked', [-3]: 'released' }
+
+export interface AcquireAnswer {
+  /** 1: granted. */
+  readonly code: number
+  readonly token: number
+  /** For a refusal: the holder or the first waiter, and how long it keeps the key. */
+  readonly holder: string
+  readonly remainingMs: number
+  /** Whether the claim that this one replaces held the key: 1 or 0, and -1 if it replaces none. */
+  readonly replaced: number
+}
+
+export function acquireOutcome(answer: AcquireAnswer, key: string, ttlMs: number): Granted | Refused {
+  const { code, holder, remainingMs } = answer
+  if (code === NO_TOKEN_LEFT) {
+    throw new StoreError(`the next token of "${key}" would be beyond 2^53 - 1: this key can be granted no more`, {
+      outcome: 'none',
+    })
+  }
+  const token = exactToken(answer.token, key)
+  const replaced = answer.replaced === -1 ? {} : { replaced: answer.replaced === 1 }
+  if (code === 1) return { is: 'granted', token, ttlMs, ...replaced }
+  return { is: 'held', because: REFUSED[code] ?? 'held', holder, token, remainingMs, ...replaced }
+}
+
+export const renewOutcome = (code: number, ttlMs: number): RenewOutcome =>
+  code === 1 ? { is: 'renewed', ttlMs } : { is: 'lost', reason: LOST[code] ?? 'expired' }
+
+export const releaseOutcome = (code: number): ReleaseOutcome =>
+  code === 1 ? { is: 'released' } : { is: 'lost', reason: LOST[code] ?? 'expired' }
+
+/** Refuses a token that a JavaScript number would round. */
+export function exactToken(token: unknown, key: string): number {
+  if (Number.isSafeInteger(token)) return token as number
+  throw new StoreError(`the row of "${key}" has a token beyond 2^53 - 1, which no Holdfast wrote: correct it`, {
+    outcome: 'none',
+  })
+}

@@ -1,0 +1,222 @@
+// Sends concurrent operations of a process together. While a statement is being executed, further operations of the
+// same kind are collected, and go into the next one: one round trip and one commit for all of them. When no statement
+// is running, an operation is sent in the same turn of the event loop.
+import { type Clock, systemClock } from '../../core/clock.js'
+import { StoreError } from '../../core/errors.js'
+import type { CallOptions } from '../../protocol/contract.js'
+
+const BATCH_MAX = 500
+
+/** A statement that takes longer than this no longer holds up the next one. */
+const SLOW_MS = 50
+const SLOW_STATEMENTS_MAX = 4
+/** A resolved promise: in Node `then` takes less than half the time of `queueMicrotask`. */
+const END_OF_TURN = Promise.resolve()
+
+export interface BatcherOptions<Op, Answer> {
+  /**
+   * Sends one statement and returns an answer for each operation, in order. `timeoutMs`: after this time no caller
+   * waits any more; undefined if some caller waits without a limit.
+   */
+  send(ops: readonly Op[], timeoutMs: number | undefined): Promise<readonly Answer[]>
+  /**
+   * Operations with the same key go into different statements, in the order of the calls: a statement can then lock its
+   * rows in one order.
+   */
+  keyOf(op: Op): string
+  /** If given, only operations of the same group share a statement. */
+  groupOf?(op: Op): string
+  /**
+   * Whether one operation may have made a statement fail that was not applied. The batch is then sent in halves, to
+   * isolate it.
+   */
+  blamesOne(error: StoreError): boolean
+  /** How many statements may run at the same time. Default 1. */
+  readonly statements?: number
+  /** How many slow statements may run in addition. Default 4. */
+  readonly slowStatements?: number
+  /** How many operations share a statement at most. Default 500. */
+  readonly batchMax?: number
+  /** Default: the system clock. */
+  readonly clock?: Clock
+}
+
+interface Pending<Op, Answer> {
+  readonly op: Op
+  readonly giveUpMonoMs: number
+  readonly call: CallOptions | undefined
+  read(answer: Answer): unknown
+  resolve(value: unknown): void
+  reject(error: unknown): void
+}
+
+interface Running {
+  readonly sentMonoMs: number
+  /** Whether it takes one of the `statements` places. A slow one gives up its place. */
+  takesPlace: boolean
+}
+
+export class Batcher<Op, Answer> {
+  readonly #options: BatcherOptions<Op, Answer>
+  readonly #clock: Clock
+  #pending: Pending<Op, Answer>[] = []
+  readonly #running = new Set<Running>()
+  #freePlaces: number
+  #isFlushScheduled = false
+  #isWatchingSlow = false
+
+  constructor(options: BatcherOptions<Op, Answer>) {
+    this.#options = options
+    this.#clock = options.clock ?? systemClock
+    this.#freePlaces = options.statements ?? 1
+  }
+
+  /**
+   * Resolves to the operation's answer, or to what `read` makes of it, which saves a promise for each operation.
+   * Rejects with the error of its statement; and with a StoreError of outcome `none` if the call timed out, or was
+   * aborted, before it was sent.
+   */
+  run(op: Op, call?: CallOptions): Promise<Answer>
+  run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
+  run(op: Op, call?: CallOptions, read: (answer: Answer) => unknown = unchanged): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      const giveUpMonoMs = call?.timeoutMs === undefined ? Infinity : this.#clock.monoMs() + call.timeoutMs
+      this.#pending.push({ op, giveUpMonoMs, call, read, resolve, reject })
+      this.#scheduleFlush()
+    })
+  }
+
+  #scheduleFlush(): void {
+    if (this.#isFlushScheduled) return
+    if (this.#freePlaces <= 0) this.#watchSlow()
+    else {
+      this.#isFlushScheduled = true
+      void END_OF_TURN.then(this.#flush)
+    }
+  }
+
+  readonly #flush = (): void => {
+    this.#isFlushScheduled = false
+    while (this.#pending.length > 0 && this.#freePlaces > 0) {
+      const batch = this.#takeBatch()
+      if (batch.length > 0) this.#start(batch)
+    }
+    if (this.#pending.length > 0) this.#watchSlow()
+  }
+
+  /** Removes the oldest pending operations, at most one for each key. */
+  #takeBatch(): Pending<Op, Answer>[] {
+    const pending = this.#pending
+    const nowMonoMs = this.#clock.monoMs()
+    const [first] = pending
+    if (pending.length === 1 && first !== undefined) {
+      this.#pending = []
+      return this.#rejectIfGivenUp(first, nowMonoMs) ? [] : pending
+    }
+    const batch: Pending<Op, Answer>[] = []
+    const left: Pending<Op, Answer>[] = []
+    const keys = new Set<string>()
+    const { keyOf, groupOf, batchMax = BATCH_MAX } = this.#options
+    for (const one of pending) {
+      if (this.#rejectIfGivenUp(one, nowMonoMs)) continue
+      const key = keyOf(one.op)
+      const isOtherGroup = groupOf?.(one.op) !== groupOf?.((batch[0] ?? one).op)
+      if (batch.length === batchMax || keys.has(key) || isOtherGroup) left.push(one)
+      else batch.push(one)
+      keys.add(key)
+    }
+    this.#pending = left
+    return batch
+  }
+
+  #rejectIfGivenUp({ giveUpMonoMs, call, reject }: Pending<Op, Answer>, nowMonoMs: number): boolean {
+    if (giveUpMonoMs > nowMonoMs && !hasAborted(call)) return false
+    reject(
+      new StoreError('not sent: the call timed out or was aborted while others were being sent', { outcome: 'none' }),
+    )
+    return true
+  }
+
+  #start(batch: readonly Pending<Op, Answer>[]): void {
+    const running: Running = { sentMonoMs: this.#clock.monoMs(), takesPlace: true }
+    this.#running.add(running)
+    this.#freePlaces--
+    this.#send(batch, running.sentMonoMs, () => {
+      this.#running.delete(running)
+      if (running.takesPlace) this.#freePlaces++
+      if (this.#pending.length > 0) this.#scheduleFlush()
+    })
+  }
+
+  /**
+   * Calls `done` when all operations of the batch are settled. Callbacks, since an async function costs garbage for
+   * each statement.
+   */
+  #send(batch: readonly Pending<Op, Answer>[], nowMonoMs: number, done: () => void): void {
+    const failed = (error: unknown) => {
+      const mayBeOne = error instanceof StoreError && error.outcome === 'none' && this.#options.blamesOne(error)
+      if (batch.length > 1 && mayBeOne) {
+        const half = Math.ceil(batch.length / 2)
+        this.#send(batch.slice(0, half), this.#clock.monoMs(), () =>
+          this.#send(batch.slice(half), this.#clock.monoMs(), done),
+        )
+        return
+      }
+      for (const { reject } of batch) reject(error)
+      done()
+    }
+    let latestMonoMs = 0
+    for (const { giveUpMonoMs } of batch) latestMonoMs = Math.max(latestMonoMs, giveUpMonoMs)
+    const ops = batch.map(({ op }) => op)
+    const timeoutMs = latestMonoMs === Infinity ? undefined : latestMonoMs - nowMonoMs
+    try {
+      this.#options.send(ops, timeoutMs).then((answers) => {
+        for (let i = 0; i < batch.length; i++) settle(batch[i] as Pending<Op, Answer>, answers[i] as Answer)
+        done()
+      }, failed)
+    } catch (error) {
+      failed(error)
+    }
+  }
+
+  /** Lets pending operations go ahead, in a statement of their own, when the running one has become slow. */
+  #watchSlow(): void {
+    if (this.#isWatchingSlow) return
+    this.#isWatchingSlow = true
+    const timer = this.#clock.setTimer(SLOW_MS, () => {
+      this.#isWatchingSlow = false
+      if (this.#pending.length === 0) return
+      const nowMonoMs = this.#clock.monoMs()
+      const slowMax = this.#options.slowStatements ?? SLOW_STATEMENTS_MAX
+      for (const running of this.#running) {
+        const isSlow = running.takesPlace && nowMonoMs - running.sentMonoMs >= SLOW_MS
+        if (!isSlow || [...this.#running].filter(({ takesPlace }) => !takesPlace).length >= slowMax) continue
+        running.takesPlace = false
+        this.#freePlaces++
+      }
+      this.#scheduleFlush()
+    })
+    timer.keepAlive(false)
+  }
+}
+
+/** A `keyOf` for renewals and releases, with which the holders of one key share a statement. */
+export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly claim: string }): string => claim + key
+
+const unchanged = (answer: unknown) => answer
+
+/** An error that `read` throws rejects this operation only. */
+function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, answer: Answer): void {
+  try {
+    resolve(read(answer))
+  } catch (error) {
+    reject(error)
+  }
+}
+
+/**
+ * The client's call creates its signal when the property is read, which costs time: so it is read only if it exists
+ * already.
+ */
+const hasAborted = (call: CallOptions | undefined) =>
+  call !== undefined && Object.hasOwn(call, 'signal') && call.signal?.aborted === true

@@ -1,0 +1,18 @@
+// Keeps proxies from answering out of a cache. A proxy may cache the answer to a statement by its text and parameters:
+// so the last parameter is different in each call, while the text, and with it the prepared statement, stays the same.
+import { systemRandom } from '../../../core/random.js'
+
+/** Generating random text is the slow part, so this many calls share one text and differ by a counter. */
+const CALLS_PER_DRAW = 64
+
+let drawn = ''
+let left = 0
+
+/** Appends a parameter that is unique to this call. */
+export function newCall<Value>(values: readonly Value[]): (Value | string)[] {
+  if (left === 0) {
+    drawn = systemRandom.claim()
+    left = CALLS_PER_DRAW
+  }
+  return [...values, `${drawn}.${left--}`]
+}

@@ -1,0 +1,93 @@
+// The interface of a backend that offers compare-and-set on versioned records, but no server clock. store.ts builds
+// leases and their expiry on it.
+import type { CallOptions, Json } from '../../../protocol/contract.js'
+
+/** The stored record of one key. */
+export interface ObservedRecord {
+  /** The claim of the holder, which may have expired. Empty after a release. */
+  readonly claim: string
+  readonly holder: string
+  readonly ttlMs: number
+  /** The biggest token granted so far. */
+  readonly token: number
+  readonly changes: number
+  /** The time of the grant by the holder's wall clock. For display only. */
+  readonly grantedAtMs: number
+  /** Counts grants and renewals. */
+  readonly beats: number
+  readonly revoked: boolean
+  readonly meta: Json | null
+  /** The last claim that released the key. */
+  readonly lastEnded: string
+  /**
+   * The wall-clock time until which a released key stays taken (`minHoldMs`). Each client compares it with its own
+   * clock. The lease has ended, so clock skew cannot cause two holders.
+   */
+  readonly keptUntilMs?: number
+  /** Claims that were withdrawn, oldest first. */
+  readonly ended: readonly { readonly claim: string; readonly revoked: boolean }[]
+}
+
+/** The record of a key that was never granted, or was deleted. */
+export const EMPTY_RECORD: ObservedRecord = {
+  claim: '',
+  holder: '',
+  ttlMs: 0,
+  token: 0,
+  changes: 0,
+  grantedAtMs: 0,
+  beats: 0,
+  revoked: false,
+  meta: null,
+  lastEnded: '',
+  ended: [],
+}
+
+/** A record as it was read. */
+export interface Versioned {
+  readonly record: ObservedRecord
+  /** Changes with every write. */
+  readonly version: string
+  /**
+   * Changes with every heartbeat, that is, a grant or a renewal. A waiter counts the ttl from when it first saw this
+   * value, so other writes (a withdrawal, a revocation) do not extend the lease.
+   */
+  readonly beat: string
+}
+
+/** The record is too new to be granted. The acquire can be retried after `leftMs`. */
+export class NotYet<Read extends Versioned = Versioned> {
+  readonly read: Read
+  readonly leftMs: number
+
+  constructor(read: Read, leftMs: number) {
+    this.read = read
+    this.leftMs = leftMs
+  }
+}
+
+/** The purpose of a write. */
+export type WriteKind = 'grant' | 'renewal' | 'last renewal' | 'other'
+
+/** Records with versions. Errors are StoreError, with `outcome` as the contract says. */
+export interface VersionedRecords<Read extends Versioned = Versioned> {
+  /** Reads the latest record, or null if there is none. */
+  read(key: string, call?: CallOptions): Promise<Read | null>
+  /**
+   * Replaces the version `over`, or creates the record if `over` is null. Returns the new record, or undefined if
+   * another client wrote first. The backend gives a grant a token above all earlier ones of the key (G2). Only a grant
+   * may return NotYet.
+   */
+  write(
+    key: string,
+    record: ObservedRecord,
+    over: Read | null,
+    kind: WriteKind,
+    call?: CallOptions,
+  ): Promise<Read | NotYet<Read> | undefined>
+  /** All records whose key has this prefix, in any order. */
+  list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
+  /** Yields the record when the watch starts and after each write. Undefined means that it must be read. */
+  watch?(key: string, signal: AbortSignal): AsyncIterable<Read | null | undefined>
+  close(): Promise<void>
+}

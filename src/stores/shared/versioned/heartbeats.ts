@@ -1,0 +1,35 @@
+// Remembers when this process first saw each holder's latest heartbeat, on its monotonic clock. Expiry counts from that
+// instant, so a process that has just started waits for a whole ttl.
+
+import type { Clock } from '../../../core/clock.js'
+import { BoundedMap } from './bounded-map.js'
+
+/** Evicting a key is safe: its ttl is then counted from the next read. */
+const KEYS_MAX = 20_000
+
+interface FirstSeen {
+  readonly beat: string
+  readonly sinceMs: number
+  /** When each withdrawn claim was first seen. */
+  readonly ended: Map<string, number>
+}
+
+export class Heartbeats {
+  readonly #clock: Clock
+  readonly #keys = new BoundedMap<FirstSeen>(KEYS_MAX)
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  /** Notes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
+  see(key: string, beat: string, ended: readonly { readonly claim: string }[]): FirstSeen {
+    const known = this.#keys.get(key)
+    const nowMs = this.#clock.monoMs()
+    const seen = new Map<string, number>()
+    for (const { claim } of ended) seen.set(claim, known?.ended.get(claim) ?? nowMs)
+    const firstSeen = { beat, sinceMs: known?.beat === beat ? known.sinceMs : nowMs, ended: seen }
+    this.#keys.set(key, firstSeen)
+    return firstSeen
+  }
+}

@@ -1,0 +1,69 @@
+// Converts between stored records and protocol states, whose instants are on this process's monotonic clock.
+import { ENDED_RETENTION_MS, type KeyState, unknownKey } from '../../../protocol/protocol.js'
+import type { ObservedRecord, Versioned, WriteKind } from './entries.js'
+import type { Heartbeats } from './heartbeats.js'
+
+/** The most withdrawn claims in a record, which must stay small. */
+const ENDED_MAX = 64
+
+/** The state of a key as this process sees it. */
+export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbeats, at: Instants): KeyState {
+  if (read === null) return unknownKey()
+  const { record, beat } = read
+  const { keptUntilMs = Number.POSITIVE_INFINITY } = record
+  const { sinceMs, ended } = heartbeats.see(key, beat, record.ended)
+  const retentionMs = Math.max(ENDED_RETENTION_MS, 2 * record.ttlMs)
+  return {
+    ...unknownKey(record.token),
+    claim: record.claim,
+    holder: record.holder,
+    ttlMs: record.ttlMs,
+    // For display only: the holder's wall clock may differ from ours.
+    grantedMs: Math.min(sinceMs, sinceMs - (at.wallMs - record.grantedAtMs)),
+    expiresMs: record.claim === '' ? 0 : Math.min(sinceMs + record.ttlMs, at.monoMs + keptUntilMs - at.wallMs),
+    revoked: record.revoked,
+    changes: record.changes,
+    meta: record.meta,
+    lastEnded: record.lastEnded,
+    ended: record.ended.map(({ claim, revoked }) => ({
+      claim,
+      revoked,
+      untilMs: (ended.get(claim) ?? sinceMs) + retentionMs,
+    })),
+  }
+}
+
+/**
+ * The record to store for a state. A grant or renewal stores the remaining time as the ttl, so a renewal with a shorter
+ * ttl does not shorten the lease. Other writes keep the ttl.
+ */
+export function recordOf(
+  state: KeyState,
+  before: ObservedRecord | undefined,
+  kind: WriteKind,
+  at: Instants,
+): ObservedRecord {
+  const isBeat = kind !== 'other'
+  const leftMs = Math.ceil(Math.round((state.expiresMs - at.monoMs) * 1e3) / 1e3)
+  const keptUntilMs = kind === 'last renewal' ? at.wallMs + leftMs : isBeat ? undefined : before?.keptUntilMs
+  return {
+    claim: state.claim,
+    holder: state.holder,
+    ttlMs: isBeat ? leftMs : (before?.ttlMs ?? 0),
+    token: state.token,
+    changes: state.changes,
+    grantedAtMs: kind === 'grant' ? at.wallMs : (before?.grantedAtMs ?? 0),
+    beats: (before?.beats ?? 0) + (isBeat ? 1 : 0),
+    revoked: state.revoked,
+    meta: state.meta,
+    lastEnded: state.lastEnded,
+    ...(keptUntilMs === undefined || state.claim === '' ? {} : { keptUntilMs }),
+    ended: state.ended.slice(-ENDED_MAX).map(({ claim, revoked }) => ({ claim, revoked })),
+  }
+}
+
+/** The same instant on both clocks of this process. */
+export interface Instants {
+  readonly monoMs: number
+  readonly wallMs: number
+}

@@ -1,0 +1,305 @@
+// A lease store for backends with compare-and-set but no server clock (NATS, Kubernetes). Each operation reads the
+// record, applies the protocol, writes the result over the version that it read, and starts again on a conflict.
+//
+// A waiter takes over when it has seen no heartbeat for the record's ttl, on its own monotonic clock. A write with an
+// unknown outcome is read back; if it arrives after another write, its version check fails.
+
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { byText } from '../../../core/keys.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type {
+  CallOptions,
+  Granted,
+  LeaseRecord,
+  LeaseStore,
+  Refused,
+  RenewOutcome,
+  RenewRequest,
+  StoreCapabilities,
+} from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import { checkingOptions } from '../call-options.js'
+import { closedError } from '../common.js'
+import { Closing } from '../watches/closing.js'
+import { BoundedMap } from './bounded-map.js'
+import { NotYet, type Versioned, type VersionedRecords, type WriteKind } from './entries.js'
+import { Heartbeats } from './heartbeats.js'
+import { inParallel } from './parallel.js'
+import { recordOf, stateOf } from './state.js'
+import { Watch } from './watch.js'
+
+/** The arguments of `observedStore`. */
+export interface ObservedStoreParts<Read extends Versioned> {
+  readonly name: string
+  readonly capabilities: StoreCapabilities
+  readonly records: VersionedRecords<Read>
+  readonly clock?: Clock | undefined
+  readonly random?: Random | undefined
+}
+
+/** How often an operation is tried while other clients write the same key. */
+const TRIES = 12
+/** Later tries are preceded by a random pause. */
+const IMMEDIATE_TRIES = 4
+const PAUSE_MS_MAX = 50
+/** A timer may fire early, so a call with this little time left counts as timed out. */
+const OVER_MS = 5
+/** The most renewals in flight per call. */
+const RENEWED_AT_ONCE = 32
+/** The size of the cache of records, which saves the last writer of a key a read. */
+const KEYS_MAX = 20_000
+
+const RULES: protocol.Rules = {
+  nextToken: protocol.counterToken, // The backend replaces this token.
+  endedRetentionMs: protocol.ENDED_RETENTION_MS,
+}
+
+type Transition<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>
+
+/** The result of an operation. */
+interface Done<Answer> {
+  readonly answer: Answer
+  /** The token of the record after the operation. */
+  readonly token: number
+}
+
+/** A store of records with versions. */
+export interface ObservedStore<Read extends Versioned> extends LeaseStore {
+  /** Whether the record may be deleted: as far as this process has observed, only its token still matters. */
+  isForgettable(key: string, read: Read): boolean
+}
+
+/** Creates a lease store on versioned records, with the capability `clock: 'observed'`. */
+export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<Read>): ObservedStore<Read> {
+  const { name, capabilities, records, clock = systemClock, random = systemRandom } = parts
+  const heartbeats = new Heartbeats(clock)
+  const last = new BoundedMap<Read | null>(KEYS_MAX)
+  const closing = new Closing()
+  const grainMs = capabilities.ttlMsGrain
+  const rounded = (ttlMs: number) => Math.ceil(ttlMs / grainMs) * grainMs
+
+  function remember(key: string, read: Read | null): Read | null {
+    last.set(key, read)
+    return read
+  }
+
+  const instants = () => ({ monoMs: clock.monoMs(), wallMs: clock.wallMs() })
+  const stateNow = (key: string, read: Read | null) => stateOf(key, read, heartbeats, instants())
+
+  function check(): void {
+    if (closing.isClosed) throw closedError(name)
+  }
+
+  /** Runs one operation on one key. */
+  async function step<Answer>(
+    key: string,
+    call: CallOptions | undefined,
+    kindOf: (answer: Answer, before: protocol.KeyState, after: protocol.KeyState) => WriteKind,
+    run: Transition<Answer>,
+    later?: (leftMs: number, state: protocol.KeyState) => Answer,
+  ): Promise<Done<Answer>> {
+    check()
+    const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+    const isOver = () => untilMs - clock.monoMs() <= OVER_MS
+    /** All requests of the call share its timeout. */
+    const rest = (): CallOptions | undefined =>
+      call?.timeoutMs === undefined ? call : { ...call, timeoutMs: Math.max(1, untilMs - clock.monoMs()) }
+    let doubt: unknown
+    for (let attempt = 1; ; attempt++) {
+      const isRemembered = last.has(key) && attempt === 1
+      const read = isRemembered
+        ? (last.get(key) ?? null)
+        : remember(key, await again(() => records.read(key, rest()), doubt))
+      const before = stateNow(key, read)
+      const at = instants()
+      const { state, answer } = run(before, at.monoMs)
+      if (state === before) {
+        // Without a write, nothing verifies a cached record. The answer must then come from a fresh read.
+        if (!isRemembered) return { answer, token: state.token }
+        last.delete(key)
+        continue
+      }
+      const kind = kindOf(answer, before, state)
+      const next = recordOf(state, read?.record, kind, at)
+      let written: Read | NotYet<Read> | undefined
+      try {
+        written = await records.write(key, next, read, kind, rest())
+      } catch (error) {
+        last.delete(key)
+        if (!(error instanceof StoreError) || error.outcome === 'none') throw again.failed(error, doubt)
+        doubt = error
+        if (attempt >= TRIES || isOver()) throw error
+        continue // The next read shows whether the write was applied.
+      }
+      if (written instanceof NotYet) {
+        const now = stateNow(key, remember(key, written.read))
+        if (later === undefined) throw new StoreError(`"${key}" cannot be written yet`, { outcome: 'none' })
+        return { answer: later(written.leftMs, now), token: now.token }
+      }
+      if (written !== undefined) {
+        stateNow(key, remember(key, written)) // Notes the heartbeat.
+        return { answer, token: written.record.token }
+      }
+      last.delete(key)
+      if (attempt >= TRIES || isOver())
+        throw again.failed(
+          new StoreError(`${attempt} times others wrote "${key}" at the same moment: try again later`, {
+            outcome: 'none',
+          }),
+          doubt,
+        )
+      if (attempt >= IMMEDIATE_TRIES) await pause(Math.min(PAUSE_MS_MAX, attempt * 5) * random.unit())
+    }
+  }
+
+  const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
+
+  /** A repeated grant is a heartbeat too: waiters may have seen the first one long before its caller did. */
+  const kindOf = (answer: Granted | Refused, before: protocol.KeyState, after: protocol.KeyState): WriteKind =>
+    answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
+
+  async function renewOne(
+    { key, claim, ttlMs, last = false }: RenewRequest,
+    call?: CallOptions,
+  ): Promise<RenewOutcome> {
+    const longMs = rounded(ttlMs)
+    // A renewal is a heartbeat even if it does not extend the lease.
+    const { answer } = await step<RenewOutcome>(
+      key,
+      call,
+      () => (last ? 'last renewal' : 'renewal'),
+      (state, nowMs) => {
+        const renewed = protocol.renew(state, { claim, ttlMs: longMs, last }, nowMs)
+        return renewed.answer.is === 'lost' ? { ...renewed, state } : renewed
+      },
+    )
+    return answer
+  }
+
+  return checkingOptions({
+    name,
+    contract: 1,
+    capabilities,
+
+    async acquire(request, call) {
+      const ttlMs = rounded(request.ttlMs)
+      const { answer, token } = await step<Granted | Refused>(
+        request.key,
+        call,
+        kindOf,
+        // A record has room for one holder, so these stores lack the capability `limit`.
+        (state, nowMs) => protocol.acquire(state, { ...request, ttlMs, limit: 1 }, nowMs, RULES),
+        (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
+      )
+      return answer.is === 'granted' ? { ...answer, token } : answer
+    },
+
+    async renew(leases, call) {
+      check()
+      return inParallel(leases, RENEWED_AT_ONCE, async (lease): Promise<RenewOutcome> => {
+        try {
+          return await renewOne(lease, call)
+        } catch (cause) {
+          if (leases.length === 1) throw cause
+          return { is: 'unknown', cause }
+        }
+      })
+    },
+
+    async release({ key, claim }, call) {
+      return (
+        await step(
+          key,
+          call,
+          () => 'other',
+          (state, nowMs) => protocol.release(state, claim, nowMs),
+        )
+      ).answer
+    },
+
+    async withdraw(key, claim, call) {
+      await step(
+        key,
+        call,
+        () => 'other',
+        (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES),
+      )
+    },
+
+    async inspect(key, call) {
+      check()
+      const read = remember(key, await records.read(key, call))
+      return protocol.record(key, stateNow(key, read), clock.monoMs())
+    },
+
+    async *list({ prefix = '', free = false } = {}) {
+      check()
+      const found: LeaseRecord[] = []
+      for await (const { key, read } of records.list(prefix)) {
+        const record = protocol.record(key, stateNow(key, read), clock.monoMs())
+        if (record !== null && (free || record.state === 'held')) found.push(record)
+      }
+      yield* found.sort((a, b) => byText(a.key, b.key))
+    },
+
+    async revoke(key, { force = false } = {}, call) {
+      let revoked: LeaseRecord | null = null
+      const { answer } = await step<LeaseRecord | null>(
+        key,
+        call,
+        () => 'other',
+        (state, nowMs) => {
+          const before = protocol.record(key, state, nowMs)
+          const next = protocol.revoke(state, force, nowMs, RULES)
+          // If the response to a forced revocation was lost, the retry finds the claim among the revoked ones.
+          const isDone = state.ended.some((entry) => entry.revoked && entry.claim === revoked?.claim)
+          if (next.answer) revoked = before
+          else if (!isDone) revoked = null
+          return { ...next, answer: revoked }
+        },
+      )
+      return answer
+    },
+
+    ...(records.watch === undefined
+      ? {}
+      : {
+          watch: (key, { claim, signal }) =>
+            closing.until(signal, (either) =>
+              new Watch({
+                clock,
+                signal: either,
+                seen: (ending) => records.watch?.(key, ending) ?? [],
+                read: () => records.read(key),
+                availabilityOf: (read: Read | null) => {
+                  const state = stateNow(key, remember(key, read))
+                  const nowMs = clock.monoMs()
+                  return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), leftMs: state.expiresMs - nowMs }
+                },
+              }).wakeUps(),
+            ),
+        }),
+
+    isForgettable: (key, read) => protocol.isForgettable(stateNow(key, read), clock.monoMs()),
+
+    async close() {
+      if (closing.isClosed) return
+      closing.close()
+      await records.close()
+    },
+  })
+}
+
+/** Runs a request. If an earlier write has an unknown outcome (`doubt`), a failure gets that outcome too. */
+async function again<T>(ask: () => Promise<T>, doubt: unknown): Promise<T> {
+  try {
+    return await ask()
+  } catch (error) {
+    throw again.failed(error, doubt)
+  }
+}
+again.failed = (error: unknown, doubt: unknown): unknown =>
+  doubt === undefined || (error instanceof StoreError && error.outcome === 'unknown')
+    ? error
+    : new StoreError(doubt instanceof Error ? doubt.message : String(doubt), { outcome: 'unknown', cause: error })

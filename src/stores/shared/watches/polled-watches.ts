@@ -1,0 +1,87 @@
+// Wake-ups for databases without notifications: while clients of this process wait, one read polls all their keys at
+// short intervals. A missed wake-up only delays a waiter, which also repeats its acquire at longer intervals.
+import type { Clock, Timer } from '../../../core/clock.js'
+import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
+
+/** After a failed poll, the next one waits for this many intervals. */
+const INTERVALS_AFTER_ERROR = 10
+
+export interface PolledWatchesOptions {
+  readonly clock: Clock
+  readonly intervalMs: number
+  /** The most watchers in one poll. The others come first in the next one. Default: no limit. */
+  readonly batchMax?: number
+  /** A cheap read whose result changes at each write of another process. Until then only new watchers are polled. */
+  version?(): unknown
+  /** Whether the key may be free for the claim, for each watcher in order. */
+  poll(watched: readonly { readonly key: string; readonly claim: string }[]): Promise<readonly boolean[]>
+}
+
+export class PolledWatches {
+  readonly #options: PolledWatchesOptions
+  readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
+  /** The watchers that have to be polled, longest waiting first. */
+  readonly #due = new Set<KeyWatcher>()
+  #version: unknown
+  #timer: Timer | undefined
+  #isPolling = false
+
+  constructor(options: PolledWatchesOptions) {
+    this.#options = options
+  }
+
+  watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
+    const watcher = this.#watchers.add(key, claim, signal)
+    if (this.#watchers.all.has(watcher)) this.#due.add(watcher)
+    this.#schedule(0)
+    return watcher
+  }
+
+  /** Wakes `claim` without a poll, after this process has freed the key. An empty claim stands for all watchers. */
+  wake(key: string, claim: string): void {
+    this.#watchers.wake(key, claim)
+  }
+
+  close(): void {
+    this.#watchers.close()
+  }
+
+  #ended(watcher: KeyWatcher): void {
+    this.#due.delete(watcher)
+    if (this.#watchers.all.size > 0) return
+    this.#timer?.cancel()
+    this.#timer = undefined
+  }
+
+  #schedule(delayMs: number): void {
+    if (this.#timer !== undefined || this.#isPolling || this.#watchers.all.size === 0) return
+    this.#timer = this.#options.clock.setTimer(delayMs, () => void this.#poll())
+  }
+
+  async #poll(): Promise<void> {
+    this.#timer = undefined
+    this.#isPolling = true
+    let delayMs = this.#options.intervalMs
+    try {
+      const batch = this.#nextBatch()
+      const free = batch.length === 0 ? [] : await this.#options.poll(batch)
+      for (const [i, watcher] of batch.entries()) if (free[i] === true) watcher.wake()
+    } catch {
+      // If the error lasts, the waiter's next acquire reports it.
+      this.#version = undefined
+      delayMs *= INTERVALS_AFTER_ERROR
+    }
+    this.#isPolling = false
+    this.#schedule(delayMs)
+  }
+
+  #nextBatch(): KeyWatcher[] {
+    const version = this.#options.version?.()
+    if (version === undefined || version !== this.#version)
+      for (const watcher of this.#watchers.all) this.#due.add(watcher)
+    this.#version = version
+    const batch = [...this.#due].slice(0, this.#options.batchMax)
+    for (const watcher of batch) this.#due.delete(watcher)
+    return batch
+  }
+}

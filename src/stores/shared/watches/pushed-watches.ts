@@ -1,0 +1,260 @@
+// Wake-ups for databases with notifications. One connection listens for all waiters of this process, and is probed,
+// since it can stop receiving without an error. A lost message only delays a waiter, which also polls (G8).
+//
+// Messages: `!claim` when that claim may acquire its key, `*key` when a key that is watched from outside its queue is
+// free, and `?id` for a probe.
+import type { Clock, Timer } from '../../../core/clock.js'
+import type { Random } from '../../../core/random.js'
+import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
+import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
+
+/** How long a channel stays open without watchers, so that the next waiter for a busy key need not subscribe. */
+const IDLE_MS = 10_000
+const TICK_MS = 2_500
+const PROBE_INTERVAL_MS = 5_000
+const PROBE_TIMEOUT_MS = 2_000
+/** The delay before a failed subscription is repeated doubles from the first of these to the second. */
+const RETRY_MS_MIN = 50
+const RETRY_MS_MAX = 2_000
+const EARLY_MAX = 1_024
+const QUEUED_MAX = 20_000
+
+export interface PushConnection {
+  /** Resolves when the subscription is in place. Left out if the connection listens on its only channel already. */
+  subscribe?(channel: string): Promise<unknown>
+  unsubscribe?(channel: string): Promise<unknown>
+  /** `halfOpen`: the connection receives nothing, so other stores that share it need a new one too. */
+  close(halfOpen?: boolean): void
+}
+
+export interface PushEvents {
+  onMessage(message: string): void
+  /** The connection was lost, and messages with it. `reconnected`: the client has restored it by itself. */
+  onLost(reconnected: boolean): void
+}
+
+export interface PushedWatchesOptions {
+  readonly clock: Clock
+  readonly random: Random
+  open(events: PushEvents): Promise<PushConnection>
+  /** The channel for a watcher in the key's queue, or outside it. Default: one channel for everything. */
+  channelOf?(key: string, isQueued: boolean): string
+  /** Asks the server for a `*key` message when the key is free. */
+  watchKey(key: string, claim: string): Promise<unknown>
+  /** Sends a message to a channel by way of the server. */
+  probe(message: string, channel: string): Promise<unknown>
+  /** The error for the watchers, if it is useless to repeat a subscription that failed with `error`. */
+  permanentError?(error: unknown): Error | undefined
+  /** The error for the watchers when a connection has never received anything. New ones are then probed at once. */
+  silenceError?(): Error
+}
+
+class Channel {
+  readonly watchers = new Set<KeyWatcher>()
+  /** The number of the current subscription, counted over all channels; 0 while there is none. */
+  generation = 0
+  isSubscribing = false
+  failures = 0
+  idleSinceMonoMs = 0
+}
+
+export class PushedWatches {
+  readonly #options: PushedWatchesOptions
+  readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
+  readonly #channels = new Map<string, Channel>()
+  /** Claims in a queue of the server, with the number of the newest subscription when their acquire was sent. */
+  readonly #queued = new Map<string, number>()
+  /** Claims whose message overtook the answer to their acquire, which comes on another connection. */
+  readonly #early = new Set<string>()
+  #connection: Promise<PushConnection> | undefined
+  #hasReceived = false
+  #generations = 0
+  #timer: Timer | undefined
+  #probe: string | undefined
+  #probedMonoMs = 0
+  #probes = 0
+
+  constructor(options: PushedWatchesOptions) {
+    this.#options = options
+  }
+
+  watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
+    const watcher = this.#watchers.add(key, claim, signal)
+    if (this.#watchers.all.has(watcher)) this.#listen(watcher)
+    return watcher
+  }
+
+  /** To be read before an acquire is sent, and passed to `answered`. */
+  get generation(): number {
+    return this.#generations
+  }
+
+  /** Notes whether an acquire has left its claim in the key's queue. */
+  answered({ key, claim, queue }: AcquireRequest, answer: Granted | Refused, generation: number): void {
+    if (queue === undefined) return
+    if (answer.is === 'granted') this.unqueued(claim)
+    if (answer.is === 'granted' || answer.because === 'ended') return
+    this.#queued.set(claim, generation)
+    trim(this.#queued, QUEUED_MAX)
+    // A watch that began before its claim joined the queue may need a second channel.
+    for (const watcher of this.#watchers.ofClaim(claim)) if (watcher.key === key) this.#listen(watcher)
+  }
+
+  /** The claim has left the queue. */
+  unqueued(claim: string): void {
+    if (this.#queued.size > 0) this.#queued.delete(claim)
+  }
+
+  close(): void {
+    this.#timer?.cancel()
+    this.#watchers.close()
+    this.#channels.clear()
+    this.#disconnect()
+  }
+
+  #channelOf(key: string, isQueued: boolean): string {
+    return this.#options.channelOf?.(key, isQueued) ?? ''
+  }
+
+  #listen(watcher: KeyWatcher): void {
+    const queuedSince = this.#queued.get(watcher.claim)
+    const name = this.#channelOf(watcher.key, queuedSince !== undefined)
+    const channel = this.#channels.get(name) ?? new Channel()
+    if (channel.watchers.has(watcher)) return
+    this.#channels.set(name, channel)
+    channel.watchers.add(watcher)
+    if (this.#timer === undefined) {
+      this.#probedMonoMs = this.#options.clock.monoMs()
+      this.#timer = this.#after(TICK_MS, () => this.#tick())
+    }
+    const wasWoken = this.#early.delete(watcher.claim)
+    if (channel.generation === 0) void this.#subscribe(name, channel)
+    else if (wasWoken || (queuedSince ?? 0) < channel.generation) this.#catchUp(watcher)
+  }
+
+  #ended(watcher: KeyWatcher): void {
+    this.#queued.delete(watcher.claim)
+    for (const isQueued of [true, false]) {
+      const channel = this.#channels.get(this.#channelOf(watcher.key, isQueued))
+      if (channel?.watchers.delete(watcher)) channel.idleSinceMonoMs = this.#options.clock.monoMs()
+    }
+  }
+
+  async #subscribe(name: string, channel: Channel): Promise<void> {
+    if (channel.isSubscribing || channel.generation !== 0 || channel.watchers.size === 0) return
+    channel.isSubscribing = true
+    const connection = this.#connection ?? this.#connect()
+    try {
+      await (await connection).subscribe?.(name)
+      if (connection !== this.#connection) return this.#subscribeLater(name, channel)
+      channel.failures = 0
+      channel.generation = ++this.#generations
+      if (this.#options.silenceError !== undefined) this.#sendProbe()
+      for (const watcher of channel.watchers) this.#catchUp(watcher)
+    } catch (error) {
+      const permanent = this.#options.permanentError?.(error)
+      if (permanent === undefined) this.#subscribeLater(name, channel)
+      else for (const watcher of channel.watchers) watcher.fail(permanent)
+    } finally {
+      channel.isSubscribing = false
+    }
+  }
+
+  #subscribeLater(name: string, channel: Channel): void {
+    if (channel.watchers.size === 0) return
+    const backoffMs = Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** channel.failures++)
+    this.#after(backoffMs * (0.5 + this.#options.random.unit() / 2), () => void this.#subscribe(name, channel))
+  }
+
+  /** Wakes a watcher that may have missed a message. A watcher outside the queue first asks for the next message. */
+  #catchUp(watcher: KeyWatcher): void {
+    const wake = () => watcher.wake()
+    if (this.#queued.has(watcher.claim)) wake()
+    else this.#options.watchKey(watcher.key, watcher.claim).then(wake, wake) // its next acquire reports the error
+  }
+
+  #connect(): Promise<PushConnection> {
+    const connection: Promise<PushConnection> = this.#options.open({
+      onMessage: (message) => this.#connection === connection && this.#received(message),
+      onLost: (reconnected) => this.#connection === connection && this.#lost(reconnected),
+    })
+    connection.catch(() => this.#connection === connection && this.#disconnect())
+    this.#connection = connection
+    this.#hasReceived = false
+    return connection
+  }
+
+  #disconnect(halfOpen = false): void {
+    this.#connection?.then((connection) => connection.close(halfOpen)).catch(() => {})
+    this.#connection = undefined
+    this.#probe = undefined
+  }
+
+  #lost(reconnected: boolean, halfOpen = false): void {
+    if (!reconnected) this.#disconnect(halfOpen)
+    this.#probe = undefined
+    this.#early.clear()
+    for (const [name, channel] of this.#channels) {
+      channel.generation = 0
+      if (reconnected || halfOpen) void this.#subscribe(name, channel)
+      else this.#subscribeLater(name, channel)
+    }
+  }
+
+  #received(message: string): void {
+    this.#hasReceived = true
+    const subject = message.slice(1)
+    if (message === this.#probe) this.#probe = undefined
+    else if (message.startsWith('*')) for (const watcher of this.#watchers.ofKey(subject)) this.#catchUp(watcher)
+    else if (message.startsWith('!')) {
+      const watchers = this.#watchers.ofClaim(subject)
+      if (watchers.length === 0) trim(this.#early.add(subject), EARLY_MAX)
+      for (const watcher of watchers) watcher.wake()
+    }
+  }
+
+  /** Closes idle channels and probes the connection. Runs while any channel is open. */
+  #tick(): void {
+    const nowMonoMs = this.#options.clock.monoMs()
+    for (const [name, channel] of this.#channels) {
+      if (channel.watchers.size > 0 || nowMonoMs - channel.idleSinceMonoMs < IDLE_MS) continue
+      this.#channels.delete(name)
+      this.#connection?.then((connection) => connection.unsubscribe?.(name)).catch(() => {})
+    }
+    this.#timer = this.#channels.size === 0 ? undefined : this.#after(TICK_MS, () => this.#tick())
+    const sinceProbeMs = nowMonoMs - this.#probedMonoMs
+    if (this.#channels.size === 0) this.#disconnect()
+    else if (this.#probe !== undefined && sinceProbeMs >= PROBE_TIMEOUT_MS) this.#probeTimedOut()
+    else if (sinceProbeMs >= PROBE_INTERVAL_MS) this.#sendProbe()
+  }
+
+  /** Probes the channels in turn, since they may be on different servers. */
+  #sendProbe(): void {
+    const subscribed = [...this.#channels].filter(([, { generation }]) => generation !== 0)
+    const [name] = subscribed[this.#probes++ % subscribed.length] ?? []
+    if (name === undefined) return
+    const probe = `?${this.#options.random.claim()}`
+    this.#probe = probe
+    this.#probedMonoMs = this.#options.clock.monoMs()
+    this.#options.probe(probe, name).catch(() => {
+      if (this.#probe === probe) this.#probe = undefined // a probe that was not sent says nothing about the connection
+    })
+  }
+
+  #probeTimedOut(): void {
+    const error = this.#hasReceived ? undefined : this.#options.silenceError?.()
+    if (error !== undefined) for (const watcher of this.#watchers.all) watcher.fail(error)
+    this.#lost(false, true)
+  }
+
+  #after(delayMs: number, run: () => void): Timer {
+    const timer = this.#options.clock.setTimer(delayMs, run)
+    timer.keepAlive(false)
+    return timer
+  }
+}
+
+/** Removes the oldest entry if there are more than `max`. */
+function trim(entries: Map<string, unknown> | Set<string>, max: number): void {
+  if (entries.size > max) entries.delete(entries.keys().next().value as string)
+}

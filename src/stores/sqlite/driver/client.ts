@@ -1,0 +1,124 @@
+// Structural types and helpers for the synchronous SQLite drivers: node:sqlite, @photostructure/sqlite, better-sqlite3
+// and libsql. Their own types are not imported, so that users install only the driver that they use.
+import { InvalidArgumentError } from '../../../core/errors.js'
+
+/** A parameter of a statement. */
+export type SqliteValue = null | number | string
+
+/**
+ * A prepared statement. Its values are `unknown`, not `SqliteValue`: TypeScript 5 takes the statements of
+ * better-sqlite3 and libsql for ones that refuse `null`.
+ */
+export interface SqliteStatement {
+  run(...values: unknown[]): { changes: number | bigint }
+  get(...values: unknown[]): unknown
+  all(...values: unknown[]): unknown[]
+  /** better-sqlite3 and libsql: rows as arrays. */
+  raw?(on?: boolean): unknown
+  /** node:sqlite from 22.16: rows as arrays. */
+  setReturnArrays?(on: boolean): void
+}
+
+/** A connection. */
+export interface SqliteDatabase {
+  prepare(sql: string): SqliteStatement
+  exec(sql: string): unknown
+  close(): unknown
+  /** better-sqlite3 and libsql. */
+  readonly inTransaction?: boolean
+  readonly open?: unknown
+  /** node:sqlite. */
+  readonly isTransaction?: boolean
+  readonly isOpen?: boolean
+}
+
+/**
+ * The class of a driver: `DatabaseSync` of `node:sqlite` or `@photostructure/sqlite`, or the default export of
+ * `better-sqlite3` or `libsql`.
+ *
+ * @example
+ * ```ts
+ * import { DatabaseSync as Database } from '@photostructure/sqlite'
+ * const store = sqliteStore({ path: 'leases.db', Database })
+ * ```
+ */
+export type SqliteDatabaseClass = new (path: string) => SqliteDatabase
+
+const EXPECTED =
+  'must be the class of a synchronous SQLite driver: DatabaseSync of node:sqlite or @photostructure/sqlite, or the default export of better-sqlite3 or libsql'
+
+/** The class of a driver: the one given, or that of Node itself. */
+export function databaseClass(given: unknown): SqliteDatabaseClass {
+  const Database = given === undefined ? ownDriver() : given
+  const prototype: unknown = typeof Database === 'function' ? Database.prototype : undefined
+  if (hasMethod(prototype, 'prepare') && hasMethod(prototype, 'exec') && hasMethod(prototype, 'close')) {
+    return Database as SqliteDatabaseClass
+  }
+  throw new InvalidArgumentError('Database', Database, EXPECTED)
+}
+
+/** The driver of Node 22.13 and newer. */
+function ownDriver(): unknown {
+  const sqlite = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
+  if (sqlite?.DatabaseSync !== undefined) return sqlite.DatabaseSync
+  throw new InvalidArgumentError(
+    'Database',
+    undefined,
+    'is needed, since this version of Node has no SQLite of its own (22.13 has): install @photostructure/sqlite, and give its DatabaseSync',
+  )
+}
+
+/** Refuses asynchronous drivers, which have the same method names. */
+export function checkSynchronous(db: SqliteDatabase, Database: unknown): void {
+  const statement: unknown = db.prepare('SELECT 1 AS one')
+  if (hasMethod(statement, 'run') && hasMethod(statement, 'all')) {
+    const row = (statement as SqliteStatement).get()
+    if (typeof row === 'object' && row !== null && 'one' in row) return
+  }
+  throw new InvalidArgumentError('Database', Database, EXPECTED)
+}
+
+const hasMethod = (value: unknown, name: string): boolean =>
+  typeof value === 'object' && value !== null && typeof (value as Record<string, unknown>)[name] === 'function'
+
+/** A row as the list of its columns, in the order of the SELECT. */
+export type Cells = readonly unknown[]
+
+/** A query that returns rows as arrays. */
+export interface Reader {
+  first(...values: SqliteValue[]): Cells | undefined
+  all(...values: SqliteValue[]): Cells[]
+}
+
+/** Prepares a query, in the driver's faster array mode if it has one. */
+export function prepareReader(db: Pick<SqliteDatabase, 'prepare'>, sql: string): Reader {
+  const statement = db.prepare(sql)
+  statement.raw?.(true)
+  statement.setReturnArrays?.(true)
+  const cells = (row: unknown): Cells => (Array.isArray(row) ? row : Object.values(row as object))
+  return {
+    first(...values) {
+      const row = statement.get(...values)
+      return row === undefined || row === null ? undefined : cells(row)
+    },
+    all: (...values) => statement.all(...values).map(cells),
+  }
+}
+
+/** Closes the connection and ignores errors. */
+export function closeQuietly(db: SqliteDatabase): void {
+  try {
+    db.close()
+  } catch {
+    // A connection that cannot be closed is left to the garbage collector.
+  }
+}
+
+/** Undoes an open transaction, if SQLite has not done so already. */
+export function rollbackQuietly(db: Pick<SqliteDatabase, 'exec'>): void {
+  try {
+    db.exec('ROLLBACK')
+  } catch {
+    // After some errors SQLite has ended the transaction by itself.
+  }
+}

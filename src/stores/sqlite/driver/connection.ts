@@ -1,0 +1,238 @@
+// The store's connection to its file. It is reopened when the file has been replaced, and after any error, because a
+// connection with a half-finished statement may never commit again.
+import { statSync } from 'node:fs'
+import type { Clock } from '../../../core/clock.js'
+import type { KeyState, Step } from '../../../protocol/protocol.js'
+import { FastPath, type FastPathTime } from '../leases/fast-path.js'
+import { prepareFile } from '../leases/schema.js'
+import * as sql from '../leases/sql.js'
+import { lockedCheckpoints } from './checkpoint.js'
+import {
+  checkSynchronous,
+  closeQuietly,
+  prepareReader,
+  type Reader,
+  rollbackQuietly,
+  type SqliteDatabase,
+  type SqliteDatabaseClass,
+  type SqliteStatement,
+  type SqliteValue,
+} from './client.js'
+import { isOutOfRange } from './failure.js'
+import { sqliteCanLoseWrites, versionOf } from './version.js'
+
+export interface FileOptions {
+  readonly path: string
+  readonly Database: SqliteDatabaseClass
+  readonly synchronous: 'normal' | 'full'
+  readonly clock: Clock
+}
+
+/** How often to check whether the file was deleted or replaced. Other processes cannot see leases in a deleted file. */
+const REPLACED_CHECK_MS = 250
+
+/** Opens the connection on demand, and again after it was discarded. */
+export class Connections {
+  readonly #options: FileOptions
+  #current: Connection | undefined
+  #checkedMonoMs = 0
+
+  constructor(options: FileOptions) {
+    this.#options = options
+  }
+
+  /** Returns the connection. Throws the driver's error, such as BUSY, if it cannot be opened. */
+  get(): Connection {
+    const nowMonoMs = this.#options.clock.monoMs()
+    if (this.#current !== undefined && nowMonoMs - this.#checkedMonoMs >= REPLACED_CHECK_MS) {
+      this.#checkedMonoMs = nowMonoMs
+      if (this.#current.isReplaced()) this.discard()
+      else this.#current.checkpoint()
+    }
+    if (this.#current === undefined) {
+      this.#current = new Connection(this.#options)
+      this.#checkedMonoMs = nowMonoMs
+    }
+    return this.#current
+  }
+
+  /** Reads through the connection, and discards the connection if that fails. */
+  use<Value>(read: (connection: Connection) => Value): Value {
+    try {
+      return read(this.get())
+    } catch (error) {
+      this.discard()
+      throw error
+    }
+  }
+
+  /** Closes the connection; the next `get` opens another. */
+  discard(): void {
+    this.#current?.close()
+    this.#current = undefined
+  }
+}
+
+/** An open connection with its statements. */
+export class Connection {
+  readonly #path: string
+  readonly #clock: Clock
+  readonly #db: SqliteDatabase
+  readonly #inode: string
+  readonly #commit: SqliteStatement
+  readonly #load: Reader
+  readonly #save: SqliteStatement
+  readonly #dataVersion: Reader
+  /** Makes a checkpoint if one is due, where SQLite must not do so by itself. */
+  readonly checkpoint: () => void
+  readonly fastPath: FastPath
+  /** Prepared statements by their SQL. The store has a fixed set of them. */
+  readonly #readers = new Map<string, Reader>()
+  readonly #writers = new Map<string, SqliteStatement>()
+  readonly #tables = new Set<string>()
+  #inTransaction = false
+  #offsetMs: number // as last read; another process may have raised it since
+
+  constructor({ path, Database, synchronous, clock }: FileOptions) {
+    this.#path = path
+    this.#clock = clock
+    this.#db = new Database(path)
+    try {
+      this.#db.exec('PRAGMA busy_timeout = 0') // first of all: SQLite's own waiting blocks the event loop
+      checkSynchronous(this.#db, Database)
+      prepareFile(this.#db, path, synchronous)
+      this.checkpoint = sqliteCanLoseWrites(versionOf(this.#db))
+        ? lockedCheckpoints(this.#db, path, Database)
+        : () => {}
+      this.checkpoint()
+      this.#commit = this.#db.prepare('COMMIT')
+      this.#load = prepareReader(this.#db, sql.LOAD)
+      this.#save = this.#db.prepare(sql.SAVE)
+      this.#dataVersion = prepareReader(this.#db, sql.DATA_VERSION)
+      this.fastPath = new FastPath(this.#db)
+      this.#offsetMs = this.#readOffsetMs()
+      this.#inode = inodeOf(path)
+    } catch (error) {
+      closeQuietly(this.#db)
+      throw error
+    }
+  }
+
+  /**
+   * Takes the write lock, or throws BUSY at once. This is not a prepared statement, because libsql leaves one
+   * unfinished after BUSY. Later writes outside a transaction would then succeed but never be committed. For the same
+   * reason the connection must be discarded after BUSY from any other statement.
+   */
+  begin(): void {
+    this.#db.exec('BEGIN IMMEDIATE')
+    this.#inTransaction = true
+  }
+
+  commit(): void {
+    this.#commit.run()
+    this.#inTransaction = false
+  }
+
+  /**
+   * Applies one operation to one key, inside a transaction. The clock is read under the write lock, so the operations
+   * on a key have rising times (G1, G4).
+   *
+   * If the machine's clock was set back, the file's offset is raised for all processes, and time continues from the
+   * key's last write. A lease that was taken over stays lost, and a held lease expires at most one ttl late.
+   */
+  step<Answer>(key: string, run: (state: KeyState, nowMs: number) => Step<Answer>): Step<Answer> {
+    const { state, atMs, offsetMs } = this.#read(key)
+    let nowMs = this.#wallMs() + offsetMs
+    this.#offsetMs = offsetMs
+    if (nowMs < atMs) {
+      this.write(sql.RAISE_OFFSET, offsetMs + atMs - nowMs)
+      nowMs = atMs
+    }
+    const next = run(state, nowMs)
+    if (next.state !== state) this.#save.run(...sql.encode(key, next.state, nowMs))
+    return next
+  }
+
+  /** Reads the state of a key without the write lock. */
+  load(key: string): { state: KeyState; nowMs: number } {
+    const { state, atMs, offsetMs } = this.#read(key)
+    return { state, nowMs: Math.max(this.#wallMs() + offsetMs, atMs) }
+  }
+
+  #read(key: string): sql.Loaded {
+    let cells: readonly unknown[] | undefined
+    try {
+      cells = this.#load.first(key)
+    } catch (error) {
+      if (isOutOfRange(error)) throw sql.unsafeInteger(error)
+      throw error
+    }
+    if (cells === undefined) throw new Error('the table holdfast_file is empty')
+    return sql.decode(cells)
+  }
+
+  #wallMs(): number {
+    return Math.floor(this.#clock.wallMs())
+  }
+
+  /** The file's time now. */
+  nowMs(): number {
+    return this.#wallMs() + this.#readOffsetMs()
+  }
+
+  #readOffsetMs(): number {
+    return this.read(sql.OFFSET)[0]?.[0] as number
+  }
+
+  /** The file's time by the cached offset. The statements of the fast path check that the offset is still current. */
+  fastPathTime(): FastPathTime {
+    return { nowMs: this.#wallMs() + this.#offsetMs, offsetMs: this.#offsetMs }
+  }
+
+  /** Changes whenever another connection has committed. */
+  dataVersion(): unknown {
+    return this.#dataVersion.first()?.[0]
+  }
+
+  read(text: string, ...values: SqliteValue[]): (readonly unknown[])[] {
+    let reader = this.#readers.get(text)
+    if (reader === undefined) {
+      reader = prepareReader(this.#db, text)
+      this.#readers.set(text, reader)
+    }
+    return reader.all(...values)
+  }
+
+  /** Returns the number of changed rows. */
+  write(text: string, ...values: SqliteValue[]): number {
+    let statement = this.#writers.get(text)
+    if (statement === undefined) {
+      statement = this.#db.prepare(text)
+      this.#writers.set(text, statement)
+    }
+    return Number(statement.run(...values).changes)
+  }
+
+  /** Runs a CREATE TABLE IF NOT EXISTS, once for each connection. */
+  ensureTable(text: string): void {
+    if (this.#tables.has(text)) return
+    this.#db.exec(text)
+    this.#tables.add(text)
+  }
+
+  /** Whether the path leads to another file by now, or to none. */
+  isReplaced(): boolean {
+    return inodeOf(this.#path) !== this.#inode
+  }
+
+  /** Rolls back and closes. Without the rollback, libsql would keep the write lock after closing. */
+  close(): void {
+    if (this.#inTransaction) rollbackQuietly(this.#db)
+    closeQuietly(this.#db)
+  }
+}
+
+function inodeOf(path: string): string {
+  const stat = statSync(path, { throwIfNoEntry: false })
+  return stat === undefined ? 'none' : `${stat.dev}:${stat.ino}`
+}

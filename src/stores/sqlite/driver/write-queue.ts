@@ -1,0 +1,366 @@
+// Queues the writes of this process for SQLite's write lock. SQLite's own busy handler blocks the event loop and is
+// unfair: of four processes, one got 27,172 transactions while another got one.
+//
+// Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
+// 2 ms. It never backs off, because the process that polls more slowly would starve. A process that writes continuously
+// pauses from time to time once it has noticed other writers.
+import type { Clock, Timer } from '../../../core/clock.js'
+import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
+import type { Random } from '../../../core/random.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import type { Connection, Connections } from './connection.js'
+import { failure, isBusy, outcomeOf } from './failure.js'
+
+/** How long a call without a timeout waits for the lock. */
+export const LOCK_WAIT_MS = 5_000
+
+/** A transaction that has been open for this time is committed, even if more jobs are queued. */
+const TRANSACTION_MS = 2
+
+/** After writing for this time, the process yields to the event loop and to other processes. */
+const BURST_MS = 5
+
+/** The pause for other processes, long enough for one of their retries. */
+const GAP_MS = 2
+
+/** The range of the delay before a retry, when another process has the lock. */
+const RETRY_MS_MIN = 1
+const RETRY_MS_MAX = 2
+
+/** The lock counts as contended for this time after another process was last seen writing. */
+const CONTENDED_MS = 100
+
+/** A burst ends after this time without a write. */
+const PAUSE_MS = 1
+
+/** One write operation. */
+export interface Work<Value> {
+  /** Runs inside a transaction, and again after a rollback. It may throw a HoldfastError only before it writes. */
+  run(connection: Connection): Value
+  /** Tries the operation as one statement. Returns undefined, with nothing changed, if `run` is needed. */
+  fastPath?(connection: Connection): Value | undefined
+}
+
+/** A queued operation and its caller. */
+interface Job {
+  run(connection: Connection): void
+  /** Returns whether the fast path has completed the job. */
+  fastPath(connection: Connection): boolean
+  /** After the commit. */
+  done(): void
+  fail(error: HoldfastError): void
+  readonly queuedMonoMs: number
+  readonly deadlineMonoMs: number
+  readonly call: CallOptions | undefined
+}
+
+/**
+ * The queue of one process for the write lock.
+ *
+ * idle -> a write is queued   -> the microtasks of this turn -> transaction -> idle
+ *                                       |                            |
+ *                                       +-- lock taken: 1 to 2 ms ---+
+ *                                       +-- written for 5 ms: a turn of the event loop, and a gap when others want it
+ */
+export class WriteQueue {
+  readonly #connections: Connections
+  readonly #path: string
+  readonly #clock: Clock
+  readonly #random: Random
+
+  #jobs: Job[] = []
+  #scheduled: 'no' | 'soon' | 'after this turn of the loop' = 'no' // when `#flush` will be called
+  #timer: Timer | undefined
+  #closed = false
+  #singly = 0 // the number of jobs to run in separate transactions, after their shared one failed
+  #busy: unknown // the BUSY error of the last attempt, if it had one
+
+  #loopTurnMonoMs: number | undefined // when this process first wrote in this turn of the event loop
+  #burstMonoMs = 0 // when the current burst of writes began
+  #wroteMonoMs = 0
+  #contendedUntilMonoMs = 0
+  #version: unknown
+
+  constructor(options: { connections: Connections; path: string; clock: Clock; random: Random }) {
+    this.#connections = options.connections
+    this.#path = options.path
+    this.#clock = options.clock
+    this.#random = options.random
+  }
+
+  /**
+   * Runs the work in a write transaction, and resolves after the commit. Rejects with StoreError. The outcome is
+   * `unknown` if the commit failed, and `none` after a timeout, an abort or a rollback.
+   */
+  write<Value>(work: Work<Value>, call?: CallOptions): Promise<Value> {
+    return new Promise((resolve, reject) => {
+      const queuedMonoMs = this.#clock.monoMs()
+      let value: Value
+      this.#submit({
+        run(connection) {
+          value = work.fastPath?.(connection) ?? work.run(connection)
+        },
+        fastPath(connection) {
+          const fastPath = work.fastPath?.(connection)
+          if (fastPath !== undefined) value = fastPath
+          return fastPath !== undefined
+        },
+        done: () => resolve(value),
+        fail: reject,
+        queuedMonoMs,
+        deadlineMonoMs: queuedMonoMs + (call?.timeoutMs ?? LOCK_WAIT_MS),
+        call,
+      })
+    })
+  }
+
+  /** Reads without the write lock. A read has to wait only while the file is being opened, closed or recovered. */
+  async read<Value>(query: (connection: Connection) => Value, call?: CallOptions): Promise<Value> {
+    const deadlineMonoMs = this.#clock.monoMs() + (call?.timeoutMs ?? LOCK_WAIT_MS)
+    while (true) {
+      if (this.#closed) throw closed(this.#path)
+      try {
+        return query(this.#connections.get())
+      } catch (error) {
+        if (error instanceof HoldfastError) throw error
+        this.#connections.discard()
+        if (!isBusy(error) || this.#clock.monoMs() >= deadlineMonoMs) throw failure(error, this.#path, 'none')
+      }
+      await new Promise<void>((resolve) => this.#clock.setTimer(this.#retryMs(), resolve))
+      if (call?.signal?.aborted) throw aborted(call.signal)
+    }
+  }
+
+  /** Rejects all queued and future calls. */
+  close(): void {
+    this.#closed = true
+    this.#timer?.cancel()
+    const jobs = this.#jobs
+    this.#jobs = []
+    for (const job of jobs) job.fail(closed(this.#path))
+  }
+
+  #submit(job: Job): void {
+    if (this.#closed) {
+      job.fail(closed(this.#path))
+      return
+    }
+    this.#jobs.push(job)
+    if (this.#scheduled !== 'no') return
+    this.#scheduled = 'soon'
+    queueMicrotask(this.#flush) // deferred, so that jobs of the same tick share a transaction
+  }
+
+  readonly #flush = (): void => {
+    this.#scheduled = 'no'
+    const nowMonoMs = this.#clock.monoMs()
+    this.#rejectOverdue(nowMonoMs)
+    if (this.#jobs.length === 0) return
+    const connection = this.#connection(nowMonoMs)
+    if (connection === undefined) return
+    const [first, second] = this.#jobs
+    // Under contention BUSY is likely, and only `begin` can fail with BUSY without spoiling the connection.
+    const alone = second === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? first : undefined
+    if (alone === undefined || !this.#fastPath(connection, alone, nowMonoMs)) {
+      if (!this.#begin(connection, nowMonoMs)) return
+      const jobs = this.#jobs
+      this.#jobs = []
+      const left = this.#transaction(connection, jobs, nowMonoMs)
+      if (left.length > 0) this.#jobs = [...left, ...this.#jobs]
+    }
+    this.#wroteMonoMs = this.#clock.monoMs()
+    if (this.#jobs.length > 0 && this.#scheduled === 'no') this.#afterLoopTurn()
+    else this.#noticeLoopTurn(nowMonoMs)
+  }
+
+  /** Rejects the jobs that have timed out or were aborted. They have written nothing. */
+  #rejectOverdue(nowMonoMs: number): void {
+    const gone = (job: Job) => nowMonoMs >= job.deadlineMonoMs || this.#isAborted(job)
+    if (!this.#jobs.some(gone)) return
+    const jobs = this.#jobs
+    this.#jobs = jobs.filter((job) => !gone(job))
+    for (const job of jobs.filter(gone)) {
+      if (this.#isAborted(job)) job.fail(aborted(job.call?.signal))
+      else job.fail(timedOut(this.#path, nowMonoMs - job.queuedMonoMs, this.#busy))
+    }
+  }
+
+  /**
+   * Whether the call was aborted. The client creates a call's signal lazily in a getter, which costs more than a write
+   * on the fast path. Such a signal cannot be aborted at first, so it is read only after the job had to wait.
+   */
+  #isAborted({ call }: Job): boolean {
+    if (call === undefined || (this.#busy === undefined && !Object.hasOwn(call, 'signal'))) return false
+    return call.signal?.aborted === true
+  }
+
+  /** Returns the connection. Returns undefined if it cannot be opened, or if a pause is due and has been scheduled. */
+  #connection(nowMonoMs: number): Connection | undefined {
+    if (this.#loopTurnMonoMs !== undefined && nowMonoMs - this.#loopTurnMonoMs >= BURST_MS) {
+      this.#afterLoopTurn()
+      return undefined
+    }
+    try {
+      const connection = this.#connections.get()
+      if (!this.#owesGap(connection, nowMonoMs)) return connection
+      this.#afterMs(GAP_MS)
+    } catch (error) {
+      this.#refused(error, nowMonoMs, 'none')
+    }
+    return undefined
+  }
+
+  /** Takes the write lock. If another process has it, schedules a retry and returns false. */
+  #begin(connection: Connection, nowMonoMs: number): boolean {
+    try {
+      connection.begin()
+      this.#busy = undefined
+      return true
+    } catch (error) {
+      if (isBusy(error)) this.#lockTaken(error, nowMonoMs)
+      else this.#refused(error, nowMonoMs, 'none')
+      return false
+    }
+  }
+
+  /** Tries a single job on the fast path. Returns false if the job needs a transaction. */
+  #fastPath(connection: Connection, job: Job, nowMonoMs: number): boolean {
+    try {
+      if (!job.fastPath(connection)) return false
+    } catch (error) {
+      this.#refused(error, nowMonoMs, outcomeOf(error))
+      return true
+    }
+    this.#busy = undefined
+    this.#jobs = []
+    job.done()
+    return true
+  }
+
+  #refused(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
+    this.#connections.discard()
+    if (isBusy(error)) {
+      this.#lockTaken(error, nowMonoMs)
+      return
+    }
+    const jobs = this.#jobs
+    this.#jobs = []
+    for (const job of jobs) job.fail(failure(error, this.#path, outcome))
+  }
+
+  /** Whether to pause for other processes after a long burst. It queries the file only once for each burst. */
+  #owesGap(connection: Connection, nowMonoMs: number): boolean {
+    if (nowMonoMs - this.#wroteMonoMs >= PAUSE_MS) {
+      this.#burstMonoMs = nowMonoMs
+      return false
+    }
+    if (nowMonoMs - this.#burstMonoMs < BURST_MS) return false
+    this.#burstMonoMs = nowMonoMs
+    const version = connection.dataVersion()
+    if (this.#version !== undefined && version !== this.#version) this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
+    this.#version = version
+    return nowMonoMs < this.#contendedUntilMonoMs
+  }
+
+  #lockTaken(error: unknown, nowMonoMs: number): void {
+    this.#busy = error
+    this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
+    this.#afterMs(this.#retryMs())
+  }
+
+  /** Runs jobs in the open transaction and commits. Returns the jobs that still have to run. */
+  #transaction(connection: Connection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
+    const ran: Job[] = []
+    let next = 0
+    try {
+      for (const job of jobs) {
+        next++
+        try {
+          job.run(connection)
+          ran.push(job)
+        } catch (error) {
+          if (!(error instanceof HoldfastError)) {
+            ran.push(job)
+            throw error
+          }
+          job.fail(error) // this job wrote nothing, so the others can still commit
+        }
+        if (this.#singly > 0 || this.#clock.monoMs() - startMonoMs >= TRANSACTION_MS) break
+      }
+    } catch (error) {
+      return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
+    }
+    try {
+      connection.commit()
+    } catch (error) {
+      if (isBusy(error)) return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
+      this.#connections.discard()
+      for (const job of ran) job.fail(failure(error, this.#path, 'unknown'))
+      return jobs.slice(next)
+    }
+    if (this.#singly > 0) this.#singly--
+    for (const job of ran) job.done()
+    return next < jobs.length ? jobs.slice(next) : EMPTY
+  }
+
+  /** Returns the jobs to repeat after a rollback. They run separately, so that a bad job cannot fail the others. */
+  #rolledBack(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
+    this.#connections.discard()
+    if (isBusy(error)) {
+      this.#lockTaken(error, nowMonoMs)
+      return jobs
+    }
+    if (jobs.length > 1) {
+      this.#singly = jobs.length
+      return jobs
+    }
+    if (this.#singly > 0) this.#singly--
+    for (const job of jobs) job.fail(failure(error, this.#path, 'none'))
+    return EMPTY
+  }
+
+  #retryMs(): number {
+    return RETRY_MS_MIN + (RETRY_MS_MAX - RETRY_MS_MIN) * this.#random.unit()
+  }
+
+  #afterMs(delayMs: number): void {
+    this.#scheduled = 'soon'
+    this.#timer = this.#clock.setTimer(delayMs, this.#flush)
+  }
+
+  /** Continues after timers and I/O have run. A chain of awaited writes would otherwise starve them. */
+  #afterLoopTurn(): void {
+    this.#scheduled = 'after this turn of the loop'
+    this.#noticeLoopTurn(this.#clock.monoMs())
+  }
+
+  #noticeLoopTurn(nowMonoMs: number): void {
+    if (this.#loopTurnMonoMs !== undefined) return
+    this.#loopTurnMonoMs = nowMonoMs
+    setImmediate(this.#loopTurned)
+  }
+
+  readonly #loopTurned = (): void => {
+    this.#loopTurnMonoMs = undefined
+    if (this.#scheduled === 'after this turn of the loop') this.#flush()
+  }
+}
+
+const EMPTY: readonly Job[] = []
+
+const closed = (path: string) =>
+  new StoreError(`the store of ${path} is closed`, { outcome: 'none', cause: new ClosedError('this store is closed') })
+
+const aborted = (signal: AbortSignal | undefined) =>
+  new StoreError('given up by its caller before it was sent', { outcome: 'none', cause: signal?.reason })
+
+function timedOut(path: string, waitedMs: number, busy: unknown): StoreError {
+  const why =
+    busy === undefined
+      ? 'this process was busy with other work'
+      : 'another process holds its write lock: look for a transaction that stays open'
+  return new StoreError(`${path} could not be written for ${Math.round(waitedMs)} ms: ${why}`, {
+    outcome: 'none',
+    cause: busy,
+  })
+}

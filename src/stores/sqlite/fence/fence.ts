@@ -1,0 +1,240 @@
+// A fence for the application's own SQLite database. The check runs in the transaction of the writes, so both are one
+// atomic step (G7). It is synchronous like the drivers, whose transactions would commit at the first `await`.
+
+import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
+import { checkOptions } from '../../../core/options.js'
+import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
+import type { Grant } from '../../../protocol/contract.js'
+import { identifier, inTransaction, type SqliteTransactionDatabase } from '../driver/application.js'
+import { rollbackQuietly, type SqliteStatement } from '../driver/client.js'
+import { warnOfLostWrites } from '../driver/version.js'
+
+/** The application's connection, of any supported driver. */
+export type SqliteFenceDatabase = SqliteTransactionDatabase
+
+/** The options of `sqliteFence`. */
+export interface SqliteFenceOptions {
+  /** The table for the highest admitted tokens. Default `holdfast_fence`. */
+  readonly table?: string
+}
+
+/** A statement for a query builder, or any code that runs its SQL itself. */
+export interface SqliteFenceStatement {
+  readonly sql: string
+  readonly params: readonly (string | number)[]
+}
+
+/** The fence as a column of the user's own table. */
+export interface SqliteFencePredicate {
+  /** For the SET of an UPDATE: `"fence" = ?`. */
+  readonly set: string
+  /**
+   * For its WHERE: `("fence" IS NULL OR CAST("fence" AS INTEGER) <= ?)`, a comparison of numbers even in a column of
+   * text.
+   */
+  readonly where: string
+  /** The token, to be bound in both places. */
+  readonly value: number
+  /**
+   * Interprets the result of the UPDATE. `changes` is its number of changed rows. `read` returns the row's fence
+   * column, or undefined if the row is missing. Throws StaleTokenError if the row has a higher token (G7). `not
+   * matched` means that another condition of the WHERE clause was false.
+   */
+  verify(
+    changes: number | bigint,
+    read: () => number | bigint | null | undefined,
+  ): 'written' | 'no such row' | 'not matched'
+}
+
+/** A fence in an application's SQLite database. */
+export interface SqliteFence {
+  /** The SQL that creates the fence's table if it is missing. */
+  readonly schema: string
+  /** Creates the fence's table. `admit` does so too, at its first use. */
+  install(db: SqliteFenceDatabase): void
+  /**
+   * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and throws
+   * StaleTokenError when a later holder has written, and the error of `work` when that fails. `work` must not return a
+   * promise, since the transaction would end before it. Creates the fence's table if it is missing. Give several grants
+   * as a list.
+   */
+  transaction<Database extends SqliteFenceDatabase, Result = undefined>(
+    db: Database,
+    grant: Grant | readonly Grant[],
+    work?: (db: Database) => Result,
+  ): Result
+  /**
+   * Admits the grant's writes for the rest of this transaction. Throws StaleTokenError if a higher token, or the same
+   * token of another claim, was admitted before (G7); roll the transaction back then. Throws InvalidArgumentError
+   * outside a transaction, and for an invalid grant. Give several grants as a list.
+   */
+  admit(db: SqliteFenceDatabase, grant: Grant | readonly Grant[], options?: AdmitOptions): void
+  /** The same check as a statement: run it in the transaction of the writes, and give its rows to `verify`. */
+  statement(grant: Grant, options?: AdmitOptions): SqliteFenceStatement
+  /** Checks the rows of `statement`, and throws StaleTokenError if the grant was refused (G7). */
+  verify(rows: readonly unknown[]): void
+  /**
+   * The check as parts of an UPDATE of your own row, which keeps the token in a column. The claim is not stored, so two
+   * claims with the same token are both admitted.
+   */
+  predicate(grant: Grant, options?: { readonly column?: string }): SqliteFencePredicate
+  /** The SQL of a trigger that refuses every UPDATE of `table` that lowers its fence column. */
+  trigger(options: { readonly table: string; readonly column?: string }): string
+}
+
+/**
+ * A fence for the database that the application writes.
+ *
+ * @example
+ * ```ts
+ * const fence = sqliteFence()
+ * await leases.hold('reports/daily', ({ grant }) => {
+ *   // Rolled back with StaleTokenError if a later holder has written.
+ *   fence.transaction(db, grant, () => db.exec("UPDATE reports SET body = 'all is well' WHERE id = 'daily'"))
+ * })
+ * ```
+ */
+export function sqliteFence(options: SqliteFenceOptions = {}): SqliteFence {
+  checkOptions(options, ['table'])
+  const { table = 'holdfast_fence' } = options
+  const name = identifier('table', table)
+  const schema = `CREATE TABLE IF NOT EXISTS ${name} (
+  resource TEXT NOT NULL COLLATE BINARY PRIMARY KEY,
+  token INTEGER NOT NULL,
+  claim TEXT NOT NULL
+) WITHOUT ROWID, STRICT`
+
+  // (resource, token, claim): changes a row if the grant is admitted.
+  const admitText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?)
+ON CONFLICT (resource) DO UPDATE SET token = excluded.token, claim = excluded.claim
+WHERE excluded.token > token OR (excluded.token = token AND excluded.claim = claim)`
+
+  // (resource, token, claim, token, token, claim) → resource, admitted, asked, ok: a row in any case.
+  const statementText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?)
+ON CONFLICT (resource) DO UPDATE SET token = max(token, excluded.token),
+  claim = CASE WHEN excluded.token > token THEN excluded.claim ELSE claim END
+RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok`
+
+  const statements = new WeakMap<SqliteFenceDatabase, SqliteStatement>()
+
+  function prepared(db: SqliteFenceDatabase): SqliteStatement {
+    const known = statements.get(db)
+    if (known !== undefined) return known
+    const statement = db.prepare(admitText)
+    statements.set(db, statement)
+    return statement
+  }
+
+  /** The table is made at the first use, and again when the transaction that made it was rolled back. */
+  function raise(db: SqliteFenceDatabase, resource: string, { token, claim }: Grant): boolean {
+    try {
+      return Number(prepared(db).run(resource, token, claim).changes) > 0
+    } catch (error) {
+      if (!(error instanceof Error) || !error.message.includes('no such table')) throw error
+      db.exec(schema)
+      return Number(prepared(db).run(resource, token, claim).changes) > 0
+    }
+  }
+
+  function admit(db: SqliteFenceDatabase, grant: Grant, options?: AdmitOptions): void {
+    const resource = resourceOf(grant, options)
+    if (!inTransaction(db)) {
+      throw new InvalidArgumentError(
+        'db',
+        db,
+        'must be inside a transaction, so that the check and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)',
+      )
+    }
+    warnOfLostWrites(db)
+    if (raise(db, resource, grant)) return
+    const row = db.prepare(`SELECT token FROM ${name} WHERE resource = ?`).get(resource) as
+      | { token: number }
+      | undefined
+    throw new StaleTokenError(resource, grant.token, row === undefined ? undefined : Number(row.token))
+  }
+
+  return {
+    schema,
+
+    install(db) {
+      db.exec(schema)
+    },
+
+    admit(db, grant, options) {
+      for (const one of inKeyOrder(grant, options)) admit(db, one, options)
+    },
+
+    transaction<Database extends SqliteFenceDatabase, Result>(
+      db: Database,
+      grant: Grant | readonly Grant[],
+      work?: (db: Database) => Result,
+    ) {
+      const grants = inKeyOrder(grant)
+      db.exec('BEGIN IMMEDIATE')
+      try {
+        for (const one of grants) admit(db, one)
+        const result = work?.(db) as Result
+        if (typeof (result as PromiseLike<unknown> | undefined)?.then === 'function') {
+          throw new InvalidArgumentError('work', work, 'must not return a promise: the transaction would end before it')
+        }
+        db.exec('COMMIT')
+        return result
+      } catch (error) {
+        rollbackQuietly(db)
+        throw error
+      }
+    },
+
+    statement(grant, options) {
+      checkGrant(grant)
+      const { token, claim } = grant
+      return { sql: statementText, params: [resourceOf(grant, options), token, claim, token, token, claim] }
+    },
+
+    verify(rows) {
+      const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as unknown) : undefined
+      if (typeof row !== 'object' || row === null) {
+        throw new InvalidArgumentError('rows', rows, 'must be the one row that fence.statement returned')
+      }
+      const [resource, admitted, asked, ok] = Array.isArray(row)
+        ? row
+        : ['resource', 'admitted', 'asked', 'ok'].map((column) => (row as Record<string, unknown>)[column])
+      if (typeof resource !== 'string' || ok === undefined) {
+        throw new InvalidArgumentError('rows', rows, 'must be the one row that fence.statement returned')
+      }
+      if (Number(ok) !== 1) throw new StaleTokenError(resource, Number(asked), Number(admitted))
+    },
+
+    predicate(grant, predicateOptions = {}) {
+      checkOptions(predicateOptions, ['column'])
+      const { column = 'fence' } = predicateOptions
+      checkGrant(grant)
+      const quoted = identifier('column', column)
+      const { key, token } = grant
+      return {
+        set: `${quoted} = ?`,
+        where: `(${quoted} IS NULL OR CAST(${quoted} AS INTEGER) <= ?)`,
+        value: token,
+        verify(changes, read) {
+          if (Number(changes) > 0) return 'written'
+          const seen = read()
+          if (seen === undefined) return 'no such row'
+          if (seen !== null && seen > token) throw new StaleTokenError(key, token, Number(seen))
+          return 'not matched'
+        },
+      }
+    },
+
+    trigger(triggerOptions) {
+      checkOptions(triggerOptions, ['table', 'column'])
+      const { table: guarded, column = 'fence' } = triggerOptions
+      const [on, fence] = [identifier('table', guarded), identifier('column', column)]
+      const triggerName = identifier('table', `holdfast_fence_of_${guarded}`)
+      return `CREATE TRIGGER IF NOT EXISTS ${triggerName} BEFORE UPDATE ON ${on}
+WHEN OLD.${fence} IS NOT NULL AND (NEW.${fence} IS NULL OR CAST(NEW.${fence} AS INTEGER) < CAST(OLD.${fence} AS INTEGER))
+BEGIN
+  SELECT RAISE(ABORT, 'stale token: this row has been written under a bigger one');
+END`
+    },
+  }
+}

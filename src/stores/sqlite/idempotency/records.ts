@@ -1,0 +1,189 @@
+// Idempotency records in an SQLite file, decided by idempotency/protocol.ts under SQLite's write lock. Beginning a new
+// key and finishing a run take one statement each.
+
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type { Records, RecordsCapabilities } from '../../../idempotency/contract.js'
+import * as protocol from '../../../idempotency/protocol.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import type { SqliteDatabaseClass } from '../driver/client.js'
+import type { Connection } from '../driver/connection.js'
+import { openFile } from '../driver/opening.js'
+import { microsecondClock } from '../leases/microseconds.js'
+import { RAISE_PRUNED_TOKEN } from '../leases/sql.js'
+import { decodeRecord, END_NUMBER, encodeRecord, recordsSql } from './sql.js'
+
+/** The options of `sqliteRecords`. */
+export interface SqliteRecordsOptions {
+  /**
+   * The file, which is created if it is missing. Its directory must exist. It can be the file of an `sqliteStore`, but
+   * not the application's database.
+   */
+  path: string
+  /** As for `sqliteStore`. */
+  Database?: SqliteDatabaseClass | undefined
+  /** `normal`: a crash of the machine may undo the last records. `full`, the default: each write is synced to disk. */
+  synchronous?: 'normal' | 'full'
+  /** The clocks and timers. Default: this machine's. */
+  clock?: Clock
+}
+
+/** The promises of idempotency records in an SQLite file. */
+export const sqliteRecordsCapabilities: RecordsCapabilities = {
+  clock: 'machine',
+  survives: ['client restart', 'store restart', 'power loss'],
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+const SQL = recordsSql('holdfast_record')
+const PRUNED_TOKEN = 'SELECT pruned_token FROM holdfast_file'
+const EXISTS = "SELECT 1 FROM sqlite_schema WHERE name = 'holdfast_record'"
+
+/** Once in this many runs, up to the same number of old records is deleted. */
+const RUNS_PER_PRUNE = 512
+
+/**
+ * Keeps the records of `once` in an SQLite file, for the processes of one machine. It opens its own connection, and
+ * never blocks the event loop while another process has the write lock. To commit a record together with your own
+ * writes, use `sqliteTransactionRecords`.
+ *
+ * Throws InvalidArgumentError for invalid options, and StoreError if the file cannot be opened.
+ *
+ * @example
+ * ```ts
+ * import { DatabaseSync as Database } from '@photostructure/sqlite'
+ * const records = sqliteRecords({ path: 'records.db', Database })
+ * const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
+ * const receipt = await once(records, options, () => charge(100))
+ * await records.close()
+ * ```
+ */
+export function sqliteRecords(options: SqliteRecordsOptions): Records {
+  checkOptions(options, ['path', 'Database', 'synchronous', 'clock'])
+  const { clock = systemClock, synchronous = 'full' } = options
+  const microseconds = microsecondClock()
+  const { connections, writes } = openFile(options, { synchronous, clock })
+  let runs = 0
+
+  const load = (connection: Connection, key: string) => decodeRecord(connection.read(SQL.load, key)[0])
+
+  /** A token above the key's last one, even if its row was pruned and the clock was set back. */
+  const nextToken = (connection: Connection, nowMs: number) => (previous: number) => {
+    const floor = previous > 0 ? previous : Number(connection.read(PRUNED_TOKEN)[0]?.[0])
+    return Math.max(floor + 1, microseconds(nowMs))
+  }
+
+  function step<Answer>(
+    key: string,
+    run: (
+      record: protocol.RecordState | undefined,
+      nowMs: number,
+      connection: Connection,
+    ) => protocol.RecordStep<Answer>,
+    call?: CallOptions,
+    fastPath?: (connection: Connection, nowMs: number) => Answer | undefined,
+  ): Promise<Answer> {
+    return writes.write(
+      {
+        run(connection) {
+          connection.ensureTable(SQL.table)
+          const before = load(connection, key)
+          const { record, answer } = run(before, connection.nowMs(), connection)
+          if (record !== before && record !== undefined) connection.write(SQL.save, ...encodeRecord(key, record))
+          return answer
+        },
+        ...(fastPath && {
+          fastPath(connection: Connection) {
+            connection.ensureTable(SQL.table)
+            return fastPath(connection, connection.fastPathTime().nowMs)
+          },
+        }),
+      },
+      call,
+    )
+  }
+
+  /** Prunes from time to time. Errors are ignored, since the next pass finds the same records. */
+  function pruneSome(): void {
+    if (++runs % RUNS_PER_PRUNE === 0) writes.write({ run: prunePass }).catch(() => {})
+  }
+
+  return {
+    name: 'sqlite',
+    contract: 1,
+    capabilities: sqliteRecordsCapabilities,
+
+    begin(request, call) {
+      pruneSome()
+      const { key, fingerprint, claim, holder, ttlMs, retentionMs } = request
+      return step(
+        key,
+        (record, nowMs, connection) => protocol.begin(record, request, nowMs, nextToken(connection, nowMs)),
+        call,
+        (connection, nowMs) => {
+          const token = microseconds(nowMs)
+          const runEndsMs = nowMs + ttlMs
+          const inserted = connection.write(
+            SQL.insert,
+            ...[key, fingerprint, claim, holder, token, runEndsMs, runEndsMs + retentionMs, token],
+          )
+          return inserted === 0 ? undefined : { is: 'run', token, attempt: 1, afterUnknown: false }
+        },
+      )
+    },
+
+    extend: ({ key, claim }, ttlMs, retentionMs, call) =>
+      step(key, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs), call),
+
+    finish: ({ key, claim }, end, retentionMs, call) =>
+      step(
+        key,
+        (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs),
+        call,
+        (connection, nowMs) => {
+          if (end.is !== 'returned' && end.is !== 'threw') return undefined
+          const keepMs = nowMs + retentionMs
+          const done = connection.write(SQL.done, keepMs, END_NUMBER[end.is], end.text, key, claim, nowMs)
+          return done === 0 ? undefined : 'recorded'
+        },
+      ),
+
+    withdraw: ({ key, claim }, call) =>
+      step<void>(
+        key,
+        (record, nowMs) => ({ record: protocol.withdraw(record, claim, nowMs), answer: undefined }),
+        call,
+      ),
+
+    inspect: (key, call) =>
+      writes.read((connection) => {
+        if (connection.read(EXISTS).length === 0) return null
+        return protocol.view(key, load(connection, key), connection.nowMs())
+      }, call),
+
+    async prune(call) {
+      let forgotten = 0
+      while (true) {
+        const some = await writes.write({ run: prunePass }, call)
+        if (some === 0) return forgotten
+        forgotten += some
+      }
+    },
+
+    async close() {
+      writes.close()
+      connections.discard()
+    },
+  }
+}
+
+/** Forgets some of the records that are past their retention, within a write transaction. */
+function prunePass(connection: Connection): number {
+  connection.ensureTable(SQL.table)
+  const old = connection.read(SQL.old, connection.nowMs(), RUNS_PER_PRUNE)
+  if (old.length === 0) return 0
+  connection.write(RAISE_PRUNED_TOKEN, Math.max(...old.map(([, token]) => Number(token))))
+  connection.write(SQL.forget, JSON.stringify(old.map(([rowid]) => rowid)))
+  return old.length
+}

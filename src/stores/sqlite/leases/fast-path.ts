@@ -1,0 +1,78 @@
+// Uncontended acquire, renew and release as one statement each, which takes half the time of a transaction that reads,
+// decides and writes. The WHERE clause matches only where the result equals that of protocol/protocol.ts. Otherwise the
+// statement changes nothing, and the store falls back to the protocol. A property test compares the two paths.
+//
+// The clock is read before the statement takes the write lock, and the process can be paused in between. So a statement
+// applies only if the key has not been written since that time. This keeps the writes of a key in time order (G1, G4).
+import type { Granted, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
+import type { SqliteDatabase, SqliteStatement } from '../driver/client.js'
+
+/**
+ * (key, token, claim, holder, ttl, now, expiry, now, offset, token): the key is free, without waiters or withdrawn
+ * claims.
+ */
+const ACQUIRE = `INSERT INTO holdfast_lease
+  SELECT ?, ?, ?, ?, ?, ?, ?, 0, 1, NULL, '', NULL, NULL, 0, ? FROM holdfast_file WHERE offset_ms = ? AND pruned_token < ?
+  ON CONFLICT (key) DO UPDATE SET token = excluded.token, claim = excluded.claim, holder = excluded.holder,
+    ttl_ms = excluded.ttl_ms, granted_ms = excluded.granted_ms, expires_ms = excluded.expires_ms, revoked = 0,
+    changes = changes + 1, meta = NULL, at_ms = excluded.at_ms
+  WHERE token < excluded.token AND expires_ms <= excluded.at_ms AND at_ms <= excluded.at_ms
+    AND last_ended <> excluded.claim AND ended IS NULL AND queue IS NULL`
+
+/** (now + ttl, ttl, now, key, claim, now, now, offset): held by this claim, not revoked. */
+const RENEW = `UPDATE holdfast_lease SET expires_ms = max(expires_ms, ?), ttl_ms = ?, at_ms = ?
+  WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND revoked = 0
+    AND (SELECT offset_ms FROM holdfast_file) = ?`
+
+/** (now, key, claim, now, now, offset): held by this claim, without waiters. */
+const RELEASE = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked = 0, last_ended = claim, at_ms = ?
+  WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND queue IS NULL
+    AND (SELECT offset_ms FROM holdfast_file) = ?`
+
+export interface FastAcquire {
+  readonly key: string
+  readonly claim: string
+  readonly holder: string
+  readonly ttlMs: number
+}
+
+/** The file's time, and the cached offset from which it was computed. */
+export interface FastPathTime {
+  readonly nowMs: number
+  readonly offsetMs: number
+}
+
+const RELEASED: ReleaseOutcome = { is: 'released' }
+
+/** Each method returns undefined, with nothing changed, if the fast path does not apply. */
+export class FastPath {
+  readonly #acquire: SqliteStatement
+  readonly #renew: SqliteStatement
+  readonly #release: SqliteStatement
+
+  constructor(db: SqliteDatabase) {
+    this.#acquire = db.prepare(ACQUIRE)
+    this.#renew = db.prepare(RENEW)
+    this.#release = db.prepare(RELEASE)
+  }
+
+  acquire(
+    { key, claim, holder, ttlMs }: FastAcquire,
+    token: number,
+    { nowMs, offsetMs }: FastPathTime,
+  ): Granted | undefined {
+    const expiresMs = nowMs + ttlMs
+    const { changes } = this.#acquire.run(key, token, claim, holder, ttlMs, nowMs, expiresMs, nowMs, offsetMs, token)
+    return changes === 0 ? undefined : { is: 'granted', token, ttlMs }
+  }
+
+  renew(key: string, claim: string, ttlMs: number, { nowMs, offsetMs }: FastPathTime): RenewOutcome | undefined {
+    const { changes } = this.#renew.run(nowMs + ttlMs, ttlMs, nowMs, key, claim, nowMs, nowMs, offsetMs)
+    return changes === 0 ? undefined : { is: 'renewed', ttlMs }
+  }
+
+  release(key: string, claim: string, { nowMs, offsetMs }: FastPathTime): ReleaseOutcome | undefined {
+    const { changes } = this.#release.run(nowMs, key, claim, nowMs, nowMs, offsetMs)
+    return changes === 0 ? undefined : RELEASED
+  }
+}

@@ -1,0 +1,56 @@
+// Renews many leases in a few short transactions.
+import { HoldfastError } from '../../../core/errors.js'
+import type { CallOptions, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import type { Connection } from '../driver/connection.js'
+import type { WriteQueue } from '../driver/write-queue.js'
+
+/** Keeps a transaction at about 2 ms. */
+const BATCH_SIZE = 200
+
+/** If one of several batches fails, its leases get the outcome `unknown`. If the only batch fails, the call rejects. */
+export async function renewAll(
+  writes: WriteQueue,
+  leases: readonly RenewRequest[],
+  call?: CallOptions,
+): Promise<RenewOutcome[]> {
+  const batches: Promise<RenewOutcome[]>[] = []
+  for (let first = 0; first < leases.length; first += BATCH_SIZE) {
+    const batch = leases.slice(first, first + BATCH_SIZE)
+    const written = writes.write({ run: (connection) => renewBatch(connection, batch) }, call)
+    if (leases.length <= BATCH_SIZE) return await written
+    batches.push(written.catch((cause) => batch.map(() => ({ is: 'unknown', cause }))))
+  }
+  return (await Promise.all(batches)).flat()
+}
+
+/** Groups the renewals that miss the fast path by key, so that a row with many holders is rewritten only once. */
+function renewBatch(connection: Connection, leases: readonly RenewRequest[]): RenewOutcome[] {
+  const outcomes: RenewOutcome[] = []
+  const byKey = new Map<string, Map<number, RenewRequest>>()
+  for (const [i, lease] of leases.entries()) {
+    const { key, claim, ttlMs, last } = lease
+    const renewed =
+      last || byKey.has(key) ? undefined : connection.fastPath.renew(key, claim, ttlMs, connection.fastPathTime())
+    if (renewed !== undefined) outcomes[i] = renewed
+    else byKey.set(key, (byKey.get(key) ?? new Map()).set(i, lease))
+  }
+  for (const [key, group] of byKey) {
+    try {
+      connection.step(key, (before, nowMs) => {
+        let state = before
+        for (const [i, { claim, ttlMs, last = false }] of group) {
+          const step = protocol.renew(state, { claim, ttlMs, last }, nowMs)
+          outcomes[i] = step.answer
+          state = step.state
+        }
+        return { state, answer: undefined }
+      })
+    } catch (cause) {
+      // An unreadable row fails only the renewals of its own key.
+      if (!(cause instanceof HoldfastError)) throw cause
+      for (const i of group.keys()) outcomes[i] = { is: 'unknown', cause }
+    }
+  }
+  return outcomes
+}

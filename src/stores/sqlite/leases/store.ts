@@ -1,0 +1,241 @@
+// Leases in an SQLite file that the processes of a machine share. Each operation reads the key's row, applies a
+// function of protocol/protocol.ts and writes the row back. It holds SQLite's write lock meanwhile, which makes it atomic.
+import { stat } from 'node:fs/promises'
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import type {
+  AcquireRequest,
+  CallOptions,
+  Granted,
+  LeaseRecord,
+  LeaseStore,
+  ListOptions,
+  Refused,
+  ReleaseOutcome,
+  StoreCapabilities,
+} from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { DAY_MS, duration } from '../../shared/common.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import type { SqliteDatabaseClass } from '../driver/client.js'
+import type { Connection } from '../driver/connection.js'
+import { openFile } from '../driver/opening.js'
+import type { Work } from '../driver/write-queue.js'
+import { microsecondClock } from './microseconds.js'
+import { pruningOf } from './prune.js'
+import { renewAll } from './renew.js'
+import { SHARED_CLAIM } from './shared-holders.js'
+import * as sql from './sql.js'
+import { watchesOf } from './watch.js'
+
+/** The options of `sqliteStore`. */
+export interface SqliteStoreOptions {
+  /** The file, which is created if it is missing. Its directory must exist. It cannot be the application's database. */
+  path: string
+  /**
+   * The class of a driver: `DatabaseSync` of node:sqlite or @photostructure/sqlite, the default export of
+   * better-sqlite3 or libsql. Default: that of node:sqlite, which Node 22.13 and newer have.
+   */
+  Database?: SqliteDatabaseClass | undefined
+  /**
+   * `normal`: a crash of the machine may undo the last grants, but it ends their holders too. `full`: each write is
+   * synced to disk before the call returns. Default `normal`.
+   */
+  synchronous?: 'normal' | 'full'
+  /** The clocks and timers. Default: this machine's. */
+  clock?: Clock
+  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
+  retentionMs?: number
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  endedRetentionMs?: number
+}
+
+/** A store in an SQLite file. */
+export interface SqliteStore extends LeaseStore {
+  /** The file, as an absolute path. */
+  readonly path: string
+  /**
+   * Forgets free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
+   * number. Their tokens keep rising (G2).
+   */
+  prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
+  /** Identifies the file by its inode, so that a quorum notices two paths to the same file. */
+  serverId(): Promise<string>
+  /** Yields when the key may be free for this claim. The store polls the file every few ms. */
+  watch(key: string, options: { readonly claim: string; readonly signal: AbortSignal }): AsyncIterable<void>
+}
+
+/** The features and promises of the SQLite store. */
+export const sqliteCapabilities: StoreCapabilities = {
+  clock: 'machine',
+  tokens: 'microseconds',
+  holdSurvives: ['client restart', 'store restart'],
+  tokensSurvive: ['pruning', 'store restart', 'data loss'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'look',
+  fair: true,
+  lastRenewal: true,
+  limit: true,
+  tokenFloor: true,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+const ROWS_PER_PAGE = 200
+
+/**
+ * Creates a store that keeps leases in an SQLite file, for the processes of one machine. It opens its own connection,
+ * and never blocks the event loop while another process has the write lock.
+ *
+ * Throws InvalidArgumentError for invalid options. Throws StoreError if the file cannot be opened, is not a database,
+ * or was written by a newer Holdfast.
+ *
+ * @example
+ * ```ts
+ * import { DatabaseSync as Database } from '@photostructure/sqlite'
+ * const leases = createLeases({ store: sqliteStore({ path: 'leases.db', Database }) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
+  checkOptions(options, ['path', 'Database', 'synchronous', 'retentionMs', 'endedRetentionMs', 'clock'])
+  const { clock = systemClock, synchronous = 'normal' } = options
+  const retentionMs = duration('retentionMs', options.retentionMs ?? DAY_MS, true)
+  const microseconds = microsecondClock()
+  const rules: protocol.Rules = {
+    nextToken: (previous, floor, nowMs) => protocol.microsecondToken(previous, floor, microseconds(nowMs)),
+    endedRetentionMs: duration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, true),
+  }
+
+  const { path, connections, writes } = openFile(options, { synchronous, clock })
+  const watches = watchesOf(connections, clock)
+  const pruning = new Pruning(pruningOf(writes, retentionMs))
+
+  /** One step on one key, which may share a transaction with others. */
+  async function step<Answer>(
+    key: string,
+    run: Transition<Answer>,
+    call?: CallOptions,
+    fastPath?: FastStep<Answer>,
+  ): Promise<Answer> {
+    const work: Work<Outcome<Answer>> = { run: (connection) => connection.step(key, run) }
+    if (fastPath !== undefined) work.fastPath = fastPath
+    const { answer, wake } = await writes.write(work, call)
+    for (const claim of wake ?? []) watches.wake(key, claim)
+    pruning.wrote()
+    return answer
+  }
+
+  function fastAcquire(connection: Connection, request: AcquireRequest): Outcome<Granted | Refused> | undefined {
+    const time = connection.fastPathTime()
+    const answer = connection.fastPath.acquire(request, microseconds(time.nowMs), time)
+    return answer && { answer }
+  }
+
+  return checkingOptions({
+    name: 'sqlite',
+    contract: 1,
+    capabilities: sqliteCapabilities,
+    path,
+
+    async acquire(request, call) {
+      if (request.claim === SHARED_CLAIM) throw new InvalidArgumentError('claim', request.claim, 'is reserved')
+      return await step<Granted | Refused>(
+        request.key,
+        (state, nowMs) => protocol.acquire(state, request, nowMs, rules),
+        call,
+        fitsFastPath(request) ? (connection) => fastAcquire(connection, request) : undefined,
+      )
+    },
+
+    renew: (leases, call) => renewAll(writes, leases, call),
+
+    release: ({ key, claim }, call) =>
+      step(
+        key,
+        (state, nowMs) => protocol.release(state, claim, nowMs),
+        call,
+        (connection) => fastRelease(connection, key, claim),
+      ),
+
+    withdraw: (key, claim, call) =>
+      step<void>(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules), call),
+
+    inspect: (key, call) =>
+      writes.read((connection) => {
+        const { state, nowMs } = connection.load(key)
+        return protocol.record(key, state, nowMs)
+      }, call),
+
+    async *list(listOptions) {
+      let after = ''
+      while (true) {
+        const page = await writes.read((connection) => readPage(connection, after, listOptions))
+        for (const record of page.records) yield record
+        if (page.last === undefined) return
+        after = page.last
+      }
+    },
+
+    revoke: (key, { force = false } = {}, call) =>
+      step<LeaseRecord | null>(
+        key,
+        (state, nowMs) => {
+          const before = protocol.record(key, state, nowMs)
+          const next = protocol.revoke(state, force, nowMs, rules)
+          return { ...next, answer: next.answer ? before : null }
+        },
+        call,
+      ),
+
+    watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
+
+    async serverId() {
+      const { dev, ino } = await stat(path, { bigint: true })
+      return `sqlite ${dev}:${ino}`
+    },
+
+    async prune({ olderThanMs = retentionMs } = {}, call) {
+      return pruneAll(pruningOf(writes, duration('olderThanMs', olderThanMs, true), call))
+    },
+
+    async close() {
+      watches.close()
+      writes.close()
+      connections.discard()
+    },
+  })
+}
+
+type Transition<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>
+
+type Outcome<Answer> = { answer: Answer; wake?: readonly string[] }
+
+type FastStep<Answer> = (connection: Connection) => Outcome<Answer> | undefined
+
+const fitsFastPath = ({ replaces, tokenFloor, meta, limit = 1 }: AcquireRequest) =>
+  limit === 1 && replaces === undefined && tokenFloor === undefined && (meta === undefined || meta === null)
+
+function fastRelease(connection: Connection, key: string, claim: string): Outcome<ReleaseOutcome> | undefined {
+  const answer = connection.fastPath.release(key, claim, connection.fastPathTime())
+  return answer && { answer, wake: [''] }
+}
+
+/** Reads one page of keys after `after`. `last` is the cursor for the next page, undefined at the end. */
+function readPage(connection: Connection, after: string, { prefix = '', free = false }: ListOptions = {}) {
+  const rows = connection.read(sql.PAGE, after, prefix, free ? 1 : 0, ROWS_PER_PAGE)
+  const nowMs = connection.nowMs()
+  const records: LeaseRecord[] = []
+  for (const row of rows) {
+    const key = row[sql.KEY_CELL] as string
+    if (!key.startsWith(prefix)) return { records, last: undefined }
+    const { state, atMs } = sql.decode(row)
+    const record = protocol.record(key, state, Math.max(nowMs, atMs))
+    if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) records.push(record)
+  }
+  const last = rows.length < ROWS_PER_PAGE ? undefined : (rows.at(-1)?.[sql.KEY_CELL] as string)
+  return { records, last }
+}

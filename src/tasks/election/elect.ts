@@ -1,0 +1,89 @@
+// Leader election: wait for a lease, run the application's function, release, and wait again until the task stops.
+import type { Lease } from '../../client/lease.js'
+import { checkFunction, type LeaseOptions } from '../../client/options.js'
+import type { RetryPolicy } from '../../client/retry.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { checkOptions } from '../../core/options.js'
+import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
+import { BackgroundTask, sleep, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+
+/** The function of a leader or of a partition's owner. It runs until `lease.signal` aborts. */
+export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLike<unknown>
+
+const POLL_MS = 1_000
+/** Candidates poll at multiples of this, so that a store can batch the requests of many elections. */
+const POLL_TICK_MS = 50
+/** A function that returns sooner has most likely left its work running in the background. */
+const SHORTEST_TERM_MS = 1_000
+
+export function elect(host: TaskHost, name: string, options: LeaseOptions, work: LeaderWork): Task {
+  host.checkKey(name)
+  checkOptions(options, TASK_OPTIONS)
+  checkFunction('work', work)
+  host.settings(options)
+  return new BackgroundTask(host, name, (task) => campaign(host, task, options, (lease) => lead(host, lease, work)))
+}
+
+/** Runs `work` each time that this process gets the lease of the task's key. `onFailure` receives the pause. */
+export async function campaign(
+  host: TaskHost,
+  task: BackgroundTask,
+  options: LeaseOptions,
+  work: LeaderWork,
+  onFailure?: (pauseMs: number) => void,
+): Promise<void> {
+  const { timeline } = host.context
+  const waiting = { ...options, waitMs: Number.POSITIVE_INFINITY, signal: task.signal, retry: keepPolling(host, task) }
+  const backoff = new Backoff()
+  while (!task.stopped) {
+    let failure: { readonly cause: unknown } | undefined
+    let termMs = 0
+    try {
+      const lease = await host.client.acquire(task.key, waiting)
+      const startedMs = timeline.now()
+      if (!lease.signal.aborted) failure = await task.runWork(lease, () => work(lease))
+      termMs = timeline.now() - startedMs
+      await lease.release()
+    } catch (cause) {
+      if (!task.stopped) failure = { cause }
+    }
+    // The shortest pause lets another candidate in, also on stores that keep no queue.
+    let pauseMs = PAUSE_MS_MIN
+    if (failure === undefined) backoff.reset()
+    else {
+      pauseMs = backoff.next(termMs)
+      task.reportFailure(failure.cause, task.stopped ? undefined : pauseMs)
+      onFailure?.(pauseMs)
+    }
+    await sleep(host, pauseMs, task.signal)
+  }
+}
+
+/** Calls `work`, and throws if it returns at once: `() => { setInterval(…) }` would soon run in every process. */
+export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work: LeaderWork<Held>): Promise<void> {
+  const { timeline } = host.context
+  const startedMs = timeline.now()
+  const result = work(lease)
+  await result
+  const isPromise = typeof result?.then === 'function'
+  if (isPromise && (lease.signal.aborted || timeline.now() - startedMs >= SHORTEST_TERM_MS)) return
+  const problem = isPromise ? 'returned within a second' : 'returned no promise'
+  throw new InvalidArgumentError(
+    'work',
+    work,
+    `${problem}, which gives up the lease: await the work until signal aborts`,
+  )
+}
+
+/** A retry policy that never gives up. While the store fails, it reports that once a minute. */
+function keepPolling({ context }: TaskHost, task: BackgroundTask): RetryPolicy {
+  let reportedMs = Number.NEGATIVE_INFINITY
+  return ({ error }) => {
+    const nowMs = context.timeline.now()
+    if (error !== undefined && nowMs - reportedMs >= PAUSE_MS_MAX) {
+      reportedMs = nowMs
+      task.reportFailure(error, POLL_MS)
+    }
+    return POLL_MS - (nowMs % POLL_TICK_MS)
+  }
+}

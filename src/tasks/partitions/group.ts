@@ -1,0 +1,59 @@
+// The checked settings of one `leases.partition` call, which the other files of this folder share.
+import { checkFunction, duration, type LeaseOptions } from '../../client/options.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { checkOptions } from '../../core/options.js'
+import { Note } from '../cas-register.js'
+import type { LeaderWork } from '../election/elect.js'
+import { TASK_OPTIONS, type TaskHost } from '../task.js'
+import { PARTITIONS_MAX } from './plan.js'
+import type { PartitionLease, PartitionOptions } from './types.js'
+
+const POLL_MS = 2_000
+
+export interface Group {
+  readonly host: TaskHost
+  readonly name: string
+  readonly count: number
+  readonly settleMs: number
+  /** How often a process reads the plan and the list of members. */
+  readonly pollMs: number
+  /** Every live process holds this key, side by side with the others. */
+  readonly membersKey: string
+  readonly planNote: Note
+  readonly leaseOptions: LeaseOptions
+  readonly prepare: PartitionOptions['prepare']
+  readonly work: LeaderWork<PartitionLease> | undefined
+  keyOf(partition: number): string
+}
+
+export function groupOf(host: TaskHost, name: string, options: PartitionOptions, work: Group['work']): Group {
+  host.checkKey(name)
+  const membersKey = `${name}#members`
+  host.checkKey(membersKey)
+  checkOptions(options, ['count', 'prepare', 'settleMs', ...TASK_OPTIONS])
+  const { count, prepare, settleMs = 10_000, ...leaseOptions } = options
+  if (!Number.isInteger(count) || count < 1 || count > PARTITIONS_MAX) {
+    throw new InvalidArgumentError('count', count, `must be a whole number from 1 to ${PARTITIONS_MAX}`)
+  }
+  if (prepare !== undefined) checkFunction('prepare', prepare)
+  if (work !== undefined) checkFunction('work', work)
+  const { store } = host.context
+  if (store.capabilities.limit !== true) {
+    const expected = 'must support limit to share out partitions: use Postgres, MySQL, MariaDB, Redis, SQLite or memory'
+    throw new InvalidArgumentError('store', store.name, expected)
+  }
+  const { ttlMs, callTimeoutMs } = host.settings(leaseOptions)
+  return {
+    host,
+    name,
+    count,
+    settleMs: duration('settleMs', settleMs),
+    pollMs: Math.min(POLL_MS, ttlMs / 4),
+    membersKey,
+    planNote: new Note(host, `${name}#plan`, callTimeoutMs),
+    leaseOptions,
+    prepare,
+    work,
+    keyOf: (partition) => `${name}#${partition}`,
+  }
+}

@@ -1,0 +1,98 @@
+// The loop of one process in a group: join the list of members, follow the plan, and leave.
+import type { Lease } from '../../client/lease.js'
+import { Backoff, PAUSE_MS_MAX } from '../backoff.js'
+import { type BackgroundTask, sleep } from '../task.js'
+import type { Group } from './group.js'
+import type { Partition } from './partition.js'
+import { Planner } from './planner.js'
+
+export class Member {
+  readonly #group: Group
+  readonly #partitions: readonly Partition[]
+  readonly #task: BackgroundTask
+  readonly #planner: Planner
+  readonly #backoff = new Backoff()
+  /** How long a partition is served while its next owner has not noticed the new plan. */
+  readonly #handoverMs: number
+  #membership: Lease | undefined
+  #workingSinceMs: number | undefined
+
+  constructor(group: Group, partitions: readonly Partition[], task: BackgroundTask) {
+    this.#group = group
+    this.#partitions = partitions
+    this.#task = task
+    this.#planner = new Planner(group)
+    this.#handoverMs = Math.min(1.5 * group.pollMs, group.host.drainMs / 2)
+  }
+
+  async run(): Promise<void> {
+    const { host, pollMs } = this.#group
+    const task = this.#task
+    let reportedMs = Number.NEGATIVE_INFINITY
+    while (!task.stopped) {
+      try {
+        await this.#followPlan()
+      } catch (cause) {
+        const nowMs = host.context.timeline.now()
+        if (!task.stopped && nowMs - reportedMs >= PAUSE_MS_MAX) {
+          reportedMs = nowMs
+          task.reportFailure(cause, pollMs)
+        }
+      }
+      await sleep(host, pollMs, task.signal)
+    }
+    await this.#leave()
+  }
+
+  async #followPlan(): Promise<void> {
+    const { host } = this.#group
+    const { token } = await this.#join()
+    const plan = await this.#planner.refresh()
+    if (this.#task.stopped) return
+    // After a forced revoke or a loss of data, the list shows that the membership has ended before a renewal would.
+    if (!this.#planner.members.includes(token)) await this.#membership?.release()
+    for (const partition of this.#partitions) {
+      if (plan[partition.number] === token) partition.assign()
+      else void partition.unassign(this.#handoverMs)
+    }
+
+    // A process in which most partitions fail leaves for a while, so that the plan gives them to the others.
+    const assigned = this.#partitions.filter(({ number }) => plan[number] === token)
+    if (assigned.length === 0) return
+    const nowMs = host.context.timeline.now()
+    this.#workingSinceMs ??= nowMs
+    const failing = assigned.filter(({ isFailing }) => isFailing)
+    if (2 * failing.length > assigned.length && this.#planner.members.length > 1) {
+      const pauseMs = this.#backoff.next(nowMs - this.#workingSinceMs)
+      this.#workingSinceMs = undefined
+      await this.#leave()
+      await sleep(host, pauseMs, this.#task.signal)
+    }
+  }
+
+  /** Returns the lease on the list of members. A process that has lost it joins again, as a new member. */
+  async #join(): Promise<Lease> {
+    const { host, membersKey, leaseOptions, count } = this.#group
+    if (this.#membership?.signal.aborted === false) return this.#membership
+    // Assignments end with the membership: by now the group may even have another count.
+    for (const partition of this.#partitions) void partition.unassign(this.#handoverMs)
+    await this.#membership?.release()
+    this.#membership = await host.client.acquire(membersKey, {
+      ...leaseOptions,
+      limit: Number.POSITIVE_INFINITY,
+      meta: { count },
+      signal: this.#task.signal,
+      renew: true,
+      minHoldMs: 0,
+      maxHoldMs: Number.POSITIVE_INFINITY,
+    })
+    return this.#membership
+  }
+
+  async #leave(): Promise<void> {
+    await this.#membership?.release()
+    // If this fails, the other members write the plan at their next poll.
+    const plan = this.#group.host.context.closing ? [] : await this.#planner.refresh().catch(() => [])
+    await Promise.all(this.#partitions.map((partition) => partition.unassign(plan.length > 0 ? this.#handoverMs : 0)))
+  }
+}

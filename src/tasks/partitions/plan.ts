@@ -1,0 +1,64 @@
+// The plan says which process should own each partition. It is advice: only the partition's lease decides who owns it,
+// so a late or wrong plan costs time and never gives a partition two owners. Everything here is a pure function.
+import type { Json } from '../../protocol/contract.js'
+
+/** For each partition, the member that should own it. A member is the token of its lease on `<name>#members`. */
+export type Plan = readonly number[]
+
+/** With these limits a stored plan fits into the 4 KiB of a note. Further members stand by without partitions. */
+export const PARTITIONS_MAX = 1_000
+export const OWNERS_MAX = 100
+
+/**
+ * Gives each partition without a live owner to the member with the fewest. With `rebalance` it then moves as few
+ * partitions as possible until all shares differ by one at most. `members` is not empty, and has the oldest first.
+ */
+export function nextPlan(previous: Plan, count: number, members: readonly number[], rebalance: boolean): Plan {
+  const shares = members.slice(0, OWNERS_MAX).map((member) => ({ member, partitions: [] as number[] }))
+  const partitionsOf = new Map<number | undefined, number[]>(shares.map((share) => [share.member, share.partitions]))
+  const unowned: number[] = []
+  for (let partition = 0; partition < count; partition++) {
+    const list = partitionsOf.get(previous[partition]) ?? unowned
+    list.push(partition)
+  }
+  // A tie goes to the youngest member: in a rolling restart the older ones are about to leave.
+  const fewest = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
+  const most = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
+  for (const partition of unowned) fewest().push(partition)
+  while (rebalance && most().length - fewest().length > 1) fewest().push(most().pop() as number)
+
+  const plan = new Array<number>(count)
+  for (const { member, partitions } of shares) for (const partition of partitions) plan[partition] = member
+  return plan
+}
+
+export function isSamePlan(a: Plan, b: Plan): boolean {
+  return a.length === b.length && a.every((member, partition) => member === b[partition])
+}
+
+/** The stored format: `members` has tokens in base 36, and `owners` two digits for each partition that index it. */
+export function encodePlan(plan: Plan): Json {
+  const members = [...new Set(plan)]
+  return {
+    count: plan.length,
+    members: members.map((member) => member.toString(36)).join(' '),
+    owners: plan.map((member) => String(members.indexOf(member)).padStart(2, '0')).join(''),
+  }
+}
+
+/** Returns an empty plan if the note is missing. */
+export function decodePlan(value: Json): Plan {
+  const { members, owners } = Object(value) as Record<string, unknown>
+  if (typeof members !== 'string' || typeof owners !== 'string') return []
+  const tokens = members.split(' ').map((text) => Number.parseInt(text, 36))
+  return (owners.match(/../g) ?? []).map((index) => tokens[Number(index)] ?? Number.NaN)
+}
+
+/** FNV-1a over UTF-16 code units, then MurmurHash3's finalizer. Applications store the result: never change it. */
+export function partitionOf(id: string, count: number): number {
+  let hash = 0x811c9dc5
+  for (let i = 0; i < id.length; i++) hash = Math.imul(hash ^ id.charCodeAt(i), 0x01000193)
+  hash = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b)
+  hash = Math.imul(hash ^ (hash >>> 13), 0xc2b2ae35)
+  return ((hash ^ (hash >>> 16)) >>> 0) % count
+}

@@ -1,0 +1,69 @@
+// Keeps the stored plan in step with the live processes. Every process does this. They compute the same plan from the
+// same members, and the note lets only one of them write it, so no process has to be chosen as the planner.
+import type { Holder } from '../../client/inspect.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import type { Group } from './group.js'
+import { decodePlan, encodePlan, isSamePlan, nextPlan, type Plan } from './plan.js'
+
+/** While processes keep joining and leaving, rebalancing waits for this many times `settleMs` at most. */
+const SETTLE_TIMES_MAX = 6
+
+const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count
+
+export class Planner {
+  /** The live processes with this `count` at the last refresh, oldest first. */
+  members: readonly number[] = []
+  readonly #group: Group
+  #changedMs = 0
+  #unevenSinceMs: number | undefined
+
+  constructor(group: Group) {
+    this.#group = group
+  }
+
+  /** Returns the current plan, after updating it if needed. It is empty while no process may own a partition. */
+  async refresh(): Promise<Plan> {
+    const { host, planNote, membersKey, count } = this.#group
+    // In this order, the list of members is at least as new as the one that the plan was made from.
+    const version = await planNote.read()
+    const { holders } = await host.client.inspect(membersKey)
+    const stored = decodePlan(version.value)
+    const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
+    if (members.join() !== this.members.join()) this.#changedMs = host.context.timeline.now()
+    this.members = members
+    if (members.length === 0) return []
+    if (stored.length !== count && !(await this.#mayChangeCount(stored.length, holders))) return []
+
+    const plan = this.#improve(stored)
+    if (isSamePlan(plan, stored)) return stored
+    if ((await planNote.write(encodePlan(plan), version, () => false)) !== undefined) return plan
+    const winner = decodePlan((await planNote.read()).value)
+    return winner.length === count ? winner : []
+  }
+
+  /** Partitions without an owner are assigned at once. Moves for balance wait until the members have settled. */
+  #improve(stored: Plan): Plan {
+    const { host, count, settleMs } = this.#group
+    const nowMs = host.context.timeline.now()
+    const complete = nextPlan(stored, count, this.members, false)
+    const balanced = nextPlan(stored, count, this.members, true)
+    this.#unevenSinceMs ??= nowMs
+    const isSettled = nowMs - this.#changedMs >= settleMs || nowMs - this.#unevenSinceMs >= SETTLE_TIMES_MAX * settleMs
+    if (!isSettled && !isSamePlan(complete, balanced)) return complete
+    this.#unevenSinceMs = undefined
+    return balanced
+  }
+
+  /** Under another count an id has another partition. So the old owners must all be gone before a new one starts. */
+  async #mayChangeCount(storedCount: number, members: readonly Holder[]): Promise<boolean> {
+    const { host, count, name, keyOf } = this.#group
+    const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])
+    if (running !== count) {
+      throw new InvalidArgumentError('count', count, `must be ${running}, as in the running processes of "${name}"`)
+    }
+    for (let partition = 0; partition < storedCount; partition++) {
+      if ((await host.client.inspect(keyOf(partition))).holders.length > 0) return false
+    }
+    return true
+  }
+}

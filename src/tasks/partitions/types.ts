@@ -1,0 +1,71 @@
+// The public types of `leases.partition`, and its error.
+import type { Holder } from '../../client/inspect.js'
+import type { Lease } from '../../client/lease.js'
+import type { LeaseOptions } from '../../client/options.js'
+import { HoldfastError, registerError } from '../../core/errors.js'
+
+/** Options of `partition`. The lease options apply to the lease of each partition. */
+export interface PartitionOptions extends LeaseOptions {
+  /** The number of partitions, from 1 to 1,000. It must be the same in every process. */
+  count: number
+  /** Runs when this process becomes the owner, before `work` starts and before `run` accepts calls. Default none. */
+  prepare?: ((lease: PartitionLease) => unknown) | undefined
+  /**
+   * Partitions move for balance once no process has joined or left for this long, or after six times as long.
+   * Default 10,000.
+   */
+  settleMs?: number | undefined
+}
+
+/** The lease of one partition. */
+export interface PartitionLease extends Lease {
+  /** The number of the partition, from 0 to `count - 1`. */
+  readonly partition: number
+}
+
+/** This process's share of a set of partitions. `leases.close()` stops it too. */
+export interface Partitions {
+  /** The partitions for which `run` accepts calls in this process, in ascending order. */
+  readonly owned: readonly number[]
+  /** The partition of an id. It depends only on the id and on `count`. */
+  partitionOf(id: string): number
+  /**
+   * The lease of the id's partition if `run` would accept a call, else undefined. It does no I/O, so it can guard reads
+   * from memory. The object stays the same for as long as this process owns the partition without a break.
+   */
+  leaseOf(id: string): PartitionLease | undefined
+  /**
+   * Runs `work` if this process owns the id's partition, one call per id at a time. Rejects with `NotOwnerError` if it
+   * does not, and with `LeaseLostError` if the lease is lost while `work` runs.
+   */
+  run<T>(id: string, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
+  /**
+   * Hands all partitions over and leaves. Each is served until its next owner waits for it, which takes up to two
+   * seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   */
+  stop(): Promise<void>
+  /** The same as `stop`, for `await using`. */
+  [Symbol.asyncDispose](): Promise<void>
+}
+
+/** What a cache with `owners` needs besides the public methods. */
+export interface KeyOwners extends Partitions {
+  /** Like `leaseOf`, but a partition that is moving still counts while a call of `run` for this id is running. */
+  leaseForWrite(id: string): PartitionLease | undefined
+}
+
+/** `run` was called in a process that does not own the id's partition. The work has not started. */
+export class NotOwnerError extends HoldfastError {
+  readonly partition: number
+  /** The process that held the partition up to two seconds ago. Undefined while it moves, or if the store failed. */
+  readonly owner: Holder | undefined
+
+  constructor(name: string, partition: number, owner: Holder | undefined) {
+    const state = owner === undefined ? 'has no known owner; try again shortly' : `is owned by ${owner.holder}`
+    super('NOT_OWNER', `partition ${partition} of "${name}" ${state}`)
+    this.partition = partition
+    this.owner = owner
+  }
+}
+
+registerError(NotOwnerError, 'NOT_OWNER')

@@ -1,0 +1,182 @@
+// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's note records
+// each scheduled time before its run starts, so that no process starts that time again.
+import type { Lease } from '../../client/lease.js'
+import type { LeaseHandle } from '../../client/lease-handle.js'
+import type { LeaseOptions } from '../../client/options.js'
+import { StoreError } from '../../core/errors.js'
+import type { SkipReason } from '../../core/events.js'
+import { Backoff } from '../backoff.js'
+import type { Note, NoteVersion } from '../cas-register.js'
+import { type BackgroundTask, sleep, type TaskHost } from '../task.js'
+import { AHEAD_MS_MAX, decide, type Progress, parseProgress, type Rules, type Run } from './progress.js'
+import { latestTime, timesBetween } from './times.js'
+
+export interface Job extends Rules {
+  readonly leaseOptions: LeaseOptions
+  readonly ttlMs: number
+  readonly note: Note
+  work(lease: Lease, scheduledFor: Date): unknown
+}
+
+/** While another process has the lease and a run is still due, the pause between checks doubles within these limits. */
+const RECHECK_MS_MIN = 250
+const RECHECK_MS_MAX = 5_000
+/** Timers stand still while a machine sleeps, and ignore changes of the clock. So we read the clock this often. */
+const CLOCK_CHECK_MS = 30_000
+const SKIP_EVENTS_MAX = 100
+
+export function timeOfDay({ context: { timeline } }: TaskHost): number {
+  timeline.now() // updates wallMs
+  return Math.floor(timeline.wallMs)
+}
+
+export class Scheduler {
+  readonly #host: TaskHost
+  readonly #task: BackgroundTask
+  readonly #job: Job
+  /** The latest `last` that this process has seen. It stands in for a missing note. */
+  #knownLast: number
+  /** Skipped times up to this one have been reported. */
+  #reportedUntil = Number.NEGATIVE_INFINITY
+  /** The reason to report for times that turn out to be missed. */
+  #missedBecause: SkipReason = 'too-late'
+  /** Counts the calls of the job's function. `minHoldMs` applies only to a lease under which it was called. */
+  #runs = 0
+
+  constructor(host: TaskHost, task: BackgroundTask, job: Job) {
+    this.#host = host
+    this.#task = task
+    this.#job = job
+    this.#knownLast = job.upSinceMs
+  }
+
+  async run(): Promise<void> {
+    const task = this.#task
+    const backoff = new Backoff()
+    let recheckMs = RECHECK_MS_MIN
+    while (!task.stopped) {
+      const nextTime = this.#job.next(this.#now())
+      let pauseMs = Number.POSITIVE_INFINITY
+      try {
+        if (await this.#check()) {
+          if (nextTime === Number.POSITIVE_INFINITY) return
+          recheckMs = RECHECK_MS_MIN
+          this.#missedBecause = 'too-late'
+        } else {
+          pauseMs = Math.min(recheckMs, RECHECK_MS_MAX, this.#job.ttlMs / 4)
+          recheckMs = 2 * pauseMs
+        }
+        backoff.reset()
+      } catch (cause) {
+        if (task.stopped) return
+        pauseMs = Math.min(backoff.next(), Math.max(0, nextTime - this.#now()))
+        this.#missedBecause = 'store-failed'
+        task.reportFailure(cause, pauseMs)
+      }
+      await this.#sleepUntil(Math.min(nextTime, this.#now() + pauseMs))
+    }
+  }
+
+  /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
+  async #check(): Promise<boolean> {
+    // Reading first keeps a process with a slow clock from holding the lease when another needs it for the next run.
+    const before = await this.#read()
+    if (before.exists && before.run === undefined) return true
+    const { key, signal } = this.#task
+    const lease = await this.#host.client.tryAcquire(key, { ...this.#job.leaseOptions, signal })
+    if (lease === null) return false // The holder may die before it starts the run.
+    const runsBefore = this.#runs
+    try {
+      const { version, progress, exists, run } = await this.#read()
+      if (lease.signal.aborted) return false
+      if (run !== undefined) return await this.#start(lease, run, progress, version)
+      // A new job records when it began, so that its first run is made up for after downtime like any other.
+      return exists || (await this.#write(lease, progress, version)) !== undefined
+    } finally {
+      await (this.#runs > runsBefore ? lease.release() : (lease as LeaseHandle).releaseUnused())
+    }
+  }
+
+  /** Reads the note, and finds the run that is due. */
+  async #read(): Promise<{ version: NoteVersion; progress: Progress; exists: boolean; run: Run | undefined }> {
+    const version = await this.#job.note.read()
+    const nowMs = this.#now()
+    const stored = parseProgress(version.value, nowMs)
+    const progress = stored ?? { last: Math.min(this.#knownLast, nowMs) }
+    this.#knownLast = progress.last
+    const decision = decide(progress, nowMs, this.#job)
+    if (decision.is === 'too-late') this.#reportSkipped(progress.last, decision.time, this.#missedBecause)
+    return { version, progress, exists: stored !== undefined, run: decision.is === 'start' ? decision.run : undefined }
+  }
+
+  /** Records the run, runs it, and records its end. Returns the same as `#check`. */
+  async #start(lease: Lease, run: Run, progress: Progress, version: NoteVersion): Promise<boolean> {
+    const { restartInterrupted, next, work } = this.#job
+    const last = Math.max(progress.last, run.time)
+    const reportLostRun = () => restartInterrupted || this.#reportSkipped(progress.last, run.time, 'store-failed')
+    let started: NoteVersion | undefined
+    try {
+      started = await this.#write(lease, restartInterrupted ? { last, unfinished: run } : { last }, version)
+    } catch (error) {
+      if (error instanceof StoreError && error.outcome === 'unknown') reportLostRun()
+      throw error
+    }
+    if (started === undefined) return false
+    if (!lease.held) {
+      reportLostRun()
+      return false
+    }
+    this.#reportSkipped(progress.last, run.time - 1, this.#missedBecause)
+
+    this.#runs++
+    const startedMs = this.#now()
+    const failure = await this.#task.runWork(lease, () => work(lease, new Date(run.time)))
+    const mustRestart = restartInterrupted && lease.signal.aborted
+    if (failure !== undefined) this.#task.reportFailure(failure.cause)
+    if (mustRestart || !lease.held) return false
+
+    const passed = latestTime(next, Math.max(last, startedMs), this.#now())
+    if (passed === undefined && !restartInterrupted) return true
+    if ((await this.#write(lease, { last: passed ?? last }, started)) === undefined) return false
+    if (passed !== undefined) this.#reportSkipped(last, passed, 'still-running')
+    return run.starts === 1 // After a restarted run, a time that came before the restart may be due.
+  }
+
+  /** Writes the note. Failed requests are repeated for one ttl at most, and only while the lease is held. */
+  async #write(lease: Lease, progress: Progress, previous: NoteVersion): Promise<NoteVersion | undefined> {
+    const { timeline } = this.#host.context
+    const untilMs = timeline.now() + this.#job.ttlMs
+    const written = await this.#job.note.write(
+      progress,
+      previous,
+      () => !lease.signal.aborted && timeline.now() < untilMs,
+    )
+    if (written !== undefined) this.#knownLast = progress.last
+    return written
+  }
+
+  #reportSkipped(afterMs: number, untilMs: number, because: SkipReason): void {
+    const times = timesBetween(this.#job.next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
+    this.#reportedUntil = untilMs
+    for (const time of times) {
+      this.#host.context.events.emit({
+        type: 'run-skipped',
+        key: this.#task.key,
+        scheduledFor: new Date(time),
+        because,
+      })
+    }
+  }
+
+  /** Sleeps until a time of day. Returns early if the clock is set far back, because the next time then changes. */
+  async #sleepUntil(time: number): Promise<void> {
+    const earliestMs = this.#now() - AHEAD_MS_MAX
+    for (let nowMs = this.#now(); nowMs < time && nowMs > earliestMs && !this.#task.stopped; nowMs = this.#now()) {
+      await sleep(this.#host, Math.min(time - nowMs, CLOCK_CHECK_MS), this.#task.signal)
+    }
+  }
+
+  #now(): number {
+    return timeOfDay(this.#host)
+  }
+}

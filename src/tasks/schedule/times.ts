@@ -1,0 +1,55 @@
+// The times of a schedule, as pure functions. All times are milliseconds since 1970.
+import { InvalidArgumentError } from '../../core/errors.js'
+
+/**
+ * Milliseconds between runs, counted from 1970 so that all processes agree, or an object that tells the next time,
+ * such as croner's `Cron`.
+ */
+export type Schedule = number | { nextRun(after: Date): Date | null }
+
+/** Returns the first scheduled time after `afterMs`, or Infinity if the schedule has ended. */
+export type NextTime = (afterMs: number) => number
+
+/** In the hour that repeats when daylight saving ends, a cron library can return a past time. We then ask again. */
+const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
+
+export function nextTimeOf(when: Schedule): NextTime {
+  if (typeof when === 'number' && Number.isSafeInteger(when) && when > 0) {
+    return (afterMs) => (Math.floor(afterMs / when) + 1) * when
+  }
+  if (typeof when === 'number' || typeof when?.nextRun !== 'function') {
+    const expected =
+      "must be a whole number of ms above 0, or an object with nextRun, such as new Cron('0 3 * * *') of croner"
+    throw new InvalidArgumentError('when', when, expected)
+  }
+  return (afterMs) => {
+    let next: Date | null = null
+    for (const laterMs of ASK_LATER_BY_MS) {
+      next = when.nextRun(new Date(afterMs + laterMs))
+      if (next === null) return Number.POSITIVE_INFINITY
+      if (typeof next?.getTime !== 'function') break
+      if (next.getTime() > afterMs) return next.getTime()
+    }
+    throw new InvalidArgumentError('when.nextRun', next, 'must return a Date after its argument, or null')
+  }
+}
+
+/** The latest scheduled time in (afterMs, untilMs]. It bisects, because the span can have millions of times. */
+export function latestTime(next: NextTime, afterMs: number, untilMs: number): number | undefined {
+  let latest: number | undefined
+  let upperMs = untilMs
+  for (let time = next(afterMs); time <= untilMs; time = next(latest)) {
+    const middleMs = Math.max(time, Math.floor((time + upperMs) / 2))
+    const later = next(middleMs)
+    if (later > untilMs) upperMs = middleMs
+    latest = later > untilMs ? time : later
+  }
+  return latest
+}
+
+/** The first `most` scheduled times in (afterMs, untilMs]. */
+export function timesBetween(next: NextTime, afterMs: number, untilMs: number, most: number): number[] {
+  const times: number[] = []
+  for (let time = next(afterMs); time <= untilMs && times.length < most; time = next(time)) times.push(time)
+  return times
+}

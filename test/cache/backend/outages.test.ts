@@ -1,0 +1,204 @@
+// The limits and times that apply when the store or its messages fail, exact to the millisecond on a virtual clock.
+import { expect, it } from 'vitest'
+import type { Backend } from '../../../src/cache/backend/contract.js'
+import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
+import type { CacheOptions } from '../../../src/cache/index.js'
+import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { StoreError, TooManyWaitersError } from '../../../src/core/errors.js'
+import { VirtualClock } from '../../../src/testing/clock.js'
+import { Gate, openCache, range, Table, versionOf } from '../helpers.js'
+
+const refuse = () => Promise.reject(new Error('refused'))
+
+/** `cache` reaches the store through `network.before`, and receives no messages. `direct` has no faults. */
+function setUp(options: CacheOptions = {}) {
+  const clock = new VirtualClock()
+  const table = new Table()
+  const store: Backend = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const network = { before: async () => {}, calls: [] as string[] }
+  const faulty = new Proxy(store, {
+    get(_, member: keyof Backend) {
+      if (member === 'kind') return store.kind
+      return (...args: unknown[]) => {
+        network.calls.push(member)
+        return member === 'subscribe'
+          ? () => {}
+          : network.before().then(() => Reflect.apply(store[member], store, args))
+      }
+    },
+  })
+  const cache = openCache({ store: faulty, clock, storeTimeoutMs: 500, ...options })
+  const direct = openCache({ store, clock }).namespace('rows', { load: table.load })
+  const heal = () => {
+    network.before = async () => {}
+    return clock.advanceUntil(() => cache.types().includes('store-up'))
+  }
+  return { clock, table, network, cache, direct, heal, rows: cache.namespace('rows', { load: table.load }) }
+}
+
+it('a silent store delays the first read by 500 ms, and later reads and writes not at all', async () => {
+  const { clock, network, cache, rows, heal } = setUp()
+  network.before = new Gate().pass
+  const startMs = clock.monoMs()
+  await clock.advanceUntil(rows.get(1))
+  await rows.get(2)
+  expect(clock.monoMs() - startMs).toBe(500)
+  await clock.advance(1_000)
+  await rows.invalidate([1, 2])
+  await heal()
+  expect(cache.events).toMatchObject([
+    { type: 'store-down', cause: { code: 'STORE_ERROR' } },
+    { type: 'invalidation-delayed', namespace: 'rows', keys: [1, 2] },
+    { type: 'store-up' },
+  ])
+})
+
+it('a blocked event loop does not count as an outage', async () => {
+  const { clock, network, cache, rows } = setUp()
+  const gate = new Gate()
+  network.before = gate.pass
+  const reading = rows.get(1)
+  clock.block(10_000)
+  await clock.settle()
+  gate.open()
+  await reading
+  expect(cache.events).toEqual([])
+})
+
+it('an invalidation right after a failed read still reaches the store before it returns', async () => {
+  const { table, network, rows, direct } = setUp()
+  await direct.get(1)
+  network.before = refuse
+  await rows.get(1)
+  network.before = async () => {}
+  await rows.update(1, async () => table.write(1))
+  expect(await versionOf(direct.get(1))).toBe(2)
+})
+
+it('during an outage 20 loads run, 1,000 wait, and further keys are refused', async () => {
+  const { clock, network, rows } = setUp()
+  network.before = refuse
+  const gate = new Gate()
+  const reads = [...range(1_020), 5, 500].map((id) => rows.get(id, () => gate.pass().then(() => undefined)))
+  await clock.settle()
+  expect(rows.stats.loads).toBe(20)
+  await expect(rows.get(2_000)).rejects.toThrow(TooManyWaitersError)
+  gate.open()
+  await Promise.all(reads)
+  expect(rows.stats.loads).toBe(1_020)
+})
+
+it('the limit on loads ends 10 seconds after an outage', async () => {
+  const { clock, network, cache, rows, heal } = setUp({ maxFallbackLoads: 2 })
+  network.before = refuse
+  await rows.get(1)
+  await heal()
+  const slow = cache.namespace('slow', { load: new Gate().pass, loadTimeoutMs: 60_000 })
+  void slow.getMany([1, 2, 3])
+  await clock.advance(10_000)
+  expect(slow.stats.loads).toBe(2)
+  void slow.getMany([4, 5, 6])
+  await clock.settle()
+  expect(slow.stats.loads).toBe(5)
+})
+
+it('during an outage a loader can read another key, even one that waits for its turn', async () => {
+  const { network, rows } = setUp({ maxFallbackLoads: 1 })
+  network.before = refuse
+  expect(await Promise.all([rows.get(1, () => rows.get(2)), rows.get(2)])).toMatchObject([{ id: 2 }, { id: 2 }])
+})
+
+it('with maxFallbackLoads 0, a read during an outage fails without a load', async () => {
+  const { network, table, rows } = setUp({ maxFallbackLoads: 0 })
+  network.before = refuse
+  await expect(rows.get(1)).rejects.toThrow(StoreError)
+  expect(table.loads).toBe(0)
+})
+
+it('more than 100,000 delayed invalidations clear the whole cache', async () => {
+  const { clock, network, rows, direct, heal } = setUp()
+  await direct.getMany([1, 200_000])
+  network.before = refuse
+  await rows.invalidate(range(100_001))
+  await heal()
+  await clock.advance(1_000)
+  await direct.getMany([1, 200_000])
+  expect(direct.stats.loads).toBe(4)
+})
+
+it.each([true, false])('close sends delayed invalidations, or reports them (store is back: %s)', async (isBack) => {
+  const { network, table, cache, rows, direct } = setUp()
+  await direct.get(1)
+  network.before = refuse
+  await rows.update(1, async () => table.write(1))
+  if (isBack) network.before = async () => {}
+  await cache.close()
+  expect(await versionOf(direct.get(1))).toBe(isBack ? 2 : 1)
+  expect(cache.events.slice(2)).toMatchObject(isBack ? [] : [{ type: 'invalidations-lost', count: 1 }])
+})
+
+it('a lock and a ticket that the store grants after their timeout are released', async () => {
+  const { clock, network, cache, rows, heal } = setUp()
+  const strong = cache.namespace('strong', { consistency: 'strong' })
+  const gate = new Gate()
+  network.before = async () => (['read', 'status'].includes(network.calls.at(-1) ?? '') ? undefined : gate.pass())
+  void rows.get(1)
+  await expect(clock.advanceUntil(strong.update(1, refuse))).rejects.toMatchObject({ outcome: 'none' })
+  gate.open()
+  await heal()
+  expect(await clock.advanceUntil(Promise.all([strong.update(1, async () => 1), versionOf(rows.get(1))]), 1)).toEqual([
+    1, 1,
+  ])
+})
+
+it('a process waits for two loads of others, polling every 20 ms, and then loads for itself', async () => {
+  const { clock, table, network, rows, direct } = setUp()
+  let reading: Promise<unknown> | undefined
+  for (const _ of range(3)) {
+    expect(rows.stats.loads).toBe(0)
+    await direct.invalidate(1)
+    const { reached } = table.holdNextLoad()
+    void direct.get(1)
+    await reached
+    reading ??= Promise.all(range(1_000).map(() => rows.get(1)))
+    await clock.advance(100)
+  }
+  await reading
+  expect(network.calls).toEqual(['status', 'read', ...range(12).map(() => 'claim')])
+  expect(rows.stats.loads).toBe(1)
+})
+
+it('of the strong writers of one process, only the first asks the store for the lock', async () => {
+  const { network, cache } = setUp()
+  const strong = cache.namespace('strong', { consistency: 'strong' })
+  await Promise.all(range(50).map(() => strong.update(1, async () => {})))
+  expect(network.calls).toEqual(range(50).flatMap(() => ['beginWrite', 'invalidate']))
+})
+
+it('with all messages lost, an eventual value is old for 720 to 800 ms, and the subscription is replaced', async () => {
+  const { clock, table, network, cache, direct } = setUp()
+  const rows = cache.namespace('rows', { consistency: 'eventual', load: table.load })
+  let longestMs = 0
+  for (const _ of range(6)) {
+    await rows.get(1)
+    const { version } = await direct.update(1, async () => table.write(1))
+    const writtenMs = clock.monoMs()
+    while ((await versionOf(rows.get(1))) !== version) {
+      longestMs = Math.max(longestMs, clock.monoMs() - writtenMs)
+      await clock.advance(7)
+    }
+  }
+  expect(longestMs).toBeGreaterThan(720)
+  expect(longestMs).toBeLessThan(800)
+  expect(network.calls.filter((call) => call === 'subscribe').length).toBeGreaterThan(1)
+})
+
+it.each(['block', 'sleep'] as const)('after a %s of 10 s, the first eventual read is fresh', async (pause) => {
+  const { clock, table, cache, direct } = setUp()
+  const rows = cache.namespace('rows', { consistency: 'eventual', load: table.load })
+  await rows.get(1)
+  await direct.update(1, async () => table.write(1))
+  expect(await versionOf(rows.get(1))).toBe(1)
+  clock[pause](10_000)
+  expect(await versionOf(rows.get(1))).toBe(2)
+})

@@ -1,0 +1,178 @@
+import { Readable } from 'node:stream'
+import { describe, expect, it, vi } from 'vitest'
+import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
+import type { ChangeDatabase, RowChange } from '../../../src/cache/follow/types.js'
+import type { ChangedRow, ChangeMessage } from '../../../src/cache/index.js'
+import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { VirtualClock } from '../../../src/testing/index.js'
+import { openCache, range, Table, versionOf } from '../helpers.js'
+
+async function* streamOf(...messages: ChangeMessage[]) {
+  yield* messages
+}
+
+async function setup() {
+  const clock = new VirtualClock()
+  const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const cache = openCache({ clock, store })
+  const table = new Table()
+  const users = cache.namespace('users', { load: table.load })
+  await users.get(1)
+  return { clock, store, cache, table, users, handlers: { users: (row: ChangedRow) => users.invalidate(row.id) } }
+}
+
+const CHANGE = { table: 'users', row: { id: 1 }, position: '17' }
+const canal = (type: string, data: string, old = 'null') =>
+  `{"data":${data},"database":"shop","es":1767225600000,"id":9,"isDdl":${data === 'null'},
+  "mysqlType":{"id":"bigint(20)","org":"int(11)"},"old":${old},"pkNames":["id"],"sql":"",
+  "sqlType":{"id":-5,"org":4},"table":"users","ts":1767225600798,"type":"${type}"}`
+const debezium = (op: string, before = 'null', after = 'null', place = '"connector":"mysql","db":"shop"') =>
+  `{"before":${before},"after":${after},"source":{${place},"name":"main","snapshot":"false","table":"users"},
+  "op":"${op}","ts_ms":1767225600798,"ts_ns":1767225600798123456,"transaction":null}`
+
+describe('following an iterable', () => {
+  it.each<[string, ChangeMessage, string]>([
+    ['a Canal insert of two rows', canal('INSERT', '[{"id":"1","org":"7"},{"id":"2","org":"7"}]'), '1/7 2/7'],
+    ['a Canal update', canal('UPDATE', '[{"id":"1","org":"8"}]', '[{"org":"7"}]'), '1/7 1/8'],
+    ['a parsed Canal delete', JSON.parse(canal('DELETE', '[{"id":"1","org":"8"}]')), '1/8'],
+    ['a Canal schema change', canal('ALTER', 'null'), ''],
+    ['a Debezium update as bytes', Buffer.from(debezium('u', '{"id":1,"org":7}', '{"id":1,"org":8}')), '1/7 1/8'],
+    ['a Debezium delete and its tombstone', [debezium('d', '{"id":1,"org":7}'), null], '1/7'],
+    [
+      'a Debezium insert with a 64-bit id',
+      debezium('c', 'null', '{"id":9007199254740993,"org":7}'),
+      '9007199254740993/7',
+    ],
+    [
+      'a Debezium message with a schema',
+      `{"schema":{"type":"struct"},"payload":${debezium('r', 'null', '{"id":1,"org":7}')}}`,
+      '1/7',
+    ],
+    [
+      'a Debezium message from Postgres',
+      debezium('c', 'null', '{"id":1,"org":7}', '"db":"app","schema":"shop"'),
+      '1/7',
+    ],
+    ['a Debezium heartbeat', '{"ts_ms":1767225600798}', ''],
+    ['a table without a handler', { table: 'toString', row: {} }, ''],
+  ])('calls the handler with the rows of %s', async (_, message, expected) => {
+    for (const name of ['users', 'shop.users']) {
+      const cache = openCache()
+      const rows: string[] = []
+      await (await cache.follow(Readable.from([message]), { [name]: (row) => rows.push(`${row.id}/${row.org}`) })).done
+      expect([rows.join(' '), cache.events]).toEqual([expected, []])
+    }
+  })
+
+  it.each<[string, ChangeMessage, string[]]>([
+    ["Canal's TRUNCATE", canal('TRUNCATE', 'null'), []],
+    ["Debezium's truncate", debezium('t'), []],
+    ['damaged JSON', '{"table', ['changes-lost']],
+    ['an unknown format', { id: 1 }, ['changes-lost']],
+    ['a row that makes the handler throw', { table: 'users', row: {} }, ['changes-lost']],
+  ])('clears the cache after %s', async (_, message, events) => {
+    const { cache, table, users, handlers } = await setup()
+    table.write(1)
+    await (await cache.follow(streamOf(message), handlers)).done
+    expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, events])
+  })
+
+  it('repeats an invalidation that arrived before its commit was visible', async () => {
+    const { clock, cache, table, users, handlers } = await setup()
+    await (await cache.follow(streamOf(CHANGE), handlers)).done
+    await clock.advance(900)
+    await users.get(1)
+    table.write(1)
+    await clock.advance(1_200)
+    expect(await versionOf(users.get(1))).toBe(2)
+  })
+
+  it('asks for the next message only when the store has the invalidations of this one', async () => {
+    const { clock, store, cache, handlers } = await setup()
+    const broken = vi.spyOn(store, 'advance').mockRejectedValue(new Error('down'))
+    let isAcknowledged = false
+    async function* messages() {
+      yield CHANGE
+      isAcknowledged = true
+    }
+    const follower = await cache.follow(messages(), handlers)
+    await clock.advance(5_000)
+    expect([isAcknowledged, Math.round(follower.lagMs / 1_000)]).toEqual([false, 5])
+    broken.mockRestore()
+    await clock.advance(1_000)
+    expect([isAcknowledged, follower.lagMs]).toEqual([true, 0])
+  })
+
+  it('clears the cache once when the store has lost a command that it had confirmed', async () => {
+    const { clock, store, cache, table, users, handlers } = await setup()
+    vi.spyOn(store, 'advance').mockResolvedValueOnce()
+    table.write(1)
+    await cache.follow(streamOf(CHANGE, { table: 'users', row: { id: 2 } }), handlers)
+    await clock.advance(1_100)
+    expect(await versionOf(users.get(1))).toBe(2)
+    await clock.advance(5_000)
+    expect(cache.types()).toEqual(['changes-lost'])
+  })
+
+  it('stops sending commands a minute after its iterable has ended or thrown', async () => {
+    const { clock, store, cache, handlers } = await setup()
+    const stream = new Readable({ read: () => stream.destroy(new Error('disconnected')) })
+    await expect((await cache.follow(stream, handlers)).done).rejects.toThrow('disconnected')
+    await (await cache.follow(streamOf(CHANGE), handlers)).done
+    await clock.advance(62_000)
+    const advance = vi.spyOn(store, 'advance')
+    await clock.advance(5_000)
+    expect(advance.mock.calls.length).toBe(0)
+  })
+
+  it('reports an iterable that throws, and closes while another one is silent', async () => {
+    const { cache, handlers } = await setup()
+    const silent = await cache.follow(new Readable({ read() {} }), handlers)
+    const stream = new Readable({ read: () => stream.destroy(new Error('disconnected')) })
+    await expect((await cache.follow(stream, handlers)).done).rejects.toThrow('disconnected')
+    await Promise.all([cache.close(), silent.done])
+    expect(cache.types()).toEqual(['follow-failed'])
+    await expect(cache.follow(streamOf(), handlers)).rejects.toThrow('closed')
+  })
+})
+
+describe('following a log', () => {
+  function sourceOf(changes: RowChange[]) {
+    const read = vi.fn(async (at: string) => ({ changes: changes.slice(+at), position: `${changes.length}`, ageMs: 0 }))
+    const maintain = vi.fn(async () => {})
+    const log = { id: 'log', end: async () => `${changes.length}`, read, rewind: async () => '0', maintain }
+    return { kind: 'change-source', open: async () => log, ...log } satisfies ChangeDatabase
+  }
+
+  it('lets one process read and maintain it, and another take over when that one fails or closes', async () => {
+    const { clock, store, cache, handlers } = await setup()
+    const [first, second] = [sourceOf([]), sourceOf([])]
+    await cache.follow(first, handlers)
+    const standby = await openCache({ clock, store }).follow(second, handlers)
+    await clock.advance(31_000)
+    expect([first.maintain.mock.calls.length, second.read.mock.calls.length]).toEqual([1, 0])
+    expect(standby.lagMs).toBeLessThan(500)
+    first.read.mockRejectedValue(new Error('no connection'))
+    await clock.advance(1_500)
+    expect(standby.lagMs).toBeGreaterThan(1_000)
+    await clock.advance(3_000)
+    expect(second.read).toHaveBeenCalled()
+    expect(cache.types()).toContain('follow-failed')
+    first.read.mockClear()
+    await standby.close()
+    await clock.advance(200)
+    expect(first.read).toHaveBeenCalled()
+  })
+
+  it('reloads the cached keys of a large batch within 200 ms, and no others', async () => {
+    const { clock, cache, table, users } = await setup()
+    const changes: RowChange[] = []
+    await cache.follow(sourceOf(changes), { users: (row) => users.invalidate(row.id, { reload: true }) })
+    await users.getMany([1, 2_400])
+    changes.push(...range(2_500).map((id) => ({ table: 'users', row: table.write(id) })))
+    table.loads = 0
+    await clock.advance(200)
+    await vi.waitFor(() => expect(table.loads).toBe(2), 30_000)
+    expect([await versionOf(users.get(1)), await versionOf(users.get(2_400)), table.loads]).toEqual([2, 2, 2])
+  })
+})

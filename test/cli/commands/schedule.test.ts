@@ -1,0 +1,135 @@
+// `holdfast schedule` with real processes: one run for each time, late runs, interrupted runs, and bad input.
+import { writeFileSync } from 'node:fs'
+import { describe, expect, it } from 'vitest'
+import { lives, onTerminal, type Place, place, type Running, waitUntil } from '../harness.js'
+
+const RECORD = 'echo $HOLDFAST_SCHEDULED_FOR $HOLDFAST_TOKEN $$ >> runs'
+const QUICK = ['--', 'sh', '-c', RECORD]
+const UNTIL_GO = ['--', 'sh', '-c', `${RECORD}; while [ ! -e go ]; do sleep 0.01; done`]
+
+interface Run {
+  readonly time: number
+  readonly token: number
+  readonly pid: number
+}
+
+const runsOf = (at: Place): Run[] =>
+  at.lines('runs').map((line) => {
+    const [time = '', token, pid] = line.split(' ')
+    return { time: Date.parse(time), token: Number(token), pid: Number(pid) }
+  })
+
+const nthRun = (at: Place, index: number) => waitUntil(`run ${index} has started`, () => runsOf(at)[index])
+
+it('three processes start each scheduled time once', async () => {
+  const at = place()
+  for (const holder of ['a', 'b', 'c']) at.start('schedule', 'k', '* * * * * *', '--holder', holder, ...QUICK)
+  await nthRun(at, 3)
+  const times = runsOf(at).map(({ time }) => time)
+  expect(times).toEqual([...new Set(times)].sort())
+  expect(times.filter((time) => time % 1_000 !== 0)).toEqual([])
+})
+
+it.each([false, true])('times that pass during a run are skipped and reported, unless --quiet: %s', async (quiet) => {
+  const at = place()
+  const job = at.start('schedule', 'k', '--every', '200ms', ...(quiet ? ['--quiet'] : []), ...UNTIL_GO)
+  await nthRun(at, 0)
+  const untilMs = Date.now() + 400
+  await waitUntil('two more times have passed', () => Date.now() > untilMs)
+  writeFileSync(at.file('go'), '')
+  expect((await nthRun(at, 1)).time).toBeGreaterThan(untilMs)
+  await expect.poll(job.stderr).toMatch(quiet ? /^$/ : /skipped the run of \S+Z: the previous run was still going/)
+})
+
+it('a run that exits with an error is reported and not repeated, even with --restart-interrupted', async () => {
+  const at = place()
+  const job = at.start(
+    'schedule',
+    'k',
+    '--every',
+    '200ms',
+    '--restart-interrupted',
+    '--',
+    'sh',
+    '-c',
+    `${RECORD}; exit 255`,
+  )
+  expect((await nthRun(at, 1)).time).toBeGreaterThan((await nthRun(at, 0)).time)
+  await expect.poll(job.stderr).toMatch(/the run of \S+Z failed: COMMAND exited with 255\n/)
+})
+
+it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
+  const at = place()
+  const earlier = at.start('schedule', 'k', '--every', '200ms', ...QUICK)
+  await nthRun(at, 0)
+  earlier.kill('SIGTERM')
+  expect((await earlier.ended).code).toBe(0)
+  writeFileSync(at.file('runs'), '')
+  const missed = new Date(Math.ceil(Date.now() / 1_000) * 1_000)
+  await waitUntil('the time has passed', () => Date.now() > missed.getTime())
+  const daily = `${missed.getUTCSeconds()} ${missed.getUTCMinutes()} ${missed.getUTCHours()} * * *`
+  const strict = at.start('schedule', 'k', daily, '--max-late', '0s', ...QUICK)
+  await waitUntil('the run is skipped', () => strict.stderr().includes(`${missed.toISOString()}: no process could`))
+  expect(runsOf(at)).toEqual([])
+  at.start('schedule', 'k', daily, ...QUICK)
+  expect((await nthRun(at, 0)).time).toBe(missed.getTime())
+})
+
+it.each([
+  ['', '03:00'],
+  ['--timezone Asia/Kolkata', '21:30'],
+])("CRON ignores the machine's time zone: 3:00 with %j is %s UTC", async (option, time) => {
+  const at = place()
+  at.env.TZ = 'America/New_York'
+  const job = onTerminal(at, `schedule k "0 3 * * *" ${option} -- true`)
+  await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
+  expect(job.stdout()).toContain(`T${time}:00.000Z`)
+})
+
+describe('an interrupted run', () => {
+  async function interrupted(interrupt: (job: Running, run: Run) => unknown, ...options: string[]) {
+    const at = place()
+    const start = () => at.start('schedule', 'k', '--every', '200ms', '--ttl', '5s', ...options, ...UNTIL_GO)
+    const job = start()
+    const first = await nthRun(at, 0)
+    interrupt(job, first)
+    start()
+    const second = await nthRun(at, 1)
+    expect(lives(first.pid)).toBe(false)
+    expect(second.token).toBeGreaterThan(first.token)
+    return { first, second }
+  }
+
+  it.each<[string, (job: Running, run: Run) => unknown]>([
+    ['holdfast is killed', (job) => job.kill('SIGKILL')],
+    ['holdfast is frozen', (job) => job.kill('SIGSTOP')],
+    ['holdfast is shut down', (job) => job.kill('SIGTERM')],
+    ['only the command is killed', (_, { pid }) => process.kill(pid, 'SIGKILL')],
+  ])('starts again with --restart-interrupted when %s', async (_, interrupt) => {
+    const { first, second } = await interrupted(interrupt, '--restart-interrupted')
+    expect(second.time).toBe(first.time)
+  })
+
+  it('is not repeated by default', async () => {
+    const { first, second } = await interrupted((job) => job.kill('SIGTERM'))
+    expect(second.time).toBeGreaterThan(first.time)
+  })
+})
+
+it.each<[string[], RegExp]>([
+  [['k'], /KEY must be followed by CRON or --every/],
+  [['k', '0', '3', 'a.txt'], /put CRON in quotes/],
+  [['k', '5m'], /five or six fields.*use --every/],
+  [['k', '0 25 * * *'], /CRON "0 25 \* \* \*" is invalid: .*hour/],
+  [['k', '0 0 30 2 *'], /no date matches it/],
+  [['k', '@daily', '--every', '1h'], /either CRON or --every/],
+  [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
+  [['k', '--every', '0s'], /--every must be longer than 0s/],
+  [['k', '--every', '1h', '--timezone', 'UTC'], /--timezone.*cannot be used with.*--every/],
+  [['k'.repeat(508), '@daily'], /KEY must be at most 507 bytes/],
+])('bad usage %# exits with 64 and one line, before the store is opened', async (args, message) => {
+  const at = place()
+  const { code, stderr } = await at.holdfast('schedule', ...args, '--', 'true')
+  expect(stderr).toMatch(message)
+  expect([code, stderr.split('\n').length, at.read('leases.db')]).toEqual([64, 2, ''])
+})

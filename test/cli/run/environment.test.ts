@@ -1,0 +1,53 @@
+// The command under cron and in containers: no HOME, no writable folder, a full disk.
+import { chmodSync, existsSync, mkdirSync, readdirSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { MAIN, type Place, place } from '../harness.js'
+
+const NODE = process.execPath
+
+/** Runs holdfast as a user who has no entry in /etc/passwd, as containers often do. */
+const asUnknownUser = (at: Place, env: NodeJS.ProcessEnv, ...args: string[]) => {
+  chmodSync(at.folder, 0o755)
+  return at.spawn('setpriv', ['--reuid=12345', '--regid=12345', '--clear-groups', NODE, MAIN, ...args], env).ended
+}
+
+it('without a home directory, or the right to write there, it asks for a store', async () => {
+  const at = place()
+  const homeless = await asUnknownUser(at, { PATH: at.env.PATH }, 'run', 'k', '--', 'true')
+  expect(homeless).toMatchObject({ code: 69, stderr: expect.stringMatching(/no home directory.*HOLDFAST_STORE\n$/) })
+  const locked = await asUnknownUser(at, { PATH: at.env.PATH, HOME: at.folder }, 'run', 'k', '--', 'true')
+  expect(locked).toMatchObject({
+    code: 69,
+    stderr: expect.stringMatching(/^holdfast: cannot create .*\(EACCES\): name/),
+  })
+})
+
+it('a file that this user may only read can be listed, not written, and doctor says so', async () => {
+  const at = place()
+  await at.holdfast('run', 'k', '--', 'true')
+  for (const name of readdirSync(at.folder)) chmodSync(at.file(name), 0o644)
+  const holdfast = (...args: string[]) => asUnknownUser(at, at.env, ...args)
+  expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk /)
+  expect(await holdfast('run', 'k', '--', 'true')).toMatchObject({
+    code: 69,
+    stderr: expect.stringMatching(/cannot be written/),
+  })
+  expect((await holdfast('doctor')).stdout).toMatch(/problem +rights of this user +not enough \(EACCES\)/)
+})
+
+it('a working directory that has been deleted does not matter', async () => {
+  const at = place()
+  mkdirSync(at.file('gone'))
+  const script = `cd gone && rmdir ../gone && "${NODE}" "${MAIN}" run k -- echo done`
+  const run = at.spawn('sh', ['-c', script])
+  expect(await run.ended).toMatchObject({ code: 0, stdout: 'done\n' })
+  expect(existsSync(at.file('leases.db'))).toBe(true)
+})
+
+it('output that cannot be written is an error in one line', async () => {
+  const run = await place().spawn('sh', ['-c', `"${NODE}" "${MAIN}" ls > /dev/full`]).ended
+  expect(run).toMatchObject({
+    code: 70,
+    stderr: expect.stringMatching(/holdfast: the output cannot be written: ENOSPC.*\n/),
+  })
+})

@@ -1,0 +1,48 @@
+// `run --limit`, and the commands that show and revoke a key with several holders.
+import { expect, it } from 'vitest'
+import { hold, place, waitUntil } from '../harness.js'
+
+it('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async () => {
+  const at = place()
+  await hold(at, 'k', '--limit', '2')
+  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '6s')
+  expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '0s', '--', 'true')).code).toBe(75)
+  killed.kill('SIGKILL')
+  expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '1m', '--', 'true')).code).toBe(0)
+  expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+})
+
+it('ls, show and watch name every holder, and JSON has none of their claims', async () => {
+  const at = place()
+  await hold(at, 'k', '--limit', 'Infinity', '--holder', 'a')
+  const second = await hold(at, 'k', '--limit', '5', '--holder', 'b')
+  expect((await at.holdfast('ls')).stdout).toMatch(/\nk +a +\d+ .*\nk +b +\d+ .*\n$/)
+  expect((await at.holdfast('show', 'k')).stdout).toMatch(/holder +a \(token \d+, limit 1000, .*\nholder +b .*limit 5,/)
+  const { stdout } = await at.holdfast('ls', '--json')
+  expect(JSON.parse(stdout)).toMatchObject([{ holder: 'a', holders: [{ holder: 'a' }, { holder: 'b', limit: 5 }] }])
+  expect(stdout).not.toContain('claim')
+  const watch = at.start('watch', 'k')
+  await waitUntil('watch shows both holders', () => watch.stdout().includes('held by a, b ('))
+  second.kill('SIGTERM')
+  await waitUntil('watch shows that one has left', () => watch.stdout().includes('held by a ('))
+})
+
+it('revoke --wait waits for all holders, which exit with 79', async () => {
+  const at = place()
+  const first = await hold(at, 'k', '--limit', '2', '--ttl', '6s', '--holder', 'a')
+  const second = await hold(at, 'k', '--limit', '2', '--ttl', '10s', '--holder', 'b')
+  expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by a, b any more')
+  expect(at.processes().filter(({ command }) => command.startsWith('sh'))).toEqual([])
+  expect([(await first.ended).code, (await second.ended).code]).toEqual([79, 79])
+})
+
+it.each(['0', '1001', '1.5'])('--limit %s is refused', async (limit) => {
+  const { code, stderr } = await place().holdfast('run', 'k', '--limit', limit, '--', 'true')
+  expect([code, stderr]).toEqual([64, expect.stringContaining('--limit must be a whole number from 1 to 1000')])
+})
+
+it('a store without limits refuses --limit, and names the stores that have them', async () => {
+  const store = 'quorum:sqlite:a.db,sqlite:b.db,sqlite:c.db'
+  const { code, stderr } = await place().holdfast('run', 'k', '--limit', '2', '--store', store, '--', 'true')
+  expect([code, stderr]).toEqual([64, expect.stringMatching(/^holdfast: --limit .*Postgres/)])
+})

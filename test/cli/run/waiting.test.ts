@@ -1,0 +1,41 @@
+// The output of `run` and `elect` while another process holds the key.
+import { expect, it } from 'vitest'
+import { hold, letGo, onTerminal, place, waitForWaiter, waitUntil } from '../harness.js'
+
+const ERASE = '\r\x1b[K'
+
+it.each([
+  ['run k --wait 1m', 'up to 1m'],
+  ['elect k', 'no time limit'],
+])('on a terminal %s updates one line, and erases it before the command starts', async (args, limit) => {
+  const at = place()
+  await hold(at, 'k', '--holder', 'first\x07')
+  const waiting = onTerminal(at, `${args} -- echo done`)
+  await waitUntil('the time has advanced', () => /waiting [1-9]\d* s/.test(waiting.stdout()))
+  expect(waiting.stdout()).toContain(`holdfast: waiting 0 s (${limit}) for "k", held by first\\u{7}`)
+  expect(waiting.stdout()).not.toContain('\n')
+  letGo(at)
+  await waitUntil('the command has run', () => waiting.stdout().includes('done'))
+  expect(waiting.stdout()).toContain(`${ERASE}done`)
+})
+
+it('a terminal without cursor control gets one plain line', async () => {
+  const at = place()
+  await hold(at, 'k', '--holder', 'first')
+  at.env.TERM = 'dumb'
+  const waiting = onTerminal(at, 'run k --wait 1m -- true')
+  await waitUntil('it prints a line', () => waiting.stdout().includes('\n'))
+  expect(waiting.stdout()).toBe('holdfast: waiting (up to 1m) for "k", held by first\r\n')
+})
+
+it('--quiet prints nothing for a skipped or waiting run, keeps exit code 75, and still prints errors', async () => {
+  const at = place()
+  delete at.env.HOLDFAST_STORE // the default store would otherwise be announced
+  await hold(at, 'k')
+  const skipped = await at.holdfast('run', 'k', '--wait', '0s', '--quiet', '--', 'true')
+  expect(skipped).toMatchObject({ code: 75, stdout: '', stderr: '' })
+  const waiting = onTerminal(at, 'run k --wait 1m --holder second --quiet -- missing')
+  await waitForWaiter(at, 'k', 'second')
+  letGo(at)
+  expect(await waiting.ended).toMatchObject({ code: 127, stdout: 'holdfast: "missing" was not found\r\n' })
+})

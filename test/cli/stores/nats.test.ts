@@ -1,0 +1,151 @@
+// The command line on a real NATS server: URLs, the everyday commands, and doctor.
+import { writeFileSync } from 'node:fs'
+import { Kvm } from '@nats-io/kv'
+import { connect } from '@nats-io/transport-node'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
+import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
+import { NatsServer } from '../../servers/nats.js'
+import { hold, type Place, place, waitUntil } from '../harness.js'
+
+describe('nats:', () => {
+  let server: NatsServer
+  beforeAll(async () => {
+    server = await NatsServer.start()
+  }, 60_000)
+  afterAll(() => server?.stop())
+  const here = (bucket = 'leases'): Place => {
+    const at = place()
+    at.env.HOLDFAST_STORE = `nats://127.0.0.1:${server.port}/${bucket}`
+    return at
+  }
+
+  it('makes the bucket, runs a command under a lease, shows, lists and revokes it', async () => {
+    const at = here()
+    const held = at.start(
+      'run',
+      'report',
+      '--ttl',
+      '5s',
+      '--wait',
+      '6s',
+      '--',
+      'sh',
+      '-c',
+      'echo $HOLDFAST_TOKEN; read x',
+    )
+    await waitUntil('it holds', () => held.stdout() !== '')
+    const shown = await at.holdfast('show', 'report', '--json')
+    expect(JSON.parse(shown.stdout)).toMatchObject({ key: 'report', state: 'held', token: Number(held.stdout()) })
+    expect((await at.holdfast('ls')).stdout).toContain('report')
+    const watching = at.start('watch', 'report')
+    await waitUntil('it watches', () => watching.stdout().includes('held by'))
+    expect((await at.holdfast('revoke', 'report')).code).toBe(0)
+    // If the holder stops between two polls, `watch` sees only the release.
+    await waitUntil('watch shows the change', () => /revoked| free \(/.test(watching.stdout()))
+    expect((await held.ended).code).toBe(79) // at its next renewal
+    watching.kill('SIGINT')
+    expect((await watching.ended).code).toBe(0)
+  }, 60_000)
+
+  it('says at the start that a short wait cannot take over from a dead holder, and again when it could not', async () => {
+    const at = here()
+    const held = at.start('run', 'busy', '--ttl', '6s', '--', 'sh', '-c', 'echo held; read x')
+    await waitUntil('it holds', () => held.stdout() !== '')
+    const { code, stderr } = await at.holdfast('run', 'busy', '--ttl', '6s', '--wait', '0s', '--', 'true')
+    expect(code).toBe(75)
+    expect(stderr).toMatch(/^holdfast: this store has no clock: with --wait 0ms below --ttl 6s it cannot take over/)
+    expect(stderr).toMatch(/one that lives shorter than a ttl cannot take over from a dead holder/)
+    held.write('go\n')
+    expect((await held.ended).code).toBe(0)
+  }, 60_000)
+
+  it('revoke --wait returns when the lease of a killed holder has expired, although this store has no clock', async () => {
+    const at = here('killed')
+    const run = await hold(at, 'k', '--ttl', '5s', '--holder', 'dead')
+    run.kill('SIGKILL')
+    expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by dead any more')
+  })
+
+  it('schedule runs a job, and ls hides its progress', async () => {
+    const at = here('scheduled')
+    at.start('schedule', 'k', '--every', '1s', '--', 'sh', '-c', 'echo x >> runs')
+    await waitUntil('it has run', () => at.lines('runs').length > 0)
+    expect((await at.holdfast('ls')).stdout).not.toContain('k#last')
+    expect((await at.holdfast('ls', '--all')).stdout).toContain('k#last')
+  })
+
+  it('runs the demo, without a fence', async () => {
+    const at = place()
+    const { code, stdout } = await at.holdfast('demo', '--json', '--store', `nats://127.0.0.1:${server.port}/demo`)
+    expect(code).toBe(0)
+    expect(stdout).toContain('"did":')
+  }, 60_000)
+
+  it('doctor reads the bucket, before it is there and after', async () => {
+    const at = here('examined')
+    const before = await at.holdfast('doctor')
+    expect(before.code).toBe(0)
+    expect(before.stdout).toMatch(/not there yet/)
+    expect((await at.holdfast('run', 'a', '--', 'true')).code).toBe(0)
+    const { code, stdout } = await at.holdfast('doctor')
+    expect(code).toBe(0)
+    for (const what of [
+      /nats-server 2\./,
+      /replicas +1/,
+      /storage +file/,
+      /max_age +none/,
+      /history +1/,
+      /ttl of single keys/,
+    ])
+      expect(stdout).toMatch(what)
+    expect(stdout).toMatch(/rights of this user +as needed/)
+  }, 60_000)
+
+  it('doctor finds each setting that breaks a guarantee', async () => {
+    const connection = await connect({ servers: server.url })
+    const kvm = new Kvm(connection)
+    await kvm.create('wrong', { storage: 'memory' as never, ttl: 60_000, maxValueSize: 1_000 })
+    await connection.close()
+    const { code, stdout } = await here('wrong').holdfast('doctor', '--json')
+    expect(code).toBe(78)
+    const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
+    const problems = findings.filter(({ level }) => level === 'problem').map(({ what }) => what)
+    expect(problems).toEqual(['storage', 'max_age', 'maxValueSize', 'rights of this user'])
+    const { stderr } = await here('wrong').holdfast('run', 'a', '--wait', 'forever', '--', 'true') // it will not wait
+    expect(stderr).toMatch(/bucket "wrong" forgets entries after 60000 ms/)
+  }, 60_000)
+})
+
+describe('a URL', () => {
+  it.each([
+    ['nats://h', { servers: ['h:4222'] }, 'nats://h:4222/holdfast'],
+    ['nats://u:p%40@a,b:5/jobs', { servers: ['a:4222', 'b:5'], user: 'u', pass: 'p@' }, 'nats://a:4222,b:5/jobs'],
+    ['nats://token@h/jobs', { token: 'token' }, 'nats://h:4222/jobs'],
+  ])('%s', (url, options, shown) => {
+    const read = readNatsUrl(url)
+    expect(read.options).toMatchObject(options)
+    expect(read.shown).toBe(shown)
+  })
+
+  it('names files', () => {
+    const at = place()
+    writeFileSync(at.file('ca.pem'), 'CA')
+    expect(readNatsUrl(`nats://h?ca=${at.file('ca.pem')}`).options.tls).toEqual({ ca: 'CA' })
+  })
+
+  it.each([
+    ['nats://:secret@h', /token@ alone/],
+    ['nats://h/a.b', /names a bucket/],
+    ['nats://h?creds=/nowhere', /must name a file that can be read \(ENOENT\)/],
+    ['nats://h?cert=/dev/null', /go together/],
+    ['nats://h?nothing=1', /has no parameter/],
+  ])('%s is refused', (url, why) => {
+    expect(() => readNatsUrl(url)).toThrow(why)
+  })
+})
+
+it('doctor names the versions of nats-server that lose a bucket', () => {
+  const versions = ['2.9.10', '2.10.19', '2.10.20', '2.10.22', '2.10.23', '2.11.0']
+  expect(versions.filter((version) => versionFinding(version).level !== 'ok')).toEqual(['2.10.20', '2.10.22'])
+})

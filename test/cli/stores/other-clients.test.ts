@@ -1,0 +1,106 @@
+// The same commands with the other client for each database: node-redis, postgres.js, and the drivers of SQLite.
+import { mkdirSync, symlinkSync } from 'node:fs'
+import { fileURLToPath } from 'node:url'
+import { afterAll, describe, expect, it } from 'vitest'
+import { freePort } from '../../servers/ports.js'
+import { PostgresServer } from '../../servers/postgres.js'
+import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
+import { MAIN, type Place, place } from '../harness.js'
+
+const ROOT = new URL('../../../', import.meta.url)
+const HOST = '127.0.0.1'
+
+/** A project with one client, and a store. */
+function project(client: string, url: string, folder = 'node_modules'): Place {
+  const at = place()
+  mkdirSync(at.file('node_modules'))
+  symlinkSync(fileURLToPath(new URL(`${folder}/${client}`, ROOT)), at.file(`node_modules/${client}`))
+  if (url !== '') at.env.HOLDFAST_STORE = url
+  return at
+}
+
+const stops: (() => unknown)[] = []
+afterAll(async () => {
+  for (const stop of stops) await stop()
+})
+
+/** Uses each command once; the second `run` has to wait for nothing. */
+async function useAll(at: Place, node = process.execPath): Promise<void> {
+  const holdfast = (...args: string[]) => at.spawn(node, [MAIN, ...args]).ended
+  expect(await holdfast('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
+  const again = [node, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
+  expect(await holdfast('run', 'k', '--', ...again)).toMatchObject({
+    code: 75,
+    stderr: expect.stringContaining('held by'),
+  })
+  expect(await holdfast('run', 'k', '--wait', '0s', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+  expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
+  expect(await holdfast('demo', '--store')).toMatchObject({
+    code: 0,
+    stderr: '',
+    stdout: expect.stringContaining('refused as stale'),
+  })
+  const { stdout, stderr } = await holdfast('doctor')
+  expect(stderr).toBe('')
+  expect(stdout).not.toMatch(/problem: (?!durability)/)
+}
+
+describe('node-redis', () => {
+  it('on one server', async () => {
+    const server = await RedisServer.start('--requirepass', 's3cret')
+    stops.push(() => server.stop())
+    await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`))
+    const { code, stderr } = await project('redis', `redis://${HOST}:${server.port}`).holdfast('ls')
+    expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server wants a password/) })
+  })
+
+  it('through Sentinel', async () => {
+    const replication = await RedisReplication.start()
+    stops.push(() => replication.stop())
+    const hosts = [await freePort(), ...replication.sentinelPorts].map((port) => `${HOST}:${port}`)
+    await useAll(project('redis', `redis+sentinel://${hosts}/${replication.name}`))
+  })
+
+  it('in a Cluster', async () => {
+    const cluster = await RedisCluster.start()
+    stops.push(() => cluster.stop())
+    await useAll(project('redis', `redis+cluster://${HOST}:${await freePort()},${HOST}:${cluster.ports[0]}`))
+  })
+
+  it('on servers that are not there, also as nodes of a quorum', async () => {
+    const server = await RedisServer.start()
+    stops.push(() => server.stop())
+    const gone = `${HOST}:${await freePort()}`
+    for (const url of [`redis://${gone}`, `redis+cluster://${gone}`, `redis+sentinel://${gone}/x`]) {
+      const { code, stderr } = await project('redis', url).holdfast('ls')
+      expect({ code, stderr }).toEqual({
+        code: 69,
+        stderr: expect.stringMatching(/^holdfast: cannot reach .*: check .*\n$/),
+      })
+    }
+    const others = [await RedisServer.start(), await RedisServer.start()]
+    stops.push(...others.map((other) => () => other.stop()))
+    const nodes = [gone, ...others.map(({ port }) => `${HOST}:${port}`)].map((at) => `redis://${at}`)
+    const run = await project('redis', `quorum:${nodes}`).holdfast('run', 'k', '--', 'true')
+    expect(run).toMatchObject({ code: 0, stderr: '' })
+  })
+})
+
+it('postgres.js', async () => {
+  const server = await PostgresServer.start()
+  stops.push(() => server.stop())
+  await useAll(project('postgres', server.url))
+})
+
+describe('SQLite by', () => {
+  const node22 = fileURLToPath(new URL('test/clients/node_modules/node/bin/node', ROOT))
+
+  it.each([
+    ['node:sqlite', 'libsql', 'node_modules', node22],
+    ['@photostructure/sqlite', 'pg', 'node_modules', process.execPath],
+    ['better-sqlite3', 'better-sqlite3', 'test/clients/node_modules', process.execPath],
+    ['libsql', 'libsql', 'node_modules', process.execPath],
+  ])('%s', async (_, client, folder, node) => {
+    await useAll(project(client, '', folder), node)
+  })
+})

@@ -1,0 +1,184 @@
+// An unusable server gives exit code 69 within seconds, and one line that says what to do, without the password.
+import { writeFileSync } from 'node:fs'
+import { createServer } from 'node:net'
+import { dirname, join } from 'node:path'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { type Advice, unreachable } from '../../../src/cli/stores/unreachable.js'
+import { EtcdServer } from '../../servers/etcd.js'
+import { MysqlServer } from '../../servers/mysql.js'
+import { NatsServer } from '../../servers/nats.js'
+import { freePort } from '../../servers/ports.js'
+import { PostgresServer } from '../../servers/postgres.js'
+import { RedisServer } from '../../servers/redis.js'
+import { Authority } from '../../servers/redis-tls.js'
+import { place } from '../harness.js'
+
+const HOST = '127.0.0.1'
+
+/** Runs `ls` on a store that cannot be used, and gives the reason in its only line. */
+async function reasonOf(url: string): Promise<string> {
+  const startedAt = performance.now()
+  const { code, stdout, stderr } = await place().holdfast('ls', '--store', url)
+  expect(performance.now() - startedAt).toBeLessThan(15_000) // 5 s, and the start of a process on a busy machine
+  expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
+  const [, reason = ''] = /^holdfast: cannot reach \S+: ([^\n]+)\n$/.exec(stderr) ?? [stderr]
+  expect(reason, stderr).not.toBe('')
+  expect(stderr).not.toMatch(/s3cret|wr0ng/)
+  return reason
+}
+
+const stops: (() => unknown)[] = []
+afterAll(async () => {
+  for (const stop of stops) await stop()
+})
+
+describe('Postgres', () => {
+  let at: string
+  beforeAll(async () => {
+    const server = await PostgresServer.start()
+    stops.push(() => server.stop())
+    await server.sql("create role worker login password 's3cret'")
+    const rules = ['host all postgres all trust', 'host all worker all scram-sha-256', 'hostssl all secure all trust']
+    writeFileSync(join(server.folder, 'data/pg_hba.conf'), rules.join('\n'))
+    await server.sql('select pg_reload_conf()')
+    at = `${HOST}:${server.port}`
+  })
+
+  it.each([
+    ['no password', 'worker@AT/postgres', /^the server wants a password, and the URL has none: postgres:/],
+    ['a wrong password', 'worker:wr0ng@AT/postgres', /; check the user name and the password in the URL$/],
+    ['an unknown database', 'postgres@AT/other', /"other" does not exist; check the name of the database/],
+    ['no TLS where it is needed', 'secure@AT/postgres', /; the server may want TLS: add \?sslmode=require/],
+    ['TLS where there is none', 'postgres@AT/postgres?sslmode=require', /; leave out sslmode$/],
+  ])('with %s', async (_, url, reason) => {
+    expect(await reasonOf(`postgres://${url.replace('AT', at)}`)).toMatch(reason)
+  })
+})
+
+describe('MySQL', () => {
+  let at: string
+  beforeAll(async () => {
+    const server = await MysqlServer.start()
+    stops.push(() => server.stop())
+    const pool = server.pool()
+    await pool.query("create user worker identified by 's3cret'")
+    await pool.query("create user secure identified by 's3cret' require ssl")
+    await pool.end()
+    at = `${HOST}:${server.port}`
+  })
+
+  it.each([
+    ['no password', 'worker@AT/test', /; the server wants a password, and the URL has none: mysql:/],
+    ['a wrong password', 'worker:wr0ng@AT/test', /; check the user name and the password in the URL/],
+    ['an unknown database', 'root@AT/other', /Unknown database 'other'; check the name/],
+    ['a database without rights', 'worker:s3cret@AT/test', /; check the name of the database .* rights of this user$/],
+    ['no TLS where it is needed', 'secure:s3cret@AT/test', /a user who has to use TLS needs \?sslmode=require$/],
+    ['TLS where there is none', 'root@AT/test?sslmode=require', /; leave out sslmode$/],
+  ])('with %s', async (_, url, reason) => {
+    expect(await reasonOf(`mysql://${url.replace('AT', at)}`)).toMatch(reason)
+  })
+})
+
+describe('Redis', () => {
+  let [at, tls] = ['', '']
+  beforeAll(async () => {
+    const authority = await Authority.make()
+    stops.push(() => authority.remove())
+    const port = await freePort()
+    const server = await RedisServer.start('--requirepass', 's3cret', ...authority.settings(port))
+    stops.push(() => server.stop())
+    ;[at, tls] = [`${HOST}:${server.port}`, `${HOST}:${port}`]
+  })
+
+  it.each([
+    ['no password', 'redis://AT', /^the server wants a password, and the URL has none: redis:/],
+    ['a wrong password', 'redis://:wr0ng@AT', /; check the user name and the password in the URL$/],
+    ['an unknown database', 'redis://:s3cret@AT/99', /; check the number of the database/],
+    ['no TLS where it is needed', 'redis://:s3cret@TLS', /; one side speaks TLS and the other does not/],
+    ['TLS where there is none', 'rediss://:s3cret@AT', /; a server without TLS never answers a rediss: URL$/],
+    ['a certificate of an unknown authority', 'rediss://:s3cret@TLS', /; give the certificate .* \?ca=FILE$/],
+  ])('with %s', async (_, url, reason) => {
+    expect(await reasonOf(url.replace('AT', at).replace('TLS', tls))).toMatch(reason)
+  })
+})
+
+describe('etcd', () => {
+  let at: string
+  beforeAll(async () => {
+    const server = await EtcdServer.start()
+    stops.push(() => server.stop())
+    const ask = (path: string, body: object) =>
+      fetch(`${server.url}/v3/auth/${path}`, { method: 'POST', body: JSON.stringify(body) })
+    await ask('role/add', { name: 'root' })
+    for (const name of ['root', 'worker']) await ask('user/add', { name, password: 's3cret' })
+    await ask('user/grant', { user: 'root', role: 'root' })
+    await ask('enable', {})
+    at = `${HOST}:${server.port}`
+  })
+
+  it.each([
+    ['no password', 'etcd://AT', /^the server wants a user and a password: etcd:/],
+    ['a wrong password', 'etcd://worker:wr0ng@AT', /^check the user name and the password in the URL$/],
+    ['a user without rights', 'etcd://worker:s3cret@AT', /its role needs readwrite on the prefix/],
+    ['TLS where there is none', 'etcds://AT', /; one side speaks TLS and the other does not/],
+  ])('with %s', async (_, url, reason) => {
+    expect(await reasonOf(url.replace('AT', at))).toMatch(reason)
+  })
+})
+
+describe('NATS', () => {
+  it('with no password, and with a wrong one', async () => {
+    const server = await NatsServer.start('authorization { user: worker, password: s3cret }')
+    stops.push(() => server.stop())
+    for (const user of ['', 'worker:wr0ng@']) {
+      expect(await reasonOf(`nats://${user}${HOST}:${server.port}`)).toMatch(/; check the user name and the password/)
+    }
+  })
+
+  it('with a certificate of an unknown authority', async () => {
+    const authority = await Authority.make()
+    stops.push(() => authority.remove())
+    const file = (name: string) => join(dirname(authority.file), name)
+    const server = await NatsServer.start(`tls { cert_file: "${file('cert.pem')}", key_file: "${file('key.pem')}" }`)
+    stops.push(() => server.stop())
+    expect(await reasonOf(`nats://${HOST}:${server.port}`)).toMatch(/; give the certificate .* \?ca=FILE$/)
+  })
+})
+
+describe('any server', () => {
+  const urlsOf = (port: number) =>
+    ['redis://AT', 'postgres://AT/x', 'mysql://AT/x', 'etcd://AT', 'nats://AT'].map((url) =>
+      url.replace('AT', `${HOST}:${port}`),
+    )
+
+  it('that is not running', async () => {
+    const urls = urlsOf(await freePort())
+    for (const url of urls) expect(await reasonOf(url)).toMatch(/; nothing listens there: check host and port/)
+  })
+
+  it('that accepts the connection and says nothing', async () => {
+    const port = await freePort()
+    const server = createServer(() => {})
+    await new Promise<void>((resolve) => server.listen(port, HOST, resolve))
+    stops.push(() => server.close())
+    const urls = [...urlsOf(port), `etcds://${HOST}:${port}`]
+    for (const reason of await Promise.all(urls.map(reasonOf))) expect(reason).toMatch(/^no answer within 5 s/)
+  })
+
+  it.each([
+    [
+      Object.assign(new Error('getaddrinfo ENOTFOUND db'), { code: 'ENOTFOUND' }),
+      /ENOTFOUND db; the host name is unkn/,
+    ],
+    [new AggregateError([new Error('connect ECONNREFUSED ::1:5432')]), /ECONNREFUSED ::1:5432; nothing listens there/],
+    [new TypeError('fetch failed', { cause: new Error('connect EHOSTUNREACH') }), /EHOSTUNREACH; .* no route/],
+    [Object.assign(new Error(''), { code: 'EPIPE' }), /: EPIPE$/],
+    ['odd', /: odd$/],
+  ])('whose client throws %s', (cause, message) => {
+    const none: Advice[] = []
+    expect(unreachable('redis://db', cause, none)).toMatchObject({
+      exitCode: 69,
+      message: expect.stringMatching(message),
+    })
+  })
+})

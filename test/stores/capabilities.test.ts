@@ -1,0 +1,150 @@
+// Generates the tables of "Choosing a store" from the stores' capabilities.
+// `npx vitest run test/stores/capabilities.test.ts -u` rewrites them.
+import { readdirSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { expect, it } from 'vitest'
+import type { StoreCapabilities } from '../../src/protocol/contract.js'
+import { etcdCapabilities } from '../../src/stores/etcd/index.js'
+import { kubernetesCapabilities } from '../../src/stores/kubernetes/index.js'
+import { memoryCapabilities } from '../../src/stores/memory/index.js'
+import { mysqlCapabilities } from '../../src/stores/mysql/index.js'
+import { natsCapabilities } from '../../src/stores/nats/index.js'
+import { postgresCapabilities } from '../../src/stores/postgres/index.js'
+import { quorumCapabilities } from '../../src/stores/quorum/leases/capabilities.js'
+import { redisCapabilities } from '../../src/stores/redis/index.js'
+import { sqliteCapabilities } from '../../src/stores/sqlite/index.js'
+
+const root = fileURLToPath(new URL('../..', import.meta.url))
+const page = join(root, 'docs/choosing-a-store.md')
+const START = /<!-- The two tables are written by .* -->\n/
+const END = '<!-- End of the tables. -->\n'
+
+interface Row {
+  readonly id: string
+  readonly title: string
+  readonly can: StoreCapabilities
+  /** Requests to the store, as its page explains them. */
+  readonly costs: string
+  /** The infrastructure that the store needs. */
+  readonly runs: string
+}
+
+const rows: readonly Row[] = [
+  { id: 'memory', title: 'memory', can: memoryCapabilities, costs: 'nothing', runs: 'nothing: tests, and one process' },
+  {
+    id: 'sqlite',
+    title: 'SQLite',
+    can: sqliteCapabilities,
+    costs: 'a transaction on the local disk each',
+    runs: 'a file on a local disk',
+  },
+  {
+    id: 'redis',
+    title: 'Redis',
+    can: redisCapabilities,
+    costs: 'one script call each; 128 renewals a call',
+    runs: 'a server with `noeviction`',
+  },
+  {
+    id: 'postgres',
+    title: 'Postgres',
+    can: postgresCapabilities,
+    costs: 'one statement for a batch of concurrent operations; 500 renewals a statement',
+    runs: 'your existing database',
+  },
+  {
+    id: 'mysql',
+    title: 'MySQL',
+    can: mysqlCapabilities,
+    costs: 'one call for a batch of concurrent operations; 500 renewals a call',
+    runs: 'your existing database',
+  },
+  {
+    id: 'etcd',
+    title: 'etcd',
+    can: etcdCapabilities,
+    costs:
+      'one transaction each, up to 32 in a request, on the disks of a majority; a keep-alive for 1,000 and a read for 128 renewals',
+    runs: 'three members with fast disks',
+  },
+  {
+    id: 'nats',
+    title: 'NATS',
+    can: natsCapabilities,
+    costs: 'a read and a write for an acquire; one write for a release or a renewal',
+    runs: 'a server with JetStream',
+  },
+  {
+    id: 'kubernetes',
+    title: 'Kubernetes',
+    can: kubernetesCapabilities,
+    costs: 'one PUT each, of the control plane; a second more for the first grant of a name',
+    runs: 'your existing cluster',
+  },
+  {
+    id: 'quorum',
+    title: 'quorum of 3 Redis',
+    can: quorumCapabilities([redisCapabilities, redisCapabilities, redisCapabilities]),
+    costs: 'one call to every node, in parallel',
+    runs: 'an odd number of independent stores',
+  },
+]
+
+const CLOCKS = {
+  server: "the server's",
+  machine: "the machine's",
+  injected: "the machine's, or a virtual one",
+  observed: "observed: each waiter's own",
+}
+const TOKENS = {
+  counter: 'a counter',
+  microseconds: 'the clock in µs, always rising',
+  revision: "the cluster's revision",
+  sequence: "the stream's sequence",
+  transitions: 'creation second and `leaseTransitions`',
+}
+
+const ms = (value: number) => (value < 1_000 ? `${value} ms` : `${value / 1_000} s`)
+const table = (head: readonly string[], lines: readonly (readonly string[])[]) =>
+  [head, head.map(() => '---'), ...lines].map((cells) => `| ${cells.join(' | ')} |\n`).join('')
+const link = ({ id, title }: Row) => `[${title}](stores/${id}.md)`
+
+const tables = () => {
+  const keeps = rows.map((row) => [
+    link(row),
+    CLOCKS[row.can.clock],
+    TOKENS[row.can.tokens],
+    row.can.holdSurvives.join(', ').replace('fail-over', 'failover'),
+    row.can.tokensSurvive.join(', ').replace('fail-over', 'failover'),
+  ])
+  const costs = rows.map((row) => [
+    link(row),
+    row.can.wakeUp === 'push' ? 'push' : 'poll',
+    row.can.fair ? 'first in, first out' : 'no order',
+    row.can.limit === true ? 'yes' : 'no',
+    `${ms(row.can.ttlMsMin)}, in steps of ${ms(row.can.ttlMsGrain)}`,
+    row.costs,
+    row.runs,
+  ])
+  return [
+    table(['store', 'clock', 'tokens come from', 'a lease survives', 'tokens survive'], keeps),
+    table(['store', 'wake-up', 'order of waiters', '`limit`', 'smallest ttl', 'cost of an operation', 'needs'], costs),
+  ].join('\n')
+}
+
+it('every store has a row in "Choosing a store"', () => {
+  expect(rows.map(({ id }) => id).sort()).toEqual(
+    readdirSync(join(root, 'src/stores'))
+      .filter((name) => name !== 'shared')
+      .sort(),
+  )
+})
+
+it('"Choosing a store" says what the capabilities say', async () => {
+  const text = readFileSync(page, 'utf8')
+  const mark = START.exec(text)?.[0] ?? ''
+  const [head = '', rest = ''] = text.split(mark)
+  const tail = rest.slice(rest.indexOf(END))
+  await expect(`${head}${mark}\n${tables()}\n${tail}`).toMatchFileSnapshot(page)
+})

@@ -1,0 +1,111 @@
+// An etcd leader is paused while another is elected. On waking it briefly acts as leader: it revokes etcd leases that
+// were kept alive at the new leader, and accepts keep-alives that the new leader never receives.
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { createLeases } from '../../../../src/client/create-leases.js'
+import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
+import { EtcdCluster, type EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { naiveSharing } from './naive.js'
+
+const TTL_MS = 8_000
+
+describe('etcd with a leader that was deposed while paused', () => {
+  let cluster: EtcdCluster
+  beforeAll(async () => {
+    cluster = await EtcdCluster.start({ cuttable: true })
+  }, 120_000)
+  afterAll(() => cluster?.stop())
+
+  const urlsWithout = (leader: EtcdServer) => cluster.urls.filter((url) => url !== leader.url)
+
+  /** Pauses the leader until it is replaced, resumes it in isolation during `work`, then reconnects it. */
+  async function depose(leader: EtcdServer, forMs: number, work: () => Promise<unknown>) {
+    cluster.cutOff(leader) // else it could learn of the new leader as soon as it wakes
+    await leader.freeze()
+    await waitUntil('another leader', async () => (await cluster.leader()) !== leader)
+    await pass(forMs)
+    leader.thaw()
+    await work()
+    cluster.heal()
+  }
+
+  /** The create revisions of the queue entries of a key. */
+  async function placesOf(url: string, key: string): Promise<string[]> {
+    const range = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
+    const { kvs = [] } = (await post(url, '/v3/kv/range', range)) as { kvs?: { create_revision: string }[] }
+    return kvs.map(({ create_revision }) => create_revision)
+  }
+
+  it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
+    const leader = await cluster.leader()
+    const urls = urlsWithout(leader)
+    const [url = ''] = urls
+    const client = () => createLeases({ store: etcdStore({ endpoints: urls }), ttlMs: TTL_MS })
+    const [holder, other] = [client(), client()]
+    // A leader revokes 16 at a time. Before it gets to the rest, it has learned of the new leader.
+    const plain = await Promise.all(Array.from({ length: 24 }, (_, i) => naiveSharing(url, [`plain ${i}`], TTL_MS / 4)))
+    const leases = await Promise.all([holder.acquire('shared'), holder.acquire('alone', { maxHoldMs: 3_600_000 })])
+    const waiting = other.acquire('shared', { waitMs: 120_000 })
+    const places = await waitUntil('a queue entry', async () => {
+      const found = await placesOf(url, 'shared')
+      return found.length > 0 ? found : undefined
+    })
+    let isOver = false
+    const renewing = (async () => {
+      while (!isOver) {
+        await Promise.all(plain.map((one) => one.renew().catch(() => {})))
+        await pass(200)
+      }
+    })()
+    await depose(leader, TTL_MS, () => pass(800))
+    await waitUntil('the end of etcd leases that are kept alive', async () => {
+      const standing = await Promise.all(plain.map((one) => one.standing().catch(() => 1)))
+      return standing.includes(0)
+    })
+    isOver = true
+    await renewing
+
+    for (const lease of leases) await lease.renew()
+    expect(leases.map(({ held }) => held)).toEqual([true, true])
+    expect(await placesOf(url, 'shared')).toEqual(places)
+    for (const lease of leases) await lease.release()
+    await (await waiting).release()
+    await holder.close()
+    await other.close()
+  }, 120_000)
+
+  it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
+    const leader = await cluster.leader()
+    const accepted: string[] = []
+    const open = () =>
+      etcdStore({
+        endpoints: [leader.url, ...urlsWithout(leader)],
+        async fetch(url, init) {
+          const response = await fetch(url, init)
+          if (url === `${leader.url}/v3/lease/keepalive`) accepted.push(await response.clone().text())
+          return response
+        },
+      })
+    const ask = (key: string, ttlMs = 30_000) => ({ key, claim: 'a', holder: 'h', ttlMs, shares: true })
+    const renew = async (store: EtcdStore, key: string, timeoutMs = 5_000) =>
+      (await store.renew([ask(key)], { timeoutMs }))[0]?.is
+    // Each store has an etcd lease of 30 s. What follows relies on it.
+    const stores = { renewal: open(), grant: open(), move: open() }
+    for (const [name, store] of Object.entries(stores)) {
+      expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
+    }
+    expect(await stores.move.acquire(ask('moved', 20_000))).toMatchObject({ is: 'granted' })
+    await depose(leader, TTL_MS, () =>
+      Promise.all(Object.entries(stores).map(([name, store]) => renew(store, name, 800).catch(() => {}))),
+    )
+    const kept = expect.stringContaining('"TTL"')
+    expect(accepted).toEqual([kept, kept, kept])
+    const again = (what: string, work: () => Promise<unknown>) => waitUntil(what, () => work().catch(() => undefined))
+    expect(await again('a renewal', () => renew(stores.renewal, 'renewal'))).toBe('renewed')
+    expect(await again('a grant', () => stores.grant.acquire(ask('granted')))).toMatchObject({ is: 'granted' })
+    expect(await again('a move', () => renew(stores.move, 'moved'))).toBe('renewed')
+    for (const key of ['renewal', 'granted', 'moved']) {
+      expect((await stores.grant.inspect(key))?.remainingMs, key).toBeGreaterThan(30_000 - TTL_MS / 2)
+    }
+    for (const store of Object.values(stores)) await store.close()
+  }, 120_000)
+})

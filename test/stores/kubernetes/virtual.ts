@@ -1,0 +1,43 @@
+// Lease objects a few ms away, in virtual time, for tests in which instants matter.
+import type { Clock } from '../../../src/core/clock.js'
+import type { KubernetesLeases } from '../../../src/stores/kubernetes/index.js'
+import { VirtualClock } from '../../../src/testing/index.js'
+import { LeaseObjects } from '../../../src/testing/lease-objects.js'
+
+export const ROUND_TRIP_MS = 5
+
+/** What is answered with this status: all, or one verb. */
+export interface Refuse {
+  code?: number | undefined
+  verb?: 'get' | 'create' | 'update'
+}
+
+export function virtualApi() {
+  const clock = new VirtualClock()
+  const objects = new LeaseObjects(() => clock.wallMs())
+  const refuse: Refuse = {}
+  const requests: string[] = []
+  const later = async <T>(verb: NonNullable<Refuse['verb']>, answer: () => T): Promise<T> => {
+    requests.push(verb)
+    await new Promise<void>((resolve) => clock.setTimer(ROUND_TRIP_MS, resolve))
+    if (refuse.code !== undefined && (refuse.verb ?? verb) === verb)
+      throw Object.assign(new Error(`HTTP ${refuse.code}`), { code: refuse.code, body: '{"message":"forbidden"}' })
+    return answer()
+  }
+  const api: KubernetesLeases = {
+    readNamespacedLease: ({ name }) => later('get', () => objects.read(name)),
+    createNamespacedLease: ({ body }) => later('create', () => objects.create(body)),
+    replaceNamespacedLease: ({ name, body }) => later('update', () => objects.replace(name, body)),
+    listNamespacedLease: async () => ({ items: [] }),
+  }
+  return { clock, objects, api, refuse, requests }
+}
+
+/** The clock of a machine whose time of day is wrong. `aheadMs` may change at any time. */
+export function skewed(clock: Clock, skew: { aheadMs: number }): Clock {
+  return {
+    monoMs: () => clock.monoMs(),
+    wallMs: () => clock.wallMs() + skew.aheadMs,
+    setTimer: (ms, fn) => clock.setTimer(ms, fn),
+  }
+}

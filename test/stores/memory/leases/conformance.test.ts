@@ -1,0 +1,19 @@
+// The conformance suite on the memory store, in virtual time, without the cases that need a second handle.
+import { describe, it } from 'vitest'
+import { memoryStore } from '../../../../src/stores/memory/index.js'
+import { runConformance, VirtualClock } from '../../../../src/testing/index.js'
+import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+
+for (const localHandover of [false, true])
+  runConformance({
+    describe,
+    it,
+    name: localHandover ? 'memory, with localHandover' : 'memory',
+    create() {
+      const clock = new VirtualClock()
+      const store = memoryStore({ clock, localHandover })
+      return { store, passMs: (ms) => clock.advance(ms), prune: () => store.prune({ olderThanMs: 0 }) }
+    },
+    cases: ownConformance.filter((one) => !one.needs?.includes('open')),
+    complete: true,
+  })

@@ -1,0 +1,83 @@
+// `fence.transaction` on a pool of mysql2/promise.
+import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
+import { beforeAll, expect, expectTypeOf, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { transactionCases } from '../../../fence/transaction-cases.js'
+import { Bench, fresh, grantOf } from '../harness.js'
+
+const bench = Bench.here()
+const fence = mysqlFence()
+
+beforeAll(async () => {
+  await bench.shared.query('CREATE TABLE register (name VARCHAR(80), value TEXT, KEY (name))')
+})
+
+transactionCases(() => ({
+  transaction: (grant, work) =>
+    fence.transaction(bench.shared, grant, work && ((tx) => work((sql) => tx.query(sql)))) as Promise<never>,
+  async valueOf(name) {
+    const [rows] = await bench.shared.query<RowDataPacket[]>('SELECT value FROM register WHERE name = ?', [name])
+    return rows[0]?.value as string | undefined
+  },
+  ending: 'create table if not exists ending (id int)',
+  shortIdleLimit: 'SET SESSION wait_timeout = 1',
+  async lockWaits() {
+    const [[row]] = await bench.shared.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'")
+    return Number(row?.Value)
+  },
+}))
+
+it('the server would end it after 30 s without a statement, and the setting ends with it', async () => {
+  const pool = bench.pool({ connectionLimit: 1 })
+  const setting = 'SELECT @@SESSION.wait_timeout AS seconds'
+  const before = (await pool.query<RowDataPacket[]>(setting))[0]
+  const within = await fence.transaction(pool, grantOf(fresh(), 'a'), (tx) => tx.query<RowDataPacket[]>(setting))
+  expect(within[0]).toEqual([{ seconds: 30 }])
+  expect((await pool.query<RowDataPacket[]>(setting))[0]).toEqual(before)
+})
+
+it('a write after a deadlock that the function caught is rolled back, because the fence has been unlocked', async () => {
+  const [pool, other] = [bench.pool({ connectionLimit: 1 }), await bench.shared.getConnection()]
+  const [key, name] = [fresh(), fresh()]
+  await other.query('CREATE TABLE crossed (id INT PRIMARY KEY)')
+  await other.query('INSERT INTO crossed VALUES (0)')
+  await other.beginTransaction()
+  // The server rolls back the transaction that has changed fewer rows.
+  await other.query('INSERT INTO crossed VALUES ?', [Array.from({ length: 100 }, (_, i) => [i + 1])])
+  const outcome = fence.transaction(pool, grantOf(key, 'a', 1), async (tx) => {
+    const lock = 'SELECT id FROM crossed WHERE id = ? FOR UPDATE'
+    await tx.query(lock, [0])
+    await Promise.all([other.query(lock, [0]), expect(tx.query(lock, [1])).rejects.toMatchObject({ errno: 1213 })])
+    await other.rollback()
+    other.release()
+    await mysqlFence().transaction(bench.shared, grantOf(key, 'b', 2))
+    await tx.query("INSERT INTO register VALUES (?, 'late')", [name])
+  })
+  await expect(outcome).rejects.toThrow('had ended before its function returned')
+  expect((await pool.query('SELECT value FROM register WHERE name = ?', [name]))[0]).toEqual([])
+  expect((await pool.query('SELECT @@SESSION.autocommit AS autocommit'))[0]).toEqual([{ autocommit: 1 }])
+})
+
+it('admit takes a list of grants, and admit and whileHeld refuse a grant with a limit', async () => {
+  const pool = bench.shared
+  const [a, b] = [grantOf(fresh(), 'a', 2), grantOf(fresh(), 'b', 2)]
+  await fence.transaction(pool, grantOf(fresh(), 'c'), async (tx) => {
+    await fence.admit(tx, [b, a])
+    for (const grant of [a, b]) await expect(fence.admit(tx, { ...grant, token: 1 })).rejects.toThrow(StaleTokenError)
+    await expect(fence.admit(tx, [a, b], { resource: 'one' })).rejects.toThrow(/single grant/)
+    const limited = { ...a, limit: 2 }
+    await expect(fence.admit(tx, limited)).rejects.toThrow(/grant.limit/)
+    await expect(fence.whileHeld(tx, limited)).rejects.toThrow(/grant.limit/)
+  })
+})
+
+it('transaction refuses a pool with callbacks', async () => {
+  const refused = fence.transaction(bench.shared.pool as never, grantOf(fresh(), 'a'))
+  await expect(refused).rejects.toThrow(/must be a pool/i)
+})
+
+it('the function receives the connection of the library, with its type', () => {
+  const run = (pool: Pool) => fence.transaction(pool, grantOf('k', 'a'), (tx) => tx)
+  expectTypeOf<Awaited<ReturnType<typeof run>>>().toEqualTypeOf<PoolConnection>()
+})

@@ -1,0 +1,76 @@
+// A database of version 1 works with this version, before and after its upgrade.
+import { readFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
+import { limitCases } from '../../shared/sql/limit-cases.js'
+import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
+import { Bench, fresh, granted, reasonOf } from '../harness.js'
+
+const bench = Bench.here()
+/** DELIMITER is a command of the client program. */
+const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
+  .replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '')
+  .replaceAll('END//', 'END;')
+
+it.each(['unchanged', 'after install()'])('leases, fences and idempotency records of version 1, %s', async (how) => {
+  const { pool } = await version1()
+  const store = bench.store({ migrate: false }, pool)
+  const records = mysqlRecords(pool, { migrate: false })
+  const fence = mysqlFence()
+  if (how !== 'unchanged') {
+    await store.install()
+    await records.install()
+    await fence.install(pool)
+  }
+
+  const grant = await storedGrant(store)
+  const admit = async (token: number, claim: string) => {
+    const tx = await pool.getConnection()
+    try {
+      await tx.beginTransaction()
+      await fence.admit(tx, { ...grant, token, claim })
+      await tx.commit()
+    } finally {
+      tx.destroy()
+    }
+  }
+  expect(await reasonOf(admit(grant.token - 1, 'old'))).toBeInstanceOf(StaleTokenError)
+  expect(await reasonOf(admit(grant.token, 'old'))).toBeInstanceOf(StaleTokenError)
+  await admit(grant.token, grant.claim)
+  const lower = pool.query('UPDATE reports SET fence = ?', [grant.token - 1])
+  expect(await reasonOf(lower)).toMatchObject({ message: expect.stringMatching(/stale token/) })
+
+  await continueLeases(store)
+  await continueRecords(records)
+})
+
+async function version1() {
+  const database = fresh('version1')
+  await bench.shared.query(`CREATE DATABASE ${database}`)
+  await bench.pool({ database, multipleStatements: true, connectionLimit: 1 }).query(golden)
+  async function storeWith(rights: string) {
+    await bench.shared.query(`CREATE USER ${database} IDENTIFIED BY 'secret'`)
+    await bench.shared.query(`GRANT ${rights} ON ${database}.* TO ${database}`)
+    return bench.store({}, bench.pool({ database, user: database, password: 'secret' }))
+  }
+  return { pool: bench.pool({ database }), storeWith }
+}
+
+const RIGHTS = 'SELECT, INSERT, UPDATE, DELETE, EXECUTE'
+
+limitCases(async () => {
+  const { pool, storeWith } = await version1()
+  return {
+    store: (options) => bench.store(options, pool),
+    restrictedStore: () => storeWith(RIGHTS),
+    rows: async (sql) => (await pool.query(sql))[0] as unknown[],
+    revoke: (force) => pool.query(`CALL holdfast_lease_v1_revoke('k', ${force}, 60000)`),
+  }
+})
+
+it('the rights that created version 1 are enough for the upgrade', async () => {
+  const store = await (await version1()).storeWith(`${RIGHTS}, CREATE, INDEX, CREATE ROUTINE`)
+  for (const claim of ['a', 'b']) await granted(store, 'k', claim, { limit: 2 })
+  expect((await store.inspect('k'))?.holders).toHaveLength(2)
+})

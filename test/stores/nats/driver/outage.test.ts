@@ -1,0 +1,63 @@
+// The server is away for longer than the NATS client tries to reach it: with the options of the documentation leases
+// work again when it is back, and without them the error says what to set.
+import { readFileSync } from 'node:fs'
+import { Kvm } from '@nats-io/kv'
+import { connect } from '@nats-io/transport-node'
+import { afterAll, beforeAll, expect, it } from 'vitest'
+import { createLeases } from '../../../../src/index.js'
+import { natsStore } from '../../../../src/stores/nats/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { NatsBench } from '../harness.js'
+
+/** What the client tries when `maxReconnectAttempts` is not given. */
+const DEFAULT_ATTEMPTS = 10
+
+let bench: NatsBench
+beforeAll(async () => {
+  bench = await NatsBench.start()
+})
+afterAll(() => bench?.stop())
+
+/**
+ * Leases over a connection that has met more refusals than the client bears by default, and whose server can be reached
+ * again.
+ */
+async function afterOutage(bucket: string, options: { maxReconnectAttempts?: number }) {
+  const proxy = await bench.proxy()
+  const quick = { reconnectTimeWait: 5, reconnectJitter: 0 }
+  const connection = await connect({ servers: `127.0.0.1:${proxy.port}`, ...quick, ...options })
+  const leases = createLeases({ store: natsStore(await new Kvm(connection).create(bucket)) })
+  await (await leases.acquire('k')).release()
+  proxy.refuse()
+  proxy.cut()
+  const before = proxy.counts.accepted
+  await waitUntil('refusals', () => connection.isClosed() || proxy.counts.accepted > before + 2 * DEFAULT_ATTEMPTS)
+  proxy.heal()
+  const end = async () => {
+    await leases.close()
+    await connection.close()
+  }
+  return { leases, end }
+}
+
+it.each(['docs/stores/nats.md', 'src/stores/nats/leases/store.ts'])(
+  'with the options that %s gives to connect, leases can be acquired after a long outage',
+  async (file) => {
+    const [, attempts] = /connect\(\{[^}]*maxReconnectAttempts: (-?\d+)/.exec(readFileSync(file, 'utf8')) ?? []
+    const options = attempts === undefined ? {} : { maxReconnectAttempts: Number(attempts) }
+    const { leases, end } = await afterOutage(file.replace(/\W/g, ''), options)
+    const lease = await leases.acquire('k', { waitMs: 20_000 })
+    expect(lease.held).toBe(true)
+    await lease.release()
+    await end()
+  },
+)
+
+it('a client that has given up after an outage fails each acquire at once, with the option that prevents it', async () => {
+  const { leases, end } = await afterOutage('default', {})
+  await expect(leases.acquire('k', { waitMs: Number.POSITIVE_INFINITY })).rejects.toMatchObject({
+    permanent: true,
+    message: expect.stringContaining('maxReconnectAttempts: -1'),
+  })
+  await end()
+})

@@ -1,0 +1,109 @@
+// A bucket with a limit of bytes or messages that is full: the error says what to do, and that helps.
+import { jetstreamManager } from '@nats-io/jetstream'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { systemRandom } from '../../../../src/core/random.js'
+import { type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
+import { NatsBench } from '../harness.js'
+
+let bench: NatsBench
+beforeAll(async () => {
+  bench = await NatsBench.start()
+})
+afterAll(() => bench?.stop())
+
+const ask = (key: string) => ({ key, claim: systemRandom.claim(), holder: 'h', ttlMs: 60_000 })
+
+/** A bucket that takes so many bytes or messages. */
+async function limited(name: string, limits: { max_bytes?: number; max_msgs?: number }) {
+  const bucket = await bench.bucket(name)
+  const manager = await jetstreamManager(await bench.connection())
+  await manager.streams.update(`KV_${name}`, limits)
+  const messages = async () => (await bucket.status()).streamInfo.state.messages
+  return { bucket, messages, store: natsStore(bucket) }
+}
+
+/** Acquires and releases new names until one is refused. Gives the error. */
+async function fill(store: NatsStore, kind: string): Promise<unknown> {
+  for (let i = 0; i < 1_000; i++) {
+    const request = ask(`${kind}-${i}`)
+    try {
+      await store.acquire(request)
+    } catch (error) {
+      return error
+    }
+    await store.release({ ...request, token: 0 })
+  }
+  throw new Error('the bucket does not fill up')
+}
+
+describe.each([
+  ['max_bytes', { max_bytes: 20_000 }],
+  ['max_msgs', { max_msgs: 40 }],
+] as const)('a bucket that is full by %s', (limit, limits) => {
+  it('refuses a new name with an error that names prune() and the limit, and takes as many names after each prune()', async () => {
+    const { store, messages } = await limited(`full_${limit}`, limits)
+    const held = ask('held')
+    await store.acquire(held)
+    for (const round of ['first', 'second', 'third']) {
+      expect(await fill(store, round)).toMatchObject({
+        code: 'STORE_ERROR',
+        outcome: 'none',
+        permanent: true,
+        message: expect.stringMatching(new RegExp(`prune\\(\\).*${limit}`)),
+      })
+      expect(await store.prune()).toBeGreaterThan(30)
+      expect(await messages()).toBe(1)
+    }
+    expect(await store.inspect('held')).toMatchObject({ state: 'held', claim: held.claim })
+  })
+
+  it('goes on renewing and releasing the leases that it has, and grants names that it knows', async () => {
+    const { store } = await limited(`known_${limit}`, limits)
+    const held = ask('held')
+    await store.acquire(held)
+    await fill(store, 'job')
+    for (let i = 0; i < 20; i++) expect(await store.renew([held])).toMatchObject([{ is: 'renewed' }])
+    expect(await store.release({ ...held, token: 0 })).toEqual({ is: 'released' })
+    expect(await store.acquire(ask('job-1'))).toMatchObject({ is: 'granted' })
+  })
+})
+
+it('prune() leaves a lease alone that is granted after its record was read', async () => {
+  const bucket = await bench.bucket('race')
+  const other = natsStore(bucket)
+  const first = ask('k')
+  await other.acquire(first)
+  await other.release({ ...first, token: 0 })
+  const next = ask('k')
+  const store = natsStore(
+    new Proxy(bucket, {
+      get(target, name) {
+        if (name !== 'get') return Reflect.get(target, name)
+        return async (key: string) => {
+          const entry = await target.get(key)
+          await other.acquire(next)
+          return entry
+        }
+      },
+    }),
+  )
+  expect(await store.prune()).toBe(0)
+  expect(await other.inspect('k')).toMatchObject({ state: 'held', claim: next.claim })
+})
+
+it('prune() through a bucket that has only the documented methods deletes the names all the same', async () => {
+  const bucket = await bench.bucket('plain')
+  const store = natsStore({
+    get: (key) => bucket.get(key),
+    put: (key, data, options) => bucket.put(key, data, options),
+    delete: (key, options) => bucket.delete(key, options),
+    keys: () => bucket.keys(),
+    watch: (options) => bucket.watch(options),
+    status: () => bucket.status(),
+  })
+  const request = ask('k')
+  await store.acquire(request)
+  await store.release({ ...request, token: 0 })
+  expect(await store.prune()).toBe(1)
+  expect(await store.inspect('k')).toBeNull()
+})

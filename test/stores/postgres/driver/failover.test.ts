@@ -1,0 +1,62 @@
+// After a failover the address leads to the new primary, but the pool still has connections to the old one, which is
+// read-only.
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { once } from '../../../../src/idempotency/index.js'
+import { type PostgresClient, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { clientKinds } from '../clients.js'
+import { errorOf, granted, request } from '../harness.js'
+
+/** Keeps a connection busy, so that others are opened. */
+const sleepOn = (client: PostgresClient) =>
+  'unsafe' in client ? client.unsafe('select pg_sleep(0.5)') : client.query('select pg_sleep(0.5)')
+
+let primary: PostgresServer
+let standby: PostgresServer
+
+beforeAll(async () => {
+  primary = await PostgresServer.start()
+  standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
+})
+afterAll(async () => {
+  await standby?.stop()
+  await primary?.stop()
+})
+
+describe.each(clientKinds)('$name', ({ name, open }) => {
+  it.each([
+    ['one connection', 1],
+    ['many connections', 8],
+  ])('%s to a read-only server: they are replaced, and the next acquire works', async (_, connections) => {
+    const address = { port: standby.port }
+    const proxy = await tcpProxy(address)
+    const { client, close } = open(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`, connections)
+    const names = { table: `${name} ${connections}` }
+    const recordsNames = { table: `records of ${names.table}` }
+    const warm = open(primary.url)
+    await postgresStore(warm.client, names).install()
+    await postgresRecords(warm.client, recordsNames).install()
+    await warm.close()
+    await waitUntil('the tables on the standby', async () => {
+      const [row] = await standby.sql<{ there: boolean }>(`select to_regclass($1) is not null as there`, [
+        `"${recordsNames.table}"`,
+      ])
+      return row?.there
+    })
+    const store = postgresStore(client, { ...names, listen: false })
+    const records = postgresRecords(client, recordsNames)
+
+    await Promise.all(Array.from({ length: connections }, () => sleepOn(client)))
+    expect(proxy.counts.open).toBe(connections)
+    expect(await errorOf(store.acquire(request('a', 'a')))).toMatchObject({
+      outcome: 'none',
+      message: expect.stringMatching(/standby/),
+    })
+    address.port = primary.port
+    expect(await granted(store, 'a', 'a')).toBeGreaterThan(0)
+    expect(await once(records, { key: 'a', fingerprint: 'a' }, async () => 'paid')).toBe('paid')
+    await close()
+    await proxy.close()
+  })
+})

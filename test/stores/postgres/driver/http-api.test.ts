@@ -1,0 +1,90 @@
+// A database like those of Supabase, which offers the tables in `public` over HTTP: the roles anon and authenticated
+// get all rights on each new table.
+import { beforeAll, expect, it } from 'vitest'
+import { once } from '../../../../src/idempotency/index.js'
+import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
+import { waitUntil } from '../../../servers/postgres.js'
+import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+
+const bench = Bench.here()
+const as = (role: string) => bench.pool({ options: `-c role=${role}` })
+
+beforeAll(async () => {
+  // What was made before: tables of an earlier version, open as they were.
+  const { server } = bench
+  await postgresStore(bench.pool(), { table: 'old' }).install()
+  await postgresRecords(bench.pool(), { table: 'old_record' }).install()
+  await postgresFence({ table: 'old_fence' }).install(bench.pool())
+  await server.sql(`create role anon; create role authenticated; create role service_role bypassrls; create role colleague;
+    grant all on all tables in schema public to anon, authenticated, colleague;
+    alter default privileges in schema public grant all on tables to anon, authenticated, service_role, colleague;
+    alter default privileges in schema public grant all on functions to anon, authenticated, service_role, colleague`)
+})
+
+/** What one of the roles of the API can read and do with the tables. */
+async function seenBy(role: string, table: string) {
+  const pool = as(role)
+  const rows = await pool.query(`select claim from ${table}`).then(
+    (answer) => answer.rows.length,
+    (error) => error.code,
+  )
+  const granted = await pool
+    .query(`select * from ${table}_v2_acquire('{"k":["theirs"],"c":["x"],"h":["x"],"t":[1000],"p":[0]}', '50')`)
+    .then(
+      () => 'granted',
+      (error) => error.code,
+    )
+  return { rows, granted }
+}
+
+it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acquire a lease', async (role) => {
+  const table = fresh('leases')
+  const store = bench.store({ table })
+  await granted(store, 'held', 'secret')
+  expect(await seenBy(role, table)).toEqual({ rows: '42501', granted: '42501' })
+  const [records, fence] = [fresh('records'), fresh('fence')]
+  await postgresRecords(bench.pool(), { table: records }).install()
+  await postgresFence({ table: fence }).install(bench.pool())
+  for (const other of [`${table}_waiter`, `${table}_holder`, `${table}_ended`, records, fence]) {
+    expect(await errorOf(as(role).query(`select from ${other}`))).toMatchObject({ code: '42501' })
+  }
+})
+
+it('the tables stay closed when such a role is granted all rights later', async () => {
+  const table = fresh('leases')
+  await granted(bench.store({ table }), 'held', 'secret')
+  await bench.server.sql('grant all on all tables in schema public to anon')
+  expect(await seenBy('anon', table)).toEqual({ rows: 0, granted: '42501' })
+})
+
+it('tables from before such a role existed are closed when a process first uses them', async () => {
+  expect((await as('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
+  const pool = bench.pool()
+  await granted(bench.store({ table: 'old' }, pool), 'held', 'secret')
+  await once(postgresRecords(pool, { table: 'old_record' }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
+  await postgresFence({ table: 'old_fence' }).install(pool)
+  for (const table of ['old', 'old_waiter', 'old_holder', 'old_ended', 'old_meta', 'old_record', 'old_fence']) {
+    await waitUntil(table, () => errorOf(as('anon').query(`select from ${table}`)))
+  }
+})
+
+it('other roles that share the tables can go on using them', async () => {
+  const table = fresh('shared')
+  await granted(bench.store({ table }), 'held', 'a')
+  const pool = as('colleague')
+  const store = bench.store({ table }, pool)
+  expect(await store.acquire(request('held', 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({ is: 'held' })
+  expect(await store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+  expect(await store.release(grantOf('held', 'a'))).toEqual({ is: 'released' })
+  const grant = grantOf('held', 'b', await granted(store, 'held', 'b'))
+  await store.withdraw('held', 'b')
+  expect(await store.inspect('held')).toMatchObject({ state: 'free' })
+  expect(
+    await once(postgresRecords(pool, { table: 'old_record' }), { key: 'b', fingerprint: 'b' }, async () => 'paid'),
+  ).toBe('paid')
+  const tx = await pool.connect()
+  await tx.query('begin')
+  await postgresFence({ table: 'old_fence' }).admit(tx, grant)
+  await tx.query('commit')
+  tx.release()
+})

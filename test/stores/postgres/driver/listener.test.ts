@@ -1,0 +1,160 @@
+// The connection that listens for wake-ups: terminated by the server, without an answer, and shared by several stores.
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
+import { describe, expect, it, vi } from 'vitest'
+import { createLeases } from '../../../../src/client/create-leases.js'
+import { postgresStore } from '../../../../src/stores/postgres/index.js'
+import { waitUntil } from '../../../servers/postgres.js'
+import { Bench, fresh, granted, grantOf } from '../harness.js'
+
+/** A proxy that can stop answering: it still accepts connections then. */
+async function mutableProxy(port: number) {
+  let mute = false
+  let unanswered = 0
+  const open = new Set<Socket>()
+  const server = createServer((socket) => {
+    open.add(socket.on('error', () => {}))
+    socket.on('close', () => open.delete(socket))
+    if (mute) return unanswered++
+    const behind = connect(port, '127.0.0.1').on('error', () => {})
+    return socket.pipe(behind).pipe(socket)
+  })
+  await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
+  const cut = () => {
+    for (const socket of open) socket.destroy()
+  }
+  return {
+    port: (server.address() as AddressInfo).port,
+    unanswered: () => unanswered,
+    /** Cuts open connections, and leaves new ones without an answer. */
+    silence() {
+      mute = true
+      cut()
+    },
+    speak() {
+      mute = false
+    },
+    close() {
+      server.close()
+      cut()
+    },
+  }
+}
+
+describe('the connection that listens', () => {
+  const bench = Bench.here()
+  const endAll = (where: string) =>
+    bench.server.sql(
+      `select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and ${where}`,
+    )
+
+  it('when it is terminated while a client waits, the client is still woken by the release', async () => {
+    const [near, far] = [bench.store({}, bench.pool({ application_name: 'near' })), bench.store()]
+    const [a, b] = [far, near].map((store) => createLeases({ store, closeStore: false }))
+    const key = fresh()
+    const first = await a?.acquire(key, { ttlMs: 60_000 })
+    const second = b?.acquire(key, { ttlMs: 60_000, waitMs: 30_000 })
+    const listening = "application_name = 'near' and query ilike 'listen%'"
+    await waitUntil('the LISTEN', async () => (await endAll(listening)).length > 0)
+    await waitUntil('the next LISTEN', async () => {
+      const rows = await bench.server.sql(`select pid from pg_stat_activity where ${listening}`)
+      return rows.length > 0
+    })
+    const releasedMs = performance.now()
+    await first?.release()
+    const lease = await second
+    expect(performance.now() - releasedMs).toBeLessThan(5_000)
+    await lease?.release()
+    await Promise.all([a?.close(), b?.close()])
+  })
+
+  it('stores on one pool share one connection, and keep it until the last store is closed', async () => {
+    const pool = bench.pool({ application_name: 'shared' })
+    const stores = ['one_lease', 'other_lease'].map((table) => bench.store({ table }, pool))
+    const listening = async () =>
+      (
+        await bench.server.sql(
+          "select pid from pg_stat_activity where application_name = 'shared' and query ilike 'listen%'",
+        )
+      ).length
+    const waiters = await Promise.all(
+      stores.map(async (store) => {
+        const key = fresh()
+        const token = await granted(store, key, 'a')
+        const left = new AbortController()
+        const watch = store.watch?.(key, { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+        await watch?.next() // it is listening
+        return { store, watch, left, release: () => store.release(grantOf(key, 'a', token)) }
+      }),
+    )
+    expect(await listening()).toBe(1)
+    const again = waiters.map(({ watch }) => watch?.next())
+    await endAll("application_name = 'shared' and query ilike 'listen%'")
+    expect(await Promise.all(again)).toMatchObject([{ done: false }, { done: false }])
+    expect(await listening()).toBe(1)
+
+    const [one, other] = waiters
+    await one?.store.close()
+    const wakeUp = other?.watch?.next()
+    await other?.release()
+    expect(await wakeUp).toMatchObject({ done: false })
+    await other?.store.close()
+    await waitUntil('the end of the connection', async () => (await listening()) === 0)
+  })
+
+  it('copies of the library that a development server has loaded share one connection', async () => {
+    const pool = bench.pool({ application_name: 'reloaded' })
+    for (let copy = 0; copy < 4; copy++) {
+      vi.resetModules()
+      const { postgresStore: storeOf } = await import('../../../../src/stores/postgres/index.js')
+      const left = new AbortController()
+      const watch = storeOf(pool).watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+      await watch?.next() // it is listening
+    }
+    const listening = "application_name = 'reloaded' and query ilike 'listen%'"
+    expect(await bench.server.sql(`select pid from pg_stat_activity where ${listening}`)).toHaveLength(1)
+  })
+
+  it('a LISTEN that is never answered is abandoned, and the next connection receives wake-ups', async () => {
+    const address = bench.closing(await mutableProxy(bench.server.port))
+    const store = bench.store({ listen: bench.pool({}, bench.by(address)) })
+    const left = new AbortController()
+    const watch = store.watch?.(fresh(), { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
+    await watch?.next() // it is listening
+    const again = watch?.next()
+    address.silence()
+    await waitUntil('a connection that is not answered', () => address.unanswered() > 0)
+    address.speak()
+    expect(await again).toMatchObject({ done: false })
+    left.abort()
+  })
+
+  it('taken from a pool without a Client class, it is returned after it was lost', async () => {
+    const pool = bench.pool({ application_name: 'plain', max: 3 })
+    const store = postgresStore({ connect: () => pool.connect(), query: (text, values) => pool.query(text, values) })
+    const left = new AbortController()
+    const watch = store.watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+    await watch?.next() // it is listening
+    const again = watch?.next()
+    await endAll("application_name = 'plain' and query ilike 'listen%'")
+    expect(await again).toMatchObject({ done: false })
+    await store.close()
+    await waitUntil('its connections are back', () => pool.idleCount === pool.totalCount)
+  })
+
+  it('when it receives nothing, it is returned to such a pool once, and waiting clients get an error', async () => {
+    const url = new URL(bench.server.url)
+    url.pathname = '/template1' // notifications stay within a database
+    const elsewhere = bench.pool({ max: 3 }, String(url))
+    const listen = {
+      connect: () => elsewhere.connect(),
+      query: (text: string, values?: unknown[]) => elsewhere.query(text, values),
+    }
+    const store = bench.store({ listen })
+    const left = new AbortController()
+    const watch = store.watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+    await watch?.next()
+    await expect(watch?.next()).rejects.toThrow(/hears nothing/)
+    await store.close()
+    await waitUntil('its connections are back', () => elsewhere.idleCount === elsewhere.totalCount)
+  })
+})

@@ -1,0 +1,24 @@
+// Compares the PL/pgSQL functions with the protocol in TypeScript.
+import { describe, it } from 'vitest'
+import { sameAsProtocol } from '../../shared/histories.js'
+import { Bench } from '../harness.js'
+
+describe('the functions in the database', () => {
+  const bench = Bench.here()
+
+  it('give the same answers as protocol/protocol.ts in random histories', async () => {
+    const store = bench.store()
+    await store.install()
+    const pool = bench.pool({ max: 1 })
+    const age = [
+      'update holdfast_lease set granted_us = granted_us - $2, expires_us = expires_us - $2, reserved_us = case reserved_us when 0 then 0 else reserved_us - $2 end',
+      'update holdfast_lease_waiter set since_us = since_us - $2, fresh_us = fresh_us - $2',
+      'update holdfast_lease_holder set granted_us = granted_us - $2, expires_us = expires_us - $2',
+      'update holdfast_lease_ended set until_us = until_us - $2',
+    ]
+    const passes = async (keys: readonly string[], ms: number) => {
+      for (const sql of age) await pool.query(`${sql} where key = any($1)`, [keys, ms * 1_000])
+    }
+    await sameAsProtocol(store, passes, 100)
+  })
+})

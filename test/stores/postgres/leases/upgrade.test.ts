@@ -1,0 +1,93 @@
+// A database of version 1 works with this version, before and after its upgrade.
+import { readFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { waitUntil } from '../../../servers/postgres.js'
+import { limitCases } from '../../shared/sql/limit-cases.js'
+import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
+import { Bench, errorOf, fresh, granted } from '../harness.js'
+
+const bench = Bench.here()
+const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
+
+it.each(['unchanged', 'after install()'])('leases, fences and idempotency records of version 1, %s', async (how) => {
+  const { pool } = await version1()
+  const store = bench.store({ migrate: false }, pool)
+  const records = postgresRecords(pool, { migrate: false })
+  const fence = postgresFence()
+  if (how !== 'unchanged') {
+    await store.install()
+    await records.install()
+    await fence.install(pool)
+  }
+
+  const grant = await storedGrant(store)
+  const admit = async (token: number, claim: string) => {
+    const tx = await pool.connect()
+    try {
+      await tx.query('begin')
+      await fence.admit(tx, { ...grant, token, claim })
+      await tx.query('commit')
+    } finally {
+      tx.release(true)
+    }
+  }
+  expect(await errorOf(admit(grant.token - 1, 'old'))).toBeInstanceOf(StaleTokenError)
+  expect(await errorOf(admit(grant.token, 'old'))).toBeInstanceOf(StaleTokenError)
+  await admit(grant.token, grant.claim)
+  const lower = pool.query('update reports set fence = $1', [grant.token - 1])
+  expect(await errorOf(lower)).toMatchObject({ code: 'HF001' })
+
+  await continueLeases(store)
+  await continueRecords(records)
+})
+
+async function version1() {
+  const database = fresh('version_1')
+  await bench.server.sql(`create database ${database}`)
+  const url = bench.server.url.replace(/postgres$/, database)
+  const pool = bench.pool({ max: 4 }, url)
+  await pool.query(golden)
+  return { database, url, pool }
+}
+
+limitCases(async () => {
+  const { database, url, pool } = await version1()
+  return {
+    store: (options) => bench.store(options, pool),
+    async restrictedStore() {
+      await pool.query(`create role ${database};
+        grant select, insert, update, delete on all tables in schema public to ${database}`)
+      return bench.store({}, bench.pool({ options: `-c role=${database}` }, url))
+    },
+    rows: async (sql) => (await pool.query(sql)).rows,
+    revoke: (force) => pool.query(`select holdfast_lease_v1_revoke('k', ${force}, 60000, '1000')`),
+  }
+})
+
+it('tables of version 1, and the table that the upgrade adds, are closed to the roles of Supabase', async () => {
+  const { url, pool } = await version1()
+  await pool.query(`create role anon; grant all on all tables in schema public to anon;
+    alter default privileges in schema public grant all on tables to anon`)
+  const anon = bench.pool({ options: '-c role=anon' }, url)
+  // Each new store tries once, and gives up if the tables are in use.
+  await waitUntil('the table is closed', async () => {
+    await granted(bench.store({}, pool), fresh(), 'a')
+    return errorOf(anon.query('select from holdfast_lease'))
+  })
+  await granted(bench.store({}, pool), 'k', 'a', { limit: 2 })
+  expect(await errorOf(anon.query('select from holdfast_lease_holder'))).toMatchObject({ code: '42501' })
+})
+
+it('the upgrade gives up while a backup has locked the tables, and succeeds afterwards', async () => {
+  const { pool } = await version1()
+  const store = bench.store({}, pool)
+  const backup = await pool.connect()
+  await backup.query('begin; lock table holdfast_lease_waiter in access share mode')
+  const error = await errorOf(granted(store, 'k', 'a', { limit: 2 }))
+  await backup.query('rollback')
+  backup.release()
+  expect(error).toMatchObject({ outcome: 'none', permanent: false })
+  await granted(store, 'k', 'a', { limit: 2 })
+})

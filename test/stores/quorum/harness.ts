@@ -1,0 +1,188 @@
+// Helpers for tests of a quorum on real Redis masters. Each client reaches each master through its own proxy.
+import { afterAll, beforeAll, expect } from 'vitest'
+import { createLeases, type Grant, HoldfastError, type LeaseStore, systemClock } from '../../../src/index.js'
+import { type QuorumStoreOptions, quorumStore } from '../../../src/stores/quorum/index.js'
+import { type RedisFence, redisFence, redisStore } from '../../../src/stores/redis/index.js'
+import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
+import {
+  type Grant as Granting,
+  overlappingHolders,
+  overwritten,
+  type Period,
+  tokensThatFell,
+  type Written,
+} from '../../faults/checkers.js'
+import { cli, pass, RedisServer } from '../../servers/redis.js'
+import { type Connected, clientKind } from '../redis/clients.js'
+import { HOUR_MS, request } from '../redis/harness.js'
+import { connectAll, Masters } from './masters.js'
+import type { MakeQuorum } from './world.js'
+
+/** The connections of one process: a proxy and a store for each node. */
+export interface Reach {
+  readonly store: LeaseStore
+  readonly nodes: readonly LeaseStore[]
+  readonly proxies: readonly TcpProxy[]
+}
+
+/** Masters and their connections for the tests of one `describe`. All are closed afterwards. */
+export class Quorums {
+  #masters: Masters | undefined
+  readonly #closing: (() => unknown)[] = []
+
+  /** `count` masters for all tests of this `describe`. */
+  static here(count: number): Quorums {
+    const quorums = new Quorums()
+    beforeAll(async () => {
+      quorums.#masters = await Masters.start(count)
+    })
+    afterAll(async () => {
+      for (const close of quorums.#closing.reverse()) await close()
+      await quorums.#masters?.stop()
+    })
+    return quorums
+  }
+
+  get masters(): Masters {
+    if (this.#masters === undefined) throw new Error('the masters have not been started')
+    return this.#masters
+  }
+
+  /**
+   * A quorum over all masters (or those of `ports`), each behind a proxy. The node timeout is long, for busy machines:
+   * tests of the timeout set their own.
+   */
+  async reach(options: QuorumStoreOptions = {}, ports = this.masters.ports, make: MakeQuorum = quorumStore) {
+    const proxies = await Promise.all(ports.map((port) => tcpProxy({ port })))
+    const connected = await connectAll(
+      clientKind('ioredis 6'),
+      proxies.map(({ port }) => port),
+    )
+    const nodes = connected.map(({ client }) => redisStore(client))
+    const store = make(nodes, { nodeTimeoutMs: 10_000, ...options })
+    this.#closing.push(async () => {
+      await store.close()
+      await Promise.all(connected.map(({ close }) => close()))
+      await Promise.all(proxies.map((proxy) => proxy.close()))
+    })
+    return { store, nodes, proxies } satisfies Reach
+  }
+
+  /** Stores on the masters without proxies, for reading their records. */
+  async straight(ports = this.masters.ports): Promise<LeaseStore[]> {
+    const connected = await connectAll(clientKind('ioredis 6'), ports)
+    this.#closing.push(() => Promise.all(connected.map(({ close }) => close())))
+    return connected.map(({ client }) => redisStore(client))
+  }
+}
+
+/** Two registers on a separate server: one behind a fence, and one that accepts every write. */
+export class Registers {
+  readonly #server: RedisServer
+  readonly #connected: Connected
+  readonly #fence: RedisFence
+
+  private constructor(server: RedisServer, connected: Connected) {
+    this.#server = server
+    this.#connected = connected
+    this.#fence = redisFence(connected.client)
+  }
+
+  static async start(): Promise<Registers> {
+    const server = await RedisServer.start()
+    const registers = new Registers(server, await clientKind('ioredis 6').standalone(server.port))
+    await registers.#fence.install()
+    return registers
+  }
+
+  /** Writes to both. The fence may refuse: then it throws, after the plain register was written. */
+  async write(grant: Grant): Promise<void> {
+    const line = `${grant.token} ${grant.holder}`
+    await cli(this.#server.port, 'rpush', `plain of ${grant.key}`, line)
+    const script = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
+    await this.#fence.run(grant, { script, keys: [`fenced of ${grant.key}`], args: [line] })
+  }
+
+  /** The writes, in order. */
+  async written(key: string): Promise<Written[]> {
+    const all: Written[] = []
+    for (const register of ['plain', 'fenced']) {
+      const lines = (await cli(this.#server.port, 'lrange', `${register} of ${key}`, '0', '-1')).split('\n')
+      for (const line of lines.filter(Boolean)) {
+        const [token = '', holder = ''] = line.split(/ (.*)/)
+        all.push({ register, token: Number(token), holder })
+      }
+    }
+    return all
+  }
+
+  async stop(): Promise<void> {
+    await this.#connected.close()
+    await this.#server.stop()
+  }
+}
+
+/** The history of one key in several processes, for the checkers. */
+export interface Work {
+  readonly periods: Period[]
+  readonly grants: Granting[]
+}
+
+/** Acquires the key repeatedly until the signal aborts, writes under it, and notes when the lease was valid. */
+export async function workOn(
+  key: string,
+  holder: string,
+  store: LeaseStore,
+  registers: Registers,
+  work: Work,
+  signal: AbortSignal,
+  options: { ttlMs: number; holdMs: number },
+): Promise<void> {
+  const leases = createLeases({ store, closeStore: false, holder, ttlMs: options.ttlMs })
+  const nowUs = () => systemClock.monoMs() * 1_000
+  while (!signal.aborted) {
+    const askedUs = nowUs()
+    try {
+      const lease = await leases.acquire(key, { waitMs: 2_000, signal })
+      const { token } = lease
+      work.grants.push({ granted: key, token, holder, askedUs, answeredUs: nowUs() })
+      const fromUs = nowUs()
+      await registers.write(lease.grant)
+      const untilMs = systemClock.monoMs() + options.holdMs
+      let untilUs = fromUs
+      while (lease.held && systemClock.monoMs() < untilMs) {
+        untilUs = nowUs()
+        await pass(1)
+      }
+      work.periods.push({ token, holder, fromUs, untilUs })
+      await lease.release()
+    } catch (error) {
+      if (!(error instanceof HoldfastError) && !signal.aborted) throw error
+    }
+  }
+  await leases.close({ drainMs: 1_000 })
+}
+
+/** Checks that leases did not overlap, that tokens rose, and that the fence admitted no smaller token. */
+export async function expectSound(key: string, { periods, grants }: Work, registers: Registers): Promise<void> {
+  expect(overlappingHolders(periods)).toEqual([])
+  expect(tokensThatFell(grants)).toEqual([])
+  const written = await registers.written(key)
+  for (const register of ['fenced', 'plain']) expect(overwritten(written, register), register).toEqual([])
+}
+
+/** Acquires a key that must be free. Gives the token. */
+export async function granted(store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<number> {
+  const answer = await store.acquire(request(key, claim, { ttlMs }))
+  if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
+  return answer.token
+}
+
+/** The claims that the nodes keep for a key, by index. */
+export const claimsOf = (nodes: readonly LeaseStore[], key: string): Promise<(string | undefined)[]> =>
+  Promise.all(
+    nodes.map(async (node) => {
+      const record = await node.inspect(key)
+      return record?.state === 'held' ? record.claim : undefined
+    }),
+  )

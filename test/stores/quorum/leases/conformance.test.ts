@@ -1,0 +1,26 @@
+// The conformance suite on quorums of one to five memory stores, in virtual time, without the cases that need a queue
+// or a second handle.
+import { describe, it } from 'vitest'
+import { memoryStore } from '../../../../src/stores/memory/index.js'
+import { quorumStore } from '../../../../src/stores/quorum/index.js'
+import { runConformance, seededRandom, VirtualClock } from '../../../../src/testing/index.js'
+import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+
+for (const nodes of [1, 2, 3, 4, 5]) {
+  runConformance({
+    describe,
+    it,
+    name: `quorum of ${nodes}`,
+    create() {
+      const clock = new VirtualClock()
+      const stores = Array.from({ length: nodes }, () => memoryStore({ clock }))
+      return {
+        store: quorumStore(stores, { clock, random: seededRandom(nodes) }),
+        passMs: (ms) => clock.advance(ms),
+        prune: () => stores.map((store) => store.prune({ olderThanMs: 0 })),
+      }
+    },
+    cases: ownConformance.filter(({ needs = [] }) => !needs.includes('open') && !needs.includes('fair')),
+    complete: true,
+  })
+}

@@ -1,0 +1,184 @@
+// Failure scenarios on real masters. The quorum must pass each, and a naive quorum with the matching flaw must fail it.
+import { describe, expect, it } from 'vitest'
+import { systemClock } from '../../../../src/index.js'
+import type { Granted, LeaseStore, Refused } from '../../../../src/protocol/contract.js'
+import { quorumStore } from '../../../../src/stores/quorum/index.js'
+import { pass, waitUntil } from '../../../servers/redis.js'
+import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
+import { claimsOf, granted, Quorums, type Reach } from '../harness.js'
+import type { MakeQuorum } from '../world.js'
+import { good, naive, naiveQuorum } from './naive.js'
+
+type Answer = Granted | Refused | Error
+const ask = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<Answer> =>
+  store.acquire(request(key, claim, { ttlMs })).catch((error: Error) => error)
+const isGranted = (answer: Answer) => !(answer instanceof Error) && answer.is === 'granted'
+
+const quorums = Quorums.here(5)
+const reach = async (make: MakeQuorum, nodeTimeoutMs: number, nodes = 5): Promise<Reach> => {
+  const made = await quorums.reach({ nodeTimeoutMs }, quorums.masters.ports.slice(0, nodes), make)
+  for (const node of made.nodes) await node.inspect('warm-up')
+  await ask(made.store, fresh('warm-up'), 'warm-up')
+  return made
+}
+const cut = ({ proxies }: Reach, ...indexes: number[]) => {
+  for (const index of indexes) proxies[index]?.hang()
+}
+
+interface Scenario {
+  readonly title: string
+  readonly flaw: keyof typeof naive
+  run(make: MakeQuorum): Promise<void>
+}
+
+const scenarios: Scenario[] = [
+  {
+    title: 'the network splits into two and three nodes, and the two are no majority',
+    flaw: 'counts over the servers that answer',
+    async run(make) {
+      const [one, two] = [await reach(make, 1_500), await reach(make, 1_500)]
+      cut(one, 2, 3, 4)
+      cut(two, 0, 1)
+      const key = fresh()
+      expect(isGranted(await ask(one.store, key, 'a'))).toBe(false)
+      expect(isGranted(await ask(two.store, key, 'b'))).toBe(true)
+    },
+  },
+  {
+    title: 'two of four nodes are no majority, three are',
+    flaw: 'a majority is half',
+    async run(make) {
+      const [one, two] = [await reach(make, 1_500, 4), await reach(make, 1_500, 4)]
+      cut(one, 0, 1)
+      cut(two, 2, 3)
+      const key = fresh()
+      const answers = [await ask(one.store, key, 'a'), await ask(two.store, key, 'b')]
+      expect(answers.filter(isGranted)).toEqual([])
+      const three = await reach(make, 5_000, 4)
+      cut(three, 3)
+      expect(isGranted(await ask(three.store, fresh(), 'c'))).toBe(true)
+    },
+  },
+  {
+    title: 'the votes of a claim without a majority are undone before they expire',
+    flaw: 'withdraws nothing',
+    async run(make) {
+      const [holder, other] = [await reach(make, 5_000), await reach(make, 5_000)]
+      const key = fresh()
+      cut(holder, 3, 4)
+      expect(isGranted(await ask(holder.store, key, 'holder'))).toBe(true)
+      for (const index of [0, 1, 2]) other.proxies[index]?.slow(100, 'toClient') // the votes of 3 and 4 come first
+      expect(await ask(other.store, key, 'other')).toMatchObject({ is: 'held' })
+      await waitUntil('nothing of it', async () => !(await claimsOf(other.nodes, key)).includes('other'), 5_000)
+    },
+  },
+  {
+    title: 'after nodes disagreed about a token, any later majority grants a greater one',
+    flaw: 'writes nothing back',
+    async run(make) {
+      const one = await reach(make, 5_000, 3)
+      const key = fresh()
+      const far = 2 ** 52
+      await one.nodes[0]?.acquire(request(key, 'x', { tokenFloor: far }))
+      await one.nodes[0]?.withdraw(key, 'x')
+      one.proxies[2]?.hang()
+      const first = await granted(one.store, key, 'a')
+      expect(first).toBeGreaterThan(far)
+      await one.store.release(grantOf(key, 'a', first))
+      const two = await reach(make, 5_000, 3)
+      two.proxies[0]?.hang()
+      await waitUntil('the release', async () => (await two.nodes[1]?.inspect(key))?.state === 'free')
+      expect(await granted(two.store, key, 'b')).toBeGreaterThan(first)
+    },
+  },
+  {
+    title: 'a majority that answers after 120 % of the ttl is a failure',
+    flaw: 'never looks at the time',
+    async run(make) {
+      const one = await reach(make, 10_000)
+      for (const proxy of one.proxies.slice(0, 3)) proxy.slow(600, 'toClient')
+      expect(await ask(one.store, fresh(), 'a', 500)).toMatchObject({ code: 'STORE_ERROR' })
+    },
+  },
+  {
+    title: 'a node that hangs is not waited for',
+    flaw: 'waits for all',
+    async run(make) {
+      const one = await reach(make, 12_000)
+      cut(one, 1)
+      const startMs = systemClock.monoMs()
+      expect(isGranted(await ask(one.store, fresh(), 'a'))).toBe(true)
+      expect(systemClock.monoMs() - startMs).toBeLessThan(10_000) // not one node timeout
+    },
+  },
+  {
+    title: 'a lease that a majority has lost is not restored',
+    flaw: 'heals whatever the others say',
+    async run(make) {
+      const one = await reach(make, 5_000)
+      const key = fresh()
+      await granted(one.store, key, 'a')
+      await waitUntil('the grant everywhere', async () =>
+        (await claimsOf(one.nodes, key)).every((claim) => claim === 'a'),
+      )
+      for (const index of [0, 1, 2]) {
+        await quorums.masters.at(index).kill()
+        await quorums.masters.at(index).start()
+      }
+      const [outcome] = await waitUntil('an answer', async () => {
+        const outcomes = await one.store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]).catch(() => [])
+        return outcomes[0]?.is === 'unknown' ? undefined : outcomes
+      })
+      expect(outcome).toMatchObject({ is: 'lost' })
+      await pass(100) // time for any healing in the background
+      expect(await claimsOf(one.nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
+    },
+  },
+]
+
+const byTitle = scenarios.map((scenario): [string, Scenario] => [scenario.title, scenario])
+
+describe('on real masters', () => {
+  it.each(byTitle)('%s', async (_, { run }) => run(quorumStore))
+})
+
+describe('a naive quorum', () => {
+  it.each(byTitle)('passes without a flaw: %s', async (_, { run }) => run(naiveQuorum(good)))
+
+  it.each(byTitle)('fails with the matching flaw: %s', async (_, { run, flaw }) => {
+    await expect(run(naiveQuorum({ ...good, ...naive[flaw] }))).rejects.toThrow()
+  })
+})
+
+describe('clients that ask at the same moment', () => {
+  /** Each client is near some nodes and far from the others, so the vote is split. */
+  async function split(masters: number, parts: readonly (readonly number[])[]) {
+    const rivals = await Promise.all(parts.map(() => reach(quorumStore, 5_000, masters)))
+    for (const [i, { proxies }] of rivals.entries())
+      for (const [index, proxy] of proxies.entries()) if (!parts[i]?.includes(index)) proxy.slow(60, 'toServer')
+    const key = fresh()
+    const answers = await Promise.all(rivals.map(({ store }, i) => ask(store, key, `c${i}`)))
+    return { key, answers, rivals }
+  }
+
+  it.each([
+    [
+      'two of four nodes each',
+      4,
+      [
+        [0, 1],
+        [2, 3],
+      ],
+    ],
+    ['one of three nodes each', 3, [[0], [1], [2]]],
+    ['two, two and one of five nodes', 5, [[0, 1], [2, 3], [4]]],
+  ] as const)('%s: one client is granted, and the votes of the others are undone', async (_, masters, parts) => {
+    const { key, answers, rivals } = await split(masters, parts)
+    expect(answers.filter(isGranted)).toHaveLength(1)
+    const winner = `c${answers.findIndex(isGranted)}`
+    await waitUntil('one claim at a majority', async () => {
+      const claims = await claimsOf(rivals[0]?.nodes ?? [], key)
+      return claims.every((claim) => claim === undefined || claim === winner)
+    })
+  })
+})

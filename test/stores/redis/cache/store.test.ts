@@ -1,0 +1,290 @@
+// The cache on a real Redis that is killed, frozen, full or failed over; and what it sends to Redis and keeps there.
+import { Cluster } from 'ioredis'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import type { Backend } from '../../../../src/cache/backend/contract.js'
+import type { CacheOptions } from '../../../../src/cache/index.js'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { redisCacheStore } from '../../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../../src/testing/clock.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
+import { cli, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
+import { pass, waitUntil } from '../../../servers/waiting.js'
+import { type Connected, clientKind, repeatingClient } from '../clients.js'
+
+const ENTRY = 'holdfast:cache:{rows:1}'
+const QUICK = { storeTimeoutMs: 300 }
+
+async function started<Server extends { stop(): Promise<void> }>(starting: Promise<Server>): Promise<Server> {
+  const server = await starting
+  onTestFinished(() => server.stop())
+  return server
+}
+
+async function open(connecting: Promise<Connected>, options: CacheOptions = {}, table = new Table()) {
+  const { client, close } = await connecting
+  onTestFinished(close)
+  const store = redisCacheStore(client) as Backend
+  const cache = openCache({ store, ...options })
+  const settings = { load: table.load, ttlMs: 600_000, loadTimeoutMs: 15_000 }
+  const rows = cache.namespace('rows', settings)
+  /** Reads until the answer comes from Redis, and returns its version. */
+  const cachedVersion = (id: number) =>
+    waitUntil('a hit', async () => {
+      const { hits } = rows.stats
+      const version = await versionOf(rows.get(id))
+      return rows.stats.hits > hits && version
+    })
+  return { store, cache, table, rows, settings, cachedVersion }
+}
+
+describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind) => {
+  it('Redis is killed and restarted empty under load: no call fails, and at most 20 loads run at once', async () => {
+    const server = await started(RedisServer.start())
+    const { cache, table, rows, cachedVersion } = await open(kind.standalone(server.port), QUICK)
+    for (const id of range(60)) await cachedVersion(id)
+    const loads = { running: 0, most: 0, stop: false }
+    const load = async (id: number) => {
+      loads.most = Math.max(loads.most, ++loads.running)
+      await pass(20)
+      loads.running--
+      return table.read(id)
+    }
+    const clients = range(60).map(async (id) => {
+      while (!loads.stop) {
+        if (id === 0 && loads.most === 20) await rows.update(id, async () => table.write(id))
+        expect(await rows.get(id, load)).toEqual(table.read(id))
+      }
+    })
+    await server.kill()
+    await waitUntil('a delayed invalidation', () => cache.types().includes('invalidation-delayed'))
+    const { hits } = rows.stats
+    await server.start()
+    await waitUntil('hits', () => rows.stats.hits > hits + 200)
+    loads.stop = true
+    await Promise.all(clients)
+    expect(loads.most).toBe(20)
+  })
+
+  it.each(['unreachable', 'slow', 'frozen'])('Redis is %s: writes succeed and are invalidated later', async (fault) => {
+    const server = await started(RedisServer.start())
+    const proxy = await tcpProxy({ port: server.port })
+    onTestFinished(() => proxy.close())
+    const { cache, table, rows, cachedVersion } = await open(kind.standalone(proxy.port), QUICK)
+    await cachedVersion(1)
+    if (fault === 'frozen') await server.freeze()
+    if (fault === 'unreachable') proxy.halfOpen('server')
+    if (fault === 'slow') proxy.slow(600_000)
+
+    await rows.update(1, async () => table.write(1))
+    const strong = cache.namespace('strong', { consistency: 'strong' })
+    await expect(strong.update(1, async () => table.write(1))).rejects.toMatchObject({ code: 'STORE_ERROR' })
+    expect(await versionOf(rows.get(1))).toBe(2)
+    expect(cache.types()).toContain('invalidation-delayed')
+    if (fault === 'slow') proxy.cut()
+    server.thaw()
+    proxy.heal()
+    expect(await cachedVersion(1)).toBe(2)
+  })
+
+  it('Redis is out of memory: reads go to the database, and invalidations take effect at once', async () => {
+    const { port } = await started(RedisServer.start())
+    const { cache, table, rows, settings, cachedVersion } = await open(kind.standalone(port))
+    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
+    await Promise.all([rows.get(1), tagged.get(1)])
+    await cli(port, 'config', 'set', 'maxmemory', '1')
+    expect(await versionOf(rows.get(2))).toBe(1)
+    await rows.update(1, async () => table.write(1))
+    await cache.invalidateTag('all')
+    expect(await cli(port, 'exists', ENTRY)).toBe('0')
+    expect(cache.events).toMatchObject([
+      { type: 'store-down', cause: { message: expect.stringContaining('maxmemory') } },
+    ])
+    await cli(port, 'config', 'set', 'maxmemory', '0')
+    expect([await cachedVersion(1), await versionOf(tagged.get(1))]).toEqual([2, 2])
+  })
+
+  it.each(['Sentinel', 'Cluster'])(
+    'a %s fails over: the new primary gets the invalidation',
+    async (topology) => {
+      const { connecting, node, replica } = await (topology === 'Cluster' ? inCluster() : throughSentinel())
+      const { table, rows, cachedVersion } = await open(connecting, QUICK)
+      await cachedVersion(1)
+      await waitUntil('replication', async () => (await cli(replica.port, 'keys', ENTRY)) === ENTRY)
+      await node.kill()
+      await rows.update(1, async () => table.write(1))
+      expect(await versionOf(rows.get(1))).toBe(2)
+      await waitUntil('the failover', async () => (await cli(replica.port, 'role')).startsWith('master'), 120_000)
+      expect(await cachedVersion(1)).toBe(2)
+    },
+    240_000,
+  )
+
+  it('a subscription that is closed while it connects leaves no connection behind', async () => {
+    const { port } = await started(RedisServer.start())
+    const { store } = await open(kind.standalone(port))
+    await store.probe()
+    store.subscribe(() => {})()
+    await store.probe()
+    // The application's connection remains, and the one that asks.
+    await expect.poll(() => cli(port, 'info', 'clients'), { timeout: LONG_MS }).toContain('connected_clients:2')
+  })
+
+  async function inCluster() {
+    const cluster = await started(RedisCluster.start({ replicas: true }))
+    return { ...(await cluster.shardOf(slotOf(ENTRY))), connecting: kind.cluster(cluster) }
+  }
+
+  async function throughSentinel() {
+    const replication = await started(RedisReplication.start())
+    const [node, replica] = replication.servers as [RedisServer, RedisServer]
+    return { node, replica, connecting: kind.sentinel(replication) }
+  }
+})
+
+describe('in Redis', () => {
+  const ioredis = clientKind('ioredis 5')
+
+  /** The clock stands still, so the cache does not ask for the epoch between the commands that a test counts. */
+  async function setUp() {
+    const { port } = await started(RedisServer.start())
+    return { port, ...(await open(ioredis.standalone(port), { clock: new VirtualClock() })) }
+  }
+
+  it('a hit, 100 hits, a hit with tags, and each invalidation take one command', async () => {
+    const { port, cache, rows, settings } = await setUp()
+    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
+    const commandsOf = async (call: () => Promise<unknown>) => {
+      for (const _ of range(2)) await call()
+      await cli(port, 'config', 'resetstat')
+      await call()
+      return (await cli(port, 'info', 'commandstats')).match(/(?<=cmdstat_)(mget|eval\w*):calls=\d+/g)
+    }
+    expect(await commandsOf(() => rows.get(1))).toEqual(['mget:calls=1'])
+    expect(await commandsOf(() => rows.getMany(range(100)))).toEqual(['mget:calls=1'])
+    expect(await commandsOf(() => tagged.getMany(range(100)))).toEqual(['mget:calls=1'])
+    expect(await commandsOf(() => rows.invalidate(range(100)))).toEqual(['evalsha:calls=1'])
+    expect(await commandsOf(() => cache.invalidateTag('all'))).toEqual(['evalsha:calls=1'])
+  })
+
+  it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
+    const { port, table, rows } = await setUp()
+    await rows.get(1)
+    expect(await cli(port, 'keys', `${ENTRY}*`)).toBe(ENTRY)
+    expect((await cli(port, 'get', ENTRY)).split('\n')).toEqual([
+      expect.stringMatching(/^1 .{1,37}$/),
+      JSON.stringify(table.read(1)),
+    ])
+    expect(Number(await cli(port, 'pttl', ENTRY))).toBeGreaterThan(400_000)
+  })
+
+  it.each([
+    ['set', '2 a later format'],
+    ['set', '1 damaged'],
+    ['set', ''],
+    ['lpush', 'a list'],
+  ])('a key written by %s "%s" is a miss, and is replaced', async (command, text) => {
+    const { port, rows } = await setUp()
+    await cli(port, command, ENTRY, text)
+    expect([await versionOf(rows.get(1)), await versionOf(rows.get(1)), rows.stats.hits]).toEqual([1, 1, 1])
+  })
+
+  it('after set, invalidateTag and a failed strong write, only counters and epochs lack an expiry', async () => {
+    const { port, cache, table, settings } = await setUp()
+    const rows = cache.namespace('rows', {
+      ...settings,
+      tags: () => ['all'],
+      save: async (_, row) => row,
+      version: (row) => row.version,
+    })
+    await rows.get(1)
+    await rows.set(1, table.write(1))
+    await cache.invalidateTag(['all', 'unused'])
+    const strong = cache.namespace('rows', { consistency: 'strong', writeTimeoutMs: 600_000 })
+    await expect(strong.update(2, () => Promise.reject(new Error('lost')))).rejects.toThrow('lost')
+    const expires: Record<string, boolean> = {}
+    for (const key of (await cli(port, 'keys', '*')).split('\n')) {
+      expires[key.replace('holdfast:cache:', '')] = (await cli(port, 'pttl', key)) !== '-1'
+    }
+    expect(expires).toEqual({
+      '{rows:1}': true,
+      '{rows:2}:writes': true,
+      '{meta}:tag:all': true,
+      '{meta}:tags': false,
+      '{meta}:changes': false,
+      '{meta}:epoch': false,
+      '{meta}:epoch:rows': false,
+    })
+  })
+
+  it('evicting a tag and the counter of all tags does not bring an invalidated value back', async () => {
+    const { port, cache, table, settings } = await setUp()
+    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
+    await tagged.get(1)
+    table.write(1)
+    await cache.invalidateTag('all')
+    expect(await cli(port, 'del', 'holdfast:cache:{meta}:tags', 'holdfast:cache:{meta}:tag:all')).toBe('2')
+    await tagged.get(2)
+    expect(await versionOf(tagged.get(1))).toBe(2)
+  })
+
+  it('a writer that was refused gets the lock before one that asks later', async () => {
+    const { store } = await setUp()
+    const lock = (name: string, token: string) => store.beginWrite({ name, token, timeoutMs: LONG_MS, lock: true })
+    const release = (name: string) => store.invalidate([{ kind: 'end-write', name, token: 'a', keepMarker: false }])
+    let keys = 0
+    // A refused writer stays first in the queue for 100 ms, so only a faster round counts.
+    const answers = await waitUntil('a fast round', async () => {
+      const name = `{rows:${keys++}}`
+      await lock(name, 'a')
+      await release('{rows:other}')
+      const startMs = performance.now()
+      const round = await Promise.all([lock(name, 'b'), release(name), lock(name, 'c'), lock(name, 'b')])
+      return performance.now() - startMs < 90 && round
+    })
+    expect(answers).toEqual([false, undefined, false, true])
+  })
+
+  it('a client that sends every command twice gets the same results', async () => {
+    const { port } = await started(RedisServer.start())
+    const { cache, table, settings, cachedVersion } = await open(repeatingClient(port))
+    const strong = cache.namespace('rows', { ...settings, consistency: 'strong' })
+    await cachedVersion(1)
+    for (const _ of range(2)) await strong.update(1, async () => table.write(1))
+    expect([await cachedVersion(1), table.loads]).toEqual([3, 2])
+  })
+
+  it('a user without the right to use channels reads eventual values, which are fresh after 800 ms', async () => {
+    const { port } = await started(RedisServer.start())
+    const commands = 'evalsha eval mget get set del incr persist pttl pexpireat hget hmget hgetall hset hdel time info'
+    await cli(
+      port,
+      'acl',
+      'setuser',
+      'app',
+      'on',
+      '>secret',
+      '~holdfast:cache:*',
+      ...commands.split(' ').map((name) => `+${name}`),
+    )
+    const connect = () => ioredis.standalone(port, { username: 'app', password: 'secret' })
+    const clock = new VirtualClock()
+    const { cache, table, settings } = await open(connect(), { clock })
+    const writer = await open(connect())
+    const rows = cache.namespace('rows', { ...settings, consistency: 'eventual', tags: () => ['all'] })
+    await rows.get(1)
+    await writer.cache.namespace('rows', { consistency: 'strong' }).update(1, async () => table.write(1))
+    await writer.cache.invalidateTag('other')
+    clock.block(790)
+    expect(await versionOf(rows.get(1))).toBe(1)
+    clock.block(10)
+    expect(await versionOf(rows.get(1))).toBe(2)
+    expect([...cache.events, ...writer.cache.events]).toEqual([])
+  })
+
+  it('a client that reads from replicas, and a prefix that turns off hash tags, are refused', () => {
+    const client = new Cluster([], { lazyConnect: true, scaleReads: 'slave' })
+    expect(() => redisCacheStore(client)).toThrow('must read from the primary')
+    expect(() => redisCacheStore(client, { prefix: 'a{}' })).toThrow('prefix must not contain {}')
+  })
+})

@@ -1,0 +1,47 @@
+// Runs the conformance suite on real Redis servers. Its cases run concurrently, each with its own prefix.
+import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { redisStore } from '../../../src/stores/redis/index.js'
+import { runConformance } from '../../../src/testing/index.js'
+import { pass } from '../../servers/redis.js'
+import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
+import type { Connected } from './clients.js'
+
+export function redisConformance<Servers extends { stop(): Promise<void> }>(
+  name: string,
+  start: () => Promise<Servers>,
+  connect: (servers: Servers) => Promise<Connected>,
+  cases = ownConformance,
+): void {
+  vi.setConfig({ maxConcurrency: 40 })
+  describe(name, () => {
+    let servers: Servers
+    let connected: Connected
+    let prefixes = 0
+    beforeAll(async () => {
+      servers = await start()
+      connected = await connect(servers)
+    })
+    afterAll(async () => {
+      await connected?.close()
+      await servers?.stop()
+    })
+    runConformance({
+      describe,
+      it: it.concurrent,
+      name,
+      create() {
+        const prefix = `case ${prefixes++}:` // since prune() forgets all keys of a store
+        const store = redisStore(connected.client, { prefix })
+        return {
+          store,
+          open: () => redisStore(connected.client, { prefix }),
+          passMs: pass,
+          ttlMs: 1_500,
+          prune: () => store.prune({ olderThanMs: 0 }),
+        }
+      },
+      cases,
+      complete: true,
+    })
+  })
+}

@@ -1,0 +1,91 @@
+// A Cluster behind one address, as managed services offer it, and clients that are not made for Clusters. A command on
+// keys of several slots is refused there, so the store and the fence have to find out by themselves that keys have
+// slots.
+import { Cluster, type Redis } from 'ioredis'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { type RedisClient, redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import { asks, ran } from '../../../idempotency/record-cases.js'
+import { RedisServer } from '../../../servers/redis.js'
+import { clientKind, clientKinds } from '../clients.js'
+import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+
+let server: RedisServer
+beforeAll(async () => {
+  server = await RedisServer.clustered()
+})
+afterAll(() => server?.stop())
+
+const token = Date.now() * 1000 + 3_600_000_000
+
+/** Some services answer INFO as a server alone does. */
+const sayingStandalone = (client: RedisClient): RedisClient => {
+  const redis = client as Redis
+  return {
+    status: 'ready',
+    options: {},
+    duplicate: () => redis.duplicate(),
+    async call(name, ...args) {
+      const answer = await redis.call(name, ...args)
+      return name === 'info' ? String(answer).replace('redis_mode:cluster', 'redis_mode:standalone') : answer
+    },
+  }
+}
+
+const clients = [
+  ...clientKinds.map((kind) => ({ name: kind.name, kind, as: (client: RedisClient) => client })),
+  { name: 'ioredis 6, INFO says standalone', kind: clientKind('ioredis 6'), as: sayingStandalone },
+]
+
+describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => {
+  let client: RedisClient
+  let close: () => unknown
+  beforeAll(async () => {
+    const connected = await kind.standalone(server.port)
+    client = as(connected.client)
+    close = connected.close
+  })
+  afterAll(() => close?.())
+
+  it('40 leases that are acquired, renewed, listed, released and pruned together are all served', async () => {
+    const store = redisStore(client, { prefix: `${fresh('many')}:` })
+    const keys = Array.from({ length: 40 }, (_, i) => `job-${i}`)
+    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const renewed = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+    expect(renewed.filter(({ is }) => is !== 'renewed')).toEqual([])
+    const listed: string[] = []
+    for await (const { key, state } of store.list()) if (state === 'held') listed.push(key)
+    expect(listed).toHaveLength(40)
+    const released = await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
+    expect(released.filter(({ is }) => is !== 'released')).toEqual([])
+    expect(await store.prune({ olderThanMs: 0 })).toBe(40)
+    await store.close()
+  })
+
+  it('40 idempotency records that are begun together all run', async () => {
+    const records = redisRecords(client, { prefix: `${fresh('records')}:` })
+    const begun = await Promise.all(Array.from({ length: 40 }, (_, i) => ran(records, asks({ key: `order-${i}` }))))
+    expect(begun.map(({ attempt }) => attempt)).toEqual(new Array(40).fill(1))
+  })
+
+  it('a fence keeps an older token out, and a client for Clusters finds the same fence', async () => {
+    const prefix = `${fresh('fence')}:`
+    const fence = redisFence(client, { prefix })
+    const key = fresh()
+    await fence.install()
+    await fence.set(grantOf(key, 'b', token + 1), key, 'b')
+    await expect(fence.set(grantOf(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(fence.set(grantOf(key, 'b', token + 1), 'elsewhere', 'b')).rejects.toThrow('must be in the slot')
+    const cluster = new Cluster([{ port: server.port }])
+    const same = redisFence(cluster, { prefix })
+    await expect(same.set(grantOf(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    cluster.disconnect()
+  })
+
+  it('a fence without install() keeps an older token out', async () => {
+    const fence = redisFence(client, { prefix: `${fresh('fence')}:`, birthMark: false })
+    const key = fresh()
+    await fence.set(grantOf(key, 'b', token), key, 'b')
+    await expect(fence.set(grantOf(key, 'a', token - 1), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+  })
+})

@@ -1,0 +1,46 @@
+// A Cluster that asks for a password: the connection for wake-ups is a duplicate of the client, and has to send the
+// password too.
+import { Cluster } from 'ioredis'
+import { Cluster as Cluster5 } from 'ioredis5'
+import { createCluster } from 'redis'
+import { createCluster as createCluster5 } from 'redis5'
+import { afterAll, beforeAll, it } from 'vitest'
+import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
+import { RedisServer } from '../../../servers/redis.js'
+import { fresh, granted, grantOf, waitInQueue } from '../harness.js'
+
+const host = '127.0.0.1'
+const password = 'secret'
+let server: RedisServer
+beforeAll(async () => {
+  server = await RedisServer.clustered('--requirepass', password)
+})
+afterAll(() => server?.stop())
+
+const ioredis = (Kind: typeof Cluster) => async () => {
+  const client = new Kind([{ host, port: server.port }], { redisOptions: { password } }).on('error', () => {})
+  return { client: client as RedisClient, close: () => client.disconnect() }
+}
+const nodeRedis = (create: typeof createCluster) => async () => {
+  const client = create({ rootNodes: [{ socket: { host, port: server.port } }], defaults: { password } })
+  await client.on('error', () => {}).connect()
+  return { client: client as RedisClient, close: () => client.destroy() }
+}
+
+it.each([
+  ['ioredis 6', ioredis(Cluster)],
+  ['ioredis 5', ioredis(Cluster5 as unknown as typeof Cluster)],
+  ['node-redis 6', nodeRedis(createCluster)],
+  ['node-redis 5', nodeRedis(createCluster5 as unknown as typeof createCluster)],
+])('in a Cluster with a password a release wakes the next in the queue: %s', async (_, connect) => {
+  const { client, close } = await connect()
+  const store = redisStore(client)
+  const key = fresh()
+  await granted(store, key, 'a')
+  const waiter = await waitInQueue(client, key, 'b')
+  await store.release(grantOf(key, 'a'))
+  await waiter.token
+  await waiter.close()
+  await store.close()
+  close()
+})

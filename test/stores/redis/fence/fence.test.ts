@@ -1,0 +1,223 @@
+// The fence for an application's data in Redis, with every client, also in a Cluster.
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
+import { type RedisFence, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
+import { cli, RedisCluster } from '../../../servers/redis.js'
+import { clientKinds } from '../clients.js'
+import { Bench, fresh, granted, grantOf } from '../harness.js'
+
+const bench = Bench.here()
+const on = (...command: string[]) => cli(bench.port, ...command)
+
+/** Tokens that follow the clock, and are bigger than the birth mark. */
+const base = Date.now() * 1000 + 3_600_000_000
+
+describe.each(clientKinds)('$name', (kind) => {
+  let fence: RedisFence
+  beforeAll(async () => {
+    fence = redisFence(await bench.client(kind))
+    await fence.install()
+  })
+
+  it('a fence admits a bigger token, refuses a smaller one, and an equal one of another claim', async () => {
+    const key = fresh()
+    const write = (token: number, claim: string) =>
+      fence.set(grantOf(key, claim, base + token), key, `${token}${claim}`)
+    await write(9, 'a')
+    await write(9, 'a')
+    await expect(write(9, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    await write(10, 'b') // as text, 10 would be smaller than 9
+    await expect(write(9, 'a')).rejects.toMatchObject({ code: 'STALE_TOKEN', token: base + 9, admitted: base + 10 })
+    await write(100, 'c')
+    await expect(write(99, 'd')).rejects.toBeInstanceOf(StaleTokenError)
+    expect(await on('get', key)).toBe('100c')
+    expect(await on('ttl', `holdfast-fence:of:${key}`)).toBe('-1')
+  })
+
+  it('del, set with a ttl, and run refuse an old token', async () => {
+    const key = fresh()
+    const grant = grantOf(key, 'a', base)
+    await fence.set(grant, key, 1, { ttlMs: 60_000 })
+    expect(Number(await on('pttl', key))).toBeGreaterThan(50_000)
+    expect(
+      await fence.run(grant, { script: "return redis.call('INCRBY', KEYS[1], ARGV[1])", keys: [key], args: [41] }),
+    ).toBe(42)
+    expect(await fence.run(grant, { script: 'return nil' })).toBe(null)
+    expect(await fence.run(grant, { script: 'return #KEYS + #ARGV' })).toBe(0)
+    await on('script', 'flush')
+    expect(await fence.del(grant, [key, fresh()])).toBe(1)
+    await fence.set(grantOf(key, 'b', base + 1), key, 'b')
+    await expect(fence.del(grant, key)).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(fence.run(grant, { script: "redis.call('SET', KEYS[1], 'x')", keys: [key] })).rejects.toBeInstanceOf(
+      StaleTokenError,
+    )
+    expect(await on('get', key)).toBe('b')
+  })
+
+  it("an error of the application's script reaches the caller, with an unknown outcome", async () => {
+    const grant = grantOf(fresh(), 'a', base)
+    for (const script of ["return redis.call('NO SUCH')", 'error("mine")', "return redis.error_reply('MINE no')"]) {
+      await expect(fence.run(grant, { script }), script).rejects.toMatchObject({
+        outcome: 'unknown',
+        message: expect.stringContaining('broke off a fenced write'),
+      })
+    }
+    await expect(fence.run(grant, { script: 'return (' })).rejects.toMatchObject({ code: 'STORE_ERROR' })
+  })
+
+  it('del deletes 9,000 keys at once, and accepts an empty list', async () => {
+    const [key, held] = [fresh(), fresh()]
+    const grant = grantOf(held, 'a', base)
+    const keys = Array.from({ length: 9_000 }, (_, i) => `${key}:${i}`)
+    await fence.set(grant, keys[8_999] ?? '', 'x')
+    expect(await fence.del(grant, keys)).toBe(1)
+    expect(await fence.del(grant, [])).toBe(0)
+    await fence.set(grantOf(held, 'b', base + 1), key, 'b')
+    await expect(fence.del(grant, [])).rejects.toBeInstanceOf(StaleTokenError)
+  })
+
+  it('a value that Holdfast did not write is left alone, and the fenced write fails', async () => {
+    const prefix = `${fresh('fences')}:`
+    const own = redisFence(await bench.client(kind), { prefix })
+    const key = fresh()
+    const write = () => own.set(grantOf(key, 'a', base), key, 'a')
+    for (const [name, ...command] of [
+      ['birth', 'set', 'of another application'],
+      ['birth', 'rpush', 'of another application'],
+      [`of:${key}`, 'set', 'of another application'],
+      [`of:${key}`, 'rpush', 'of another application'],
+    ]) {
+      const full = `${prefix}${name}`
+      await on(command[0] ?? '', full, command[1] ?? '')
+      await expect(write(), full).rejects.toMatchObject({
+        outcome: 'none',
+        permanent: true,
+        message: expect.stringContaining(`"${full}" has a value in Redis that Holdfast did not write`),
+      })
+      expect(await on('type', full)).toBe(command[0] === 'set' ? 'string' : 'list')
+      expect(await on('exists', key)).toBe('0')
+      await on('del', full)
+    }
+    await write()
+  })
+
+  it('of 1,000 concurrent writes the one with the biggest token stays', async () => {
+    const key = fresh()
+    const writes = Array.from({ length: 1_000 }, (_, i) => {
+      const token = base + ((i * 7_919) % 1_000)
+      return fence.set(grantOf(key, `claim ${token}`, token), key, String(token)).catch(() => {})
+    })
+    await Promise.all(writes)
+    expect(await on('get', key)).toBe(String(base + 999))
+  })
+})
+
+describe('a dataset that was lost', () => {
+  it('after FLUSHALL the fence refuses tokens from before it', async () => {
+    const client = await bench.client()
+    const fence = redisFence(client)
+    const store = redisStore(client)
+    await fence.install()
+    const [old, key] = [fresh(), fresh()]
+    const token = await granted(store, old, 'a')
+    await fence.set(grantOf(old, 'a', token), key, 'a')
+    await on('flushall')
+    await expect(fence.set(grantOf(old, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    const next = await granted(store, old, 'b')
+    await fence.set(grantOf(old, 'b', next), key, 'b')
+    expect(await on('get', key)).toBe('b')
+  })
+
+  it('a token older than the dataset is refused with an error that says so, and what to do', async () => {
+    const fence = redisFence(await bench.client(), { prefix: `${fresh('fences')}:` })
+    const key = fresh()
+    const old = Date.now() * 1_000 - 60_000_000
+    const refused = { code: 'STALE_TOKEN', message: expect.stringContaining('install() was not called before') }
+    await expect(fence.set(grantOf(key, 'a', old), key, 'a')).rejects.toMatchObject(refused)
+    await fence.set(grantOf(key, 'a', base), key, 'a')
+    await expect(fence.set(grantOf(key, 'a', old), key, 'a')).rejects.toThrow(`has admitted token ${base}`)
+  })
+
+  it('tokens that are counters, as those of etcd, NATS and Kubernetes, are admitted in their order', async () => {
+    const fence = redisFence(await bench.client())
+    await fence.install()
+    const key = fresh()
+    await fence.set(grantOf(key, 'a', 2), key, 'a')
+    await expect(fence.set(grantOf(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(fence.set(grantOf(key, 'b', 2), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    await fence.set(grantOf(key, 'b', 3), key, 'b')
+  })
+
+  it('without a birth mark the fence admits any token after a loss of its data', async () => {
+    const fence = redisFence(await bench.client(), { birthMark: false })
+    const key = fresh()
+    await fence.set(grantOf(key, 'a', 1), key, 'a')
+    await expect(fence.set(grantOf(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+  })
+})
+
+describe('bad input', () => {
+  it('a wrong argument is refused before any command', async () => {
+    const fence = redisFence(await bench.client())
+    const grant = grantOf('a', 'a', 7)
+    const wrong = [
+      () => fence.set({ ...grant, token: Number.NaN }, 'k', 'v'),
+      () => fence.set({ ...grant, token: '7' as never }, 'k', 'v'),
+      () => fence.set({ ...grant, claim: '' }, 'k', 'v'),
+      () => fence.set(undefined as never, 'k', 'v'),
+      () => fence.set(grant, '', 'v'),
+      () => fence.set(grant, 'k', 'v', { ttlMs: 0 }),
+      () => fence.set(grant, 'k', 'v', { resource: '' }),
+      () => fence.run(grant, { script: undefined as never }),
+      () => fence.run(grant, undefined as never),
+    ]
+    for (const call of wrong) await expect(call()).rejects.toBeInstanceOf(InvalidArgumentError)
+    expect(() => redisFence({} as never)).toThrow(InvalidArgumentError)
+  })
+
+  it('the error names the wrong argument', async () => {
+    const client = await bench.client()
+    const fence = redisFence(client)
+    const grant = grantOf(fresh(), 'a', base)
+    const script = 'return 1'
+    const wrong: [option: string, call: () => Promise<unknown>][] = [
+      ...[undefined, null, Number.NaN, true, 1n, {}, Buffer.from('v')].map(
+        (value): [string, () => Promise<unknown>] => ['value', () => fence.set(grant, 'k', value as never)],
+      ),
+      ['args[1]', () => fence.run(grant, { script, args: ['a', undefined as never] })],
+      ['args', () => fence.run(grant, { script, args: 'abc' as never })],
+      ['keys', () => fence.run(grant, { script, keys: 'abc' as never })],
+      ['keys', () => fence.del(grant, undefined as never)],
+      ['key', () => fence.del(grant, ['k', 7 as never])],
+    ]
+    for (const [option, call] of wrong)
+      await expect(call(), option).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
+    expect(await on('exists', `holdfast-fence:of:${grant.key}`)).toBe('0')
+    expect(() => redisFence(client, { birthMark: 'no' as never })).toThrow('birthMark must be true or false')
+  })
+})
+
+describe('in a Cluster', () => {
+  let cluster: RedisCluster
+  beforeAll(async () => {
+    cluster = await RedisCluster.start()
+  })
+  afterAll(() => cluster?.stop())
+
+  it.each(clientKinds)('in a Cluster a fence works with any resource name: $name', async (kind) => {
+    const { client, close } = await kind.cluster(cluster)
+    const fence = redisFence(client)
+    await fence.install()
+    for (const name of ['invoice', 'a}b', '{', '{}', '{x}y', 'ä']) {
+      const resource = fresh(name)
+      const key = /[{}]/.test(resource) ? resource : `{${resource}}:paid`
+      await fence.set(grantOf(resource, 'a', base), key, 'a')
+      await fence.set(grantOf(resource, 'b', base + 1), key, 'b')
+      await expect(fence.set(grantOf(resource, 'a', base), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    }
+    await expect(fence.set(grantOf('invoice', 'a', base), 'elsewhere', 'a')).rejects.toThrow(
+      'must be in the slot of its resource',
+    )
+    await close()
+  })
+})

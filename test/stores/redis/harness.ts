@@ -1,0 +1,100 @@
+// Shared by the tests of the Redis store: a server with clients of each kind, and requests for leases.
+import { afterAll, beforeAll } from 'vitest'
+import type { LeaseStore } from '../../../src/protocol/contract.js'
+import { type RedisClient, type RedisStoreOptions, redisStore } from '../../../src/stores/redis/index.js'
+import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
+import { RedisServer, waitUntil } from '../../servers/redis.js'
+import { type ClientKind, type Connected, clientKind } from './clients.js'
+
+export const HOUR_MS = 3_600_000
+
+let names = 0
+/** A name that no other test of this process uses. */
+export const fresh = (what = 'key') => `${what}-${++names}`
+
+export const request = (key: string, claim: string, more: object = {}) => ({
+  key,
+  claim,
+  holder: `holder of ${claim}`,
+  ttlMs: HOUR_MS,
+  ...more,
+})
+
+export const grantOf = (key: string, claim: string, token = 1) => ({ key, claim, token, holder: `holder of ${claim}` })
+
+/** Acquires a key that must be free. Gives the token. */
+export async function granted(store: LeaseStore, key: string, claim: string, more: object = {}): Promise<number> {
+  const answer = await store.acquire(request(key, claim, more))
+  if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
+  return answer.token
+}
+
+/**
+ * Puts a claim in the queue of a key that another holds, by a store of its own. It asks for the key again when it is
+ * woken, and never by itself: when a wake-up is lost, `token` stays pending until the test times out.
+ */
+export async function waitInQueue(client: RedisClient, key: string, claim: string, storeOf = redisStore) {
+  const store = storeOf(client)
+  const asks = request(key, claim, { queue: { pollMs: HOUR_MS } })
+  const first = await store.acquire(asks)
+  if (first.is !== 'held') throw new Error(`not held by another: ${JSON.stringify(first)}`)
+  const wakeUps = store.watch(key, { claim, signal: new AbortController().signal })[Symbol.asyncIterator]()
+  await wakeUps.next() // comes as soon as the subscription is in place
+  const wait = async (): Promise<number | undefined> => {
+    while (!(await wakeUps.next()).done) {
+      const answer = await waitUntil('an answer', () => store.acquire(asks).catch(() => undefined))
+      if (answer.is === 'granted') return answer.token
+    }
+    return undefined
+  }
+  const token = wait()
+  token.catch(() => {}) // a test may end before the key is free
+  return { token, close: () => store.close() }
+}
+
+/** A server for the tests of one `describe`, and what they open on it. All of it is closed afterwards. */
+export class Bench {
+  #server: RedisServer | undefined
+  readonly #closing: (() => unknown)[] = []
+
+  static here(...args: string[]): Bench {
+    const bench = new Bench()
+    beforeAll(async () => {
+      bench.#server = await RedisServer.start(...args)
+    })
+    afterAll(() => bench.close())
+    return bench
+  }
+
+  get server(): RedisServer {
+    if (this.#server === undefined) throw new Error('the server has not been started')
+    return this.#server
+  }
+
+  get port(): number {
+    return this.server.port
+  }
+
+  /** Closes something after the tests. */
+  closing<T extends { close(): unknown }>(thing: T): T {
+    this.#closing.push(() => thing.close())
+    return thing
+  }
+
+  async client(kind: ClientKind = clientKind('ioredis 6'), port = this.port): Promise<Connected['client']> {
+    return this.closing(await kind.standalone(port)).client
+  }
+
+  async store(options: RedisStoreOptions = {}, kind?: ClientKind): Promise<ReturnType<typeof redisStore>> {
+    return this.closing(redisStore(await this.client(kind), options))
+  }
+
+  async proxy(): Promise<TcpProxy> {
+    return this.closing(await tcpProxy({ port: this.port }))
+  }
+
+  async close(): Promise<void> {
+    for (const close of this.#closing.reverse()) await close()
+    await this.#server?.stop()
+  }
+}

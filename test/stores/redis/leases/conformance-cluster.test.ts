@@ -1,0 +1,20 @@
+// The Redis store under the whole suite on a Cluster of three masters, with ioredis and node-redis.
+
+import { RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { clientKind, clientKinds } from '../clients.js'
+import { redisConformance } from '../conformance.js'
+
+for (const kind of clientKinds) {
+  redisConformance(
+    `redis cluster, ${kind.name}`,
+    () => RedisCluster.start(),
+    (cluster) => kind.cluster(cluster),
+  )
+}
+
+// A client that knows nothing of slots, on a Cluster behind one address.
+redisConformance(
+  'redis cluster behind one address, ioredis 6',
+  () => RedisServer.clustered(),
+  ({ port }) => clientKind('ioredis 6').standalone(port),
+)

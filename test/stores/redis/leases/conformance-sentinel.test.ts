@@ -1,0 +1,13 @@
+// The Redis store under the whole suite on a primary that is found through Sentinel, with ioredis and node-redis.
+
+import { RedisReplication } from '../../../servers/redis.js'
+import { clientKinds } from '../clients.js'
+import { redisConformance } from '../conformance.js'
+
+for (const kind of clientKinds) {
+  redisConformance(
+    `redis through Sentinel, ${kind.name}`,
+    () => RedisReplication.start(),
+    (replication) => kind.sentinel(replication),
+  )
+}

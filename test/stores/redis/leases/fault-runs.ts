@@ -1,0 +1,263 @@
+// Faults of a server during a hold, as data: the fault, and whether two clients can consider themselves the holder
+// afterwards. They can when the server has lost the record of the lease.
+import { createLeases, type Leases } from '../../../../src/client/create-leases.js'
+import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
+import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
+import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import type { ClientKind, Connected } from '../clients.js'
+
+export interface FaultRun {
+  readonly title: string
+  /** Whether two clients can consider themselves the holder at once. The register without a fence has to show it. */
+  readonly overlap: boolean
+  /** Arguments of the server. */
+  readonly args?: readonly string[]
+  /** The ttl of the first holder. Default 60,000, so that it learns of a loss only long after. */
+  readonly ttlMs?: number
+  readonly renewEveryMs?: number
+  /** Causes the fault. Resolves when the next client can get the lease. `release` ends the first hold. */
+  happen(world: World, release: () => Promise<void>): Promise<void>
+}
+
+/** A server behind a proxy, and clients of one kind. */
+export class World {
+  readonly server: RedisServer
+  readonly proxy: TcpProxy
+  /** The port at which new clients find the server. */
+  port: number
+  readonly #kind: ClientKind
+  readonly #closing: (() => unknown)[] = []
+
+  private constructor(server: RedisServer, proxy: TcpProxy, kind: ClientKind) {
+    this.server = server
+    this.proxy = proxy
+    this.port = server.port
+    this.#kind = kind
+  }
+
+  static async start(kind: ClientKind, args: readonly string[]): Promise<World> {
+    const server = await RedisServer.start(...args)
+    return new World(server, await tcpProxy({ port: server.port }), kind)
+  }
+
+  /** A client on this port. Default: the present port of the server. */
+  async leases(port = this.port): Promise<Leases> {
+    const { client, close } = await this.#connect(port)
+    const leases = createLeases({ store: redisStore(client) })
+    this.atEnd(async () => {
+      leases.close({ drainMs: 0 }).catch(() => {})
+      await close()
+    })
+    return leases
+  }
+
+  /** A store with a direct connection, to inspect leases. */
+  async store(): Promise<RedisStore> {
+    const { client, close } = await this.#connect(this.port)
+    this.atEnd(close)
+    return redisStore(client)
+  }
+
+  /** Gives up after 5 s, since a client may try for ever to connect to a server that was killed. */
+  async #connect(port: number): Promise<Connected> {
+    const connecting = this.#kind.standalone(port)
+    const connected = await Promise.race([connecting, pass(5_000)])
+    if (connected !== undefined) return connected
+    connecting.then(
+      ({ close }) => close(),
+      () => {},
+    )
+    throw new Error(`no connection to port ${port}`)
+  }
+
+  on(...command: string[]): Promise<string> {
+    return cli(this.server.port, ...command)
+  }
+
+  atEnd(close: () => unknown): void {
+    this.#closing.push(close)
+  }
+
+  async end(): Promise<void> {
+    for (const close of this.#closing.reverse()) await close()
+    await this.proxy.close()
+    await this.server.stop()
+  }
+}
+
+/** Waits for a renewal: the ttl of the record is longer than a moment before. */
+async function aRenewal({ server }: World): Promise<void> {
+  let before = Number.POSITIVE_INFINITY
+  await waitUntil('a renewal', async () => {
+    const leftMs = Number(await cli(server.port, 'pttl', 'holdfast:k'))
+    const isRenewed = leftMs > before
+    before = leftMs
+    return isRenewed
+  })
+}
+
+export const faultRuns: readonly FaultRun[] = [
+  {
+    title: 'the server restarts without its data',
+    overlap: true,
+    async happen({ server }) {
+      await server.kill()
+      await server.start()
+    },
+  },
+  {
+    title: 'FLUSHALL',
+    overlap: true,
+    async happen(world) {
+      await world.on('flushall')
+    },
+  },
+  {
+    title: 'the server restarts with a dump from before the grant',
+    overlap: true,
+    args: ['--dbfilename', 'dump.rdb'],
+    async happen(world) {
+      // A dump without the record, as the server would have saved it before the grant.
+      await world.on('del', 'holdfast:k')
+      await world.on('save')
+      await world.server.kill()
+      await world.server.start()
+    },
+  },
+  {
+    title: 'the record is evicted at maxmemory',
+    overlap: true,
+    args: ['--maxmemory', '3mb', '--maxmemory-policy', 'allkeys-random'],
+    async happen(world) {
+      const fill = "for i = 1, 2000 do redis.call('SET', ARGV[1] .. ':' .. i, string.rep('x', 200)) end"
+      for (let i = 0; (await world.on('exists', 'holdfast:k')) === '1'; i++) {
+        await world.on('eval', fill, '0', String(i)).catch(() => {})
+      }
+    },
+  },
+  {
+    title: 'a failover to a replica that lacks the grant',
+    overlap: true,
+    async happen(world) {
+      // An empty server stands for a replica that was cut off before the grant.
+      const replica = await RedisServer.start()
+      world.atEnd(() => replica.stop())
+      // Before the kill, so that no new client connects to the old server.
+      world.port = replica.port
+      await world.server.kill()
+    },
+  },
+  {
+    title: 'a failover to a replica that has the grant',
+    overlap: false,
+    ttlMs: 4_000,
+    renewEveryMs: 1_000,
+    async happen(world) {
+      const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${world.server.port}`)
+      world.atEnd(() => replica.stop())
+      await waitUntil('the record there', async () => (await cli(replica.port, 'exists', 'holdfast:k')) === '1')
+      world.port = replica.port
+      await world.server.kill()
+      await cli(replica.port, 'replicaof', 'no', 'one')
+    },
+  },
+  {
+    title: 'SCRIPT FLUSH 30 times',
+    overlap: false,
+    ttlMs: 10_000,
+    renewEveryMs: 100,
+    async happen(world, release) {
+      for (let i = 0; i < 30; i++) await world.on('script', 'flush')
+      await release()
+    },
+  },
+  {
+    title: 'the server is paused until the deadline has passed',
+    overlap: false,
+    ttlMs: 3_000,
+    renewEveryMs: 500,
+    async happen({ server }) {
+      await server.freeze()
+      await pass(3_500)
+      server.thaw()
+    },
+  },
+  {
+    title: 'the network of the holder hangs until the deadline has passed',
+    overlap: false,
+    ttlMs: 3_000,
+    renewEveryMs: 500,
+    async happen({ proxy }) {
+      proxy.hang()
+      await pass(3_500)
+      proxy.heal()
+    },
+  },
+  {
+    title: 'replies to renewals are lost for 1.5 s',
+    overlap: false,
+    ttlMs: 10_000,
+    renewEveryMs: 200,
+    async happen(world, release) {
+      world.proxy.swallowReplies()
+      await pass(1_500)
+      world.proxy.heal()
+      await release()
+    },
+  },
+  {
+    title: 'the reply to the release is lost',
+    overlap: false,
+    ttlMs: 10_000,
+    async happen(world, release) {
+      world.proxy.swallowReplies()
+      await release()
+      world.proxy.heal()
+    },
+  },
+  {
+    title: 'replies are lost on a connection that is cut again and again',
+    overlap: false,
+    ttlMs: 20_000,
+    renewEveryMs: 200,
+    async happen({ proxy }, release) {
+      for (let i = 0; i < 6; i++) {
+        if (i % 2 === 0) proxy.swallowReplies()
+        await pass(150)
+        proxy.cut()
+        proxy.heal()
+        await pass(150)
+      }
+      await release()
+    },
+  },
+  {
+    title: 'the primary is a replica for 1.5 s',
+    overlap: false,
+    ttlMs: 20_000,
+    renewEveryMs: 200,
+    async happen(world, release) {
+      await world.on('replicaof', '127.0.0.1', '1')
+      await pass(1_500)
+      await world.on('replicaof', 'no', 'one')
+      await aRenewal(world)
+      await release()
+    },
+  },
+  {
+    title: 'the server restarts with all its data, and loads it for a second',
+    overlap: false,
+    args: ['--appendonly', 'no', '--dbfilename', 'dump.rdb', '--key-load-delay', '1000'],
+    ttlMs: 20_000,
+    renewEveryMs: 500,
+    async happen(world, release) {
+      await world.on('eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
+      await world.on('save')
+      await world.server.kill()
+      await world.server.start()
+      await waitUntil('all its data', async () => !(await world.on('exists', 'holdfast:k')).includes('LOADING'))
+      await aRenewal(world)
+      await release()
+    },
+  },
+]

@@ -1,0 +1,189 @@
+// Pitfalls of holding and releasing a lock: renewals during the release, short and long outages, errors of the work.
+
+import { cli, pass } from '../../../servers/redis.js'
+import { type CaseLease, check, comes, outcome, type ServerCase } from './case.js'
+
+/** The reason for which the lease was reported lost, if it was. */
+function lossOf({ signal }: CaseLease): string | undefined {
+  if (!signal.aborted) return undefined
+  const { reason, message } = signal.reason as { reason?: string; message?: string }
+  return reason === 'released' ? undefined : `${reason ?? message}`
+}
+
+export const holdCases: ServerCase[] = [
+  {
+    title: 'a release during a renewal is not reported as a loss, and no further renewal is sent',
+    naive: /a released lease was reported lost/,
+    async run(stage) {
+      const proxy = await stage.proxy()
+      const client = await stage.client({ port: proxy.port })
+      await (await client.acquire('warm')).release()
+      proxy.slow(200, 'toClient')
+      const leases: CaseLease[] = []
+      for (let round = 0; round < 5; round++) {
+        const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 500 })
+        leases.push(lease)
+        let before = await stage.inspect('k')
+        await comes('no renewal was sent', async () => {
+          const now = await stage.inspect('k')
+          const renewed = now.remainingMs > before.remainingMs
+          before = now
+          return renewed
+        })
+        await lease.release()
+      }
+      await cli(stage.server.port, 'config', 'resetstat')
+      await pass(1_500) // three times as long as to the next renewal
+      for (const lease of leases) {
+        const loss = lossOf(lease)
+        check(loss === undefined, `a released lease was reported lost: ${loss}`)
+      }
+      const stats = await cli(stage.server.port, 'info', 'commandstats')
+      check(!/cmdstat_(evalsha|pexpire)/.test(stats), 'a renewal followed the release')
+      check(!(await stage.inspect('k')).held, 'the key is still held')
+    },
+  },
+  {
+    title: 'an acquire that is aborted between its grant and the reply leaves the key free',
+    naive: /the key stays locked, and is renewed, without a holder/,
+    async run(stage) {
+      const proxy = await stage.proxy()
+      const client = await stage.client({ port: proxy.port, callTimeoutMs: 5_000 })
+      await (await client.acquire('warm', { ttlMs: 60_000 })).release()
+      proxy.hang('toClient')
+      const controller = new AbortController()
+      const asked = outcome(client.acquire('k', { ttlMs: 60_000, signal: controller.signal }), 30_000)
+      await comes('the acquire never arrived', async () => (await stage.inspect('k')).held)
+      controller.abort()
+      await pass(50)
+      proxy.heal()
+      await asked
+      await comes(
+        'the key stays locked, and is renewed, without a holder',
+        async () => !(await stage.inspect('k')).held,
+        5_000,
+      )
+    },
+  },
+  {
+    title: 'a release whose reply is lost does not fail, and frees the key',
+    naive: /the release failed/,
+    async run(stage) {
+      const proxy = await stage.proxy()
+      const client = await stage.client({ port: proxy.port, callTimeoutMs: 1_000 })
+      const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 500 })
+      proxy.swallowReplies()
+      const { error } = await outcome(lease.release(), 5_000)
+      proxy.heal()
+      check(error === undefined, `the release failed: ${error}`)
+      check(lossOf(lease) === undefined, `it was reported as a loss: ${lossOf(lease)}`)
+      await comes('the key is still held', async () => !(await stage.inspect('k')).held)
+    },
+  },
+  ...(['hangs', 'resets', 'loses replies'] as const).map(
+    (what): ServerCase => ({
+      title: `a lease of 10 s is kept when the network ${what} for 2 s`,
+      naive: /the lease was lost by a short outage/,
+      async run(stage) {
+        const proxy = await stage.proxy()
+        const client = await stage.client({ port: proxy.port, callTimeoutMs: 500 })
+        const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 400 })
+        if (what === 'hangs') proxy.hang()
+        else if (what === 'loses replies') proxy.swallowReplies()
+        else {
+          proxy.refuse()
+          proxy.cut()
+        }
+        await pass(2_000)
+        proxy.heal()
+        let before = (await stage.inspect('k')).remainingMs
+        await comes('the lease was lost by a short outage', async () => {
+          const { remainingMs } = await stage.inspect('k')
+          const renewed = remainingMs > before
+          before = remainingMs
+          return renewed
+        })
+        check(lease.held && !lease.signal.aborted, 'the lease was lost by a short outage')
+      },
+    }),
+  ),
+  {
+    title: 'an outage longer than the ttl ends the lease at its deadline, and the next lease of that key is renewed',
+    naive: /before its ttl was over/,
+    async run(stage) {
+      const proxy = await stage.proxy()
+      const client = await stage.client({ port: proxy.port, callTimeoutMs: 500 })
+      const startedMs = performance.now()
+      const lease = await client.acquire('k', { ttlMs: 6_000, renewEveryMs: 500 })
+      proxy.hang()
+      let aborts = 0
+      lease.signal.addEventListener('abort', () => aborts++)
+      await comes('the loss was never reported', () => lease.signal.aborted)
+      const afterMs = Math.round(performance.now() - startedMs)
+      check(afterMs > 5_000, `lost by an outage that lasted ${afterMs} ms, before its ttl was over`)
+      proxy.heal()
+      const again = await client.acquire('k', { ttlMs: 4_000, renewEveryMs: 500 })
+      await pass(4_500)
+      check(aborts === 1 && !lease.held, `the loss was reported ${aborts} times`)
+      check(again.held && (await stage.inspect('k')).held, 'the next lease of that key was not renewed')
+      check(again.token > lease.token, 'its token did not rise')
+    },
+  },
+  {
+    title: 'a holder whose lease has expired can neither renew nor release the lease of the next',
+    naive: /renewed the lease of the next/,
+    async run(stage) {
+      const late = await (await stage.client()).acquire('k', { ttlMs: 500, renew: false })
+      await comes('it never expired', async () => !(await stage.inspect('k')).held)
+      const next = await (await stage.client()).acquire('k', { ttlMs: 30_000, renew: false })
+      await pass(50)
+      const before = await stage.inspect('k')
+      const { error } = await outcome(late.renew())
+      const after = await stage.inspect('k')
+      check(after.remainingMs <= before.remainingMs && after.remainingMs > 20_000, 'renewed the lease of the next')
+      check((error as { code?: string } | undefined)?.code === 'LEASE_LOST', `did not learn of its loss: ${error}`)
+      await outcome(late.release())
+      check((await stage.inspect('k')).held, 'released the lease of the next')
+      await next.renew()
+    },
+  },
+  {
+    title: 'when the lease is lost before the work returns, the error carries the value of the work',
+    naive: /the value of the work is lost/,
+    async run(stage) {
+      const client = await stage.client()
+      const held = client.hold('k', { ttlMs: 30_000 }, async () => {
+        await cli(stage.server.port, 'del', stage.keyOf('k'))
+        return 42
+      })
+      const { error } = await outcome(held)
+      const { outcome: carried, reason } = (error ?? {}) as { outcome?: { value?: unknown }; reason?: string }
+      check(carried?.value === 42, `the value of the work is lost: ${error}`)
+      check(reason !== undefined, 'the error does not say how the lease was lost')
+    },
+  },
+  {
+    title: 'when the work throws while the server is down, its own error reaches the caller within seconds',
+    naive: /the caller got another error/,
+    async run(stage) {
+      const client = await stage.client({ callTimeoutMs: 1_000 })
+      const mine = new Error('mine')
+      const held = client.hold('k', { ttlMs: 30_000, waitMs: 30_000 }, async () => {
+        await stage.server.kill()
+        throw mine
+      })
+      const { error } = await outcome(held, 5_000)
+      check(error === mine, `the caller got another error: ${error}`)
+    },
+  },
+  {
+    title: 'a second release is harmless',
+    naive: /the second release threw/,
+    async run(stage) {
+      const lease = await (await stage.client()).acquire('k')
+      await lease.release()
+      const { error } = await outcome(lease.release())
+      check(error === undefined, `the second release threw: ${error}`)
+    },
+  },
+]

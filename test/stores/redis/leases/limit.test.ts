@@ -1,0 +1,76 @@
+// Several holders of one key: how Redis stores them, and that its scripts decide as the protocol does.
+import type { Redis } from 'ioredis'
+import { describe, expect, it } from 'vitest'
+import { redisFence } from '../../../../src/stores/redis/index.js'
+import { RECORD } from '../../../../src/stores/redis/leases/lua-record.js'
+import { sameAsProtocol } from '../../shared/histories.js'
+import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+
+/** Moves all instants in the records back, since the clock of the server cannot be moved forward. */
+const AGE = `local now, retention = redis.call('TIME')[1] * 1000000, 86400000
+${RECORD}
+local function age(entries, ...)
+  for _, entry in ipairs(entries) do
+    for _, field in ipairs({ ... }) do if entry[field] ~= 0 then entry[field] = entry[field] - ARGV[1] * 1000 end end
+  end
+end
+for _, key in ipairs(KEYS) do
+  local s = read(key)
+  age({ s.main, unpack(s.shared) }, GRANTED, EXPIRES)
+  age(s.queue, SINCE, EXPIRES)
+  age(s.ended, UNTIL)
+  age({ s }, 'reserved')
+  write(s)
+end`
+
+describe('limit in Redis', () => {
+  const bench = Bench.here()
+  const setUp = async (options = {}) => ({
+    store: await bench.store(options),
+    redis: (await bench.client()) as unknown as Redis,
+    key: fresh(),
+  })
+
+  it('random histories, with and without limits, get the same answers as from the memory store', async () => {
+    const { store, redis } = await setUp()
+    const passes = async (keys: readonly string[], ms: number) =>
+      void (await redis.eval(AGE, keys.length, ...keys.map((key) => store.prefix + key), ms))
+    await sameAsProtocol(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
+  }, 300_000)
+
+  it('a record has the format that older versions refuse only while it has shared holders', async () => {
+    const { store, redis, key } = await setUp()
+    const format = async () => (await redis.getBuffer(store.prefix + key))?.[0]
+    await granted(store, key, 'a', { limit: 1 })
+    expect(await format()).toBe(0xf1)
+    await store.acquire(request(key, 'b', { limit: 2, queue: { pollMs: HOUR_MS } }))
+    expect(await format()).toBe(0xf2)
+    await store.release(grantOf(key, 'a'))
+    await granted(store, key, 'b', { limit: 2 })
+    expect(await format()).toBe(0xf3)
+    await store.release(grantOf(key, 'b'))
+    expect(await format()).toBe(0xf1)
+  })
+
+  it('Redis keeps the record for the longest lease, although a later holder has a short one', async () => {
+    const { store, redis, key } = await setUp({ retentionMs: 0 })
+    await granted(store, key, 'long', { limit: 2 })
+    await granted(store, key, 'short', { limit: 2, ttlMs: 10 })
+    expect(await redis.pttl(store.prefix + key)).toBeGreaterThan(HOUR_MS / 2)
+  })
+
+  it('1,000 claims hold a key, the next is refused, and a forced revocation ends them all', async () => {
+    const { store, key } = await setUp()
+    const claims = Array.from({ length: 1_000 }, (_, i) => `claim ${i}`)
+    for (const claim of claims) await granted(store, key, claim, { limit: 1_000 })
+    expect(await store.acquire(request(key, 'next', { limit: 1_000 }))).toMatchObject({ because: 'held' })
+    expect((await store.revoke(key, { force: true }))?.holders?.map(({ claim }) => claim)).toEqual(claims)
+    expect(await store.acquire(request(key, 'alone'))).toMatchObject({ is: 'granted' })
+  })
+
+  it('the fence refuses a grant with a limit, and writes nothing', async () => {
+    const { redis, key } = await setUp()
+    await expect(redisFence(redis).set({ ...grantOf(key, 'a'), limit: 2 }, key, 'x')).rejects.toThrow(/grant\.limit/)
+    expect(await redis.exists(key)).toBe(0)
+  })
+})

@@ -1,0 +1,192 @@
+// Grants that wait for replicas (the option `replicas`), and what goes on beside them on the application's client.
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import { asks } from '../../../idempotency/record-cases.js'
+import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { type ClientKind, type Connected, clientKinds } from '../clients.js'
+import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+
+interface Topology {
+  readonly name: string
+  /** A server whose replica does not answer, or is not there. */
+  start(): Promise<{ port: number; connect(kind: ClientKind): Promise<Connected>; stop(): Promise<void> }>
+}
+
+const topologies: readonly Topology[] = [
+  {
+    name: 'one server',
+    async start() {
+      const server = await RedisServer.start()
+      return { port: server.port, connect: (kind) => kind.standalone(server.port), stop: () => server.stop() }
+    },
+  },
+  {
+    name: 'a Cluster',
+    async start() {
+      const server = await RedisServer.clustered()
+      const cluster = { ports: [server.port] } as RedisCluster
+      return { port: server.port, connect: (kind) => kind.cluster(cluster), stop: () => server.stop() }
+    },
+  },
+  {
+    name: 'Sentinel',
+    async start() {
+      const replication = await RedisReplication.start()
+      await replication.servers[1]?.freeze()
+      const port = await replication.primary()
+      return { port, connect: (kind) => kind.sentinel(replication), stop: () => replication.stop() }
+    },
+  },
+]
+
+const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 replicas were to confirm it') }
+
+describe.each(topologies)('$name without a replica that answers', ({ start }) => {
+  let servers: Awaited<ReturnType<Topology['start']>>
+  beforeAll(async () => {
+    servers = await start()
+  })
+  afterAll(() => servers?.stop())
+  const connections = async () => (await cli(servers.port, 'client', 'list', 'type', 'normal')).split('\n').length
+
+  it.each(clientKinds)("commands of the application's client are answered while a grant waits: $name", async (kind) => {
+    const { client, close } = await servers.connect(kind)
+    const application = redisStore(client) // sends on the same client, and waits for no replica
+    await granted(application, fresh(), 'a')
+    const before = await connections()
+    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 2_000 })
+    const key = fresh()
+    let waits = true
+    const grant = store.acquire(request(key, 'a')).finally(() => {
+      waits = false
+    })
+    const refused = expect(grant).rejects.toMatchObject(unconfirmed)
+    await waitUntil('the grant in the record', async () => (await application.inspect(key))?.state === 'held')
+    expect(waits).toBe(true)
+    await refused
+    await store.close()
+    await waitUntil('the end of the connection for it', async () => (await connections()) <= before)
+    await close()
+  })
+})
+
+describe('one server without a replica', () => {
+  const bench = Bench.here()
+
+  it("commands of the application's client are answered while an idempotency record waits", async () => {
+    const client = await bench.client()
+    const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: 2_000 }))
+    let waits = true
+    const begun = records.begin(asks()).finally(() => {
+      waits = false
+    })
+    const refused = expect(begun).rejects.toMatchObject(unconfirmed)
+    await waitUntil('the record', () => records.inspect(asks().key))
+    expect(waits).toBe(true)
+    await refused
+  })
+
+  it.each(clientKinds)('grants are written to the database that the client has selected: $name', async (kind) => {
+    const client = await bench.client(kind)
+    await (client as unknown as { select(database: number): Promise<unknown> }).select(3)
+    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const key = fresh()
+    await expect(store.acquire(request(key, 'a'))).rejects.toMatchObject(unconfirmed)
+    expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
+  })
+})
+
+describe('one server with a replica', () => {
+  it('a grant and a renewal wait for a replica; without its confirmation their outcome is unknown, and a repeat succeeds', async () => {
+    const primary = await RedisServer.start()
+    const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${primary.port}`)
+    await waitUntil('the replica', async () =>
+      (await cli(primary.port, 'info', 'replication')).includes('state=online'),
+    )
+    for (const kind of clientKinds) {
+      const { client, close } = await kind.standalone(primary.port)
+      const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
+      const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 200 })
+      const key = fresh()
+      const token = await granted(store, key, 'a')
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      await replica.freeze()
+      await expect(hurried.acquire(request(fresh(), 'b'))).rejects.toMatchObject({
+        outcome: 'unknown',
+        message: expect.stringContaining('1 replicas were to confirm it'),
+      })
+      const renewal = hurried.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
+      await expect(renewal).rejects.toMatchObject({ outcome: 'unknown' })
+      replica.thaw()
+      expect(await granted(store, key, 'a')).toBe(token)
+      await close()
+    }
+    await Promise.all([primary.stop(), replica.stop()])
+  })
+})
+
+describe('Sentinel with a replica', () => {
+  it('through Sentinel each grant and renewal waits for the replica', async () => {
+    const replication = await RedisReplication.start()
+    const [, replica] = replication.servers
+    for (const kind of clientKinds) {
+      const { client, close } = await kind.sentinel(replication)
+      const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
+      const keys = Array.from({ length: 12 }, () => fresh())
+      await Promise.all(keys.map((key) => granted(store, key, 'a')))
+      for (const key of keys) expect(await cli(replica?.port ?? 0, 'exists', `holdfast:${key}`), kind.name).toBe('1')
+      const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+      expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
+      const hurried = redisStore(client, { replicas: 2, replicasTimeoutMs: 50 })
+      await expect(hurried.acquire(request(fresh(), 'a')), kind.name).rejects.toMatchObject({
+        outcome: 'unknown',
+        message: expect.stringContaining('2 replicas were to confirm it within 50 ms, and 1 did'),
+      })
+      for (const key of keys) expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      await close()
+    }
+    await replication.stop()
+  })
+})
+
+describe('a Cluster with replicas', () => {
+  let cluster: RedisCluster
+  beforeAll(async () => {
+    cluster = await RedisCluster.start({ replicas: true })
+  })
+  afterAll(() => cluster?.stop())
+
+  it.each(clientKinds)('in a Cluster a grant waits for the replica of its shard: $name', async (kind) => {
+    const { client, close } = await kind.cluster(cluster)
+    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
+    const keys = Array.from({ length: 12 }, () => fresh())
+    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+    expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
+    for (const replica of cluster.replicas) await replica.freeze()
+    const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 100 })
+    await expect(hurried.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+      outcome: 'unknown',
+      message: expect.stringContaining('1 replicas were to confirm it'),
+    })
+    for (const replica of cluster.replicas) replica.thaw()
+    await close()
+  })
+
+  it.each(clientKinds)('in a Cluster grants and renewals are confirmed while their slot moves: $name', async (kind) => {
+    const { client, close } = await kind.cluster(cluster)
+    const prefix = `{${fresh()}}:`
+    const store = redisStore(client, { prefix, replicas: 1, replicasTimeoutMs: 10_000 })
+    const key = fresh()
+    const token = await granted(store, key, 'a')
+    const works = async () => {
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      expect(await granted(store, key, 'a')).toBe(token)
+      await granted(store, fresh(), 'a')
+    }
+    await cluster.moveSlot(slotOf(prefix), works) // the key has moved, its slot has not: ASK
+    await works() // MOVED
+    await close()
+  })
+})

@@ -1,0 +1,393 @@
+// What the Redis store does beyond the conformance suite: how many commands it sends, which keys it leaves, and how it
+// answers bad input.
+import { Cluster, Redis } from 'ioredis'
+import { Redis as Redis5 } from 'ioredis5'
+import { createClient, createClientPool } from 'redis'
+import { describe, expect, it } from 'vitest'
+import { createLeases } from '../../../../src/client/create-leases.js'
+import { InvalidArgumentError, StoreError } from '../../../../src/core/errors.js'
+import { slotOf, tagOf } from '../../../../src/stores/redis/driver/slot.js'
+import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
+import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { clientKinds } from '../clients.js'
+import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+
+const bench = Bench.here()
+const on = (...command: string[]) => cli(bench.port, ...command)
+
+/** How often the server ran each command since the statistics were reset. */
+async function commands(): Promise<Record<string, number>> {
+  const counts: Record<string, number> = {}
+  for (const [, name = '', calls] of (await on('info', 'commandstats')).matchAll(/cmdstat_([a-z|]+):calls=(\d+)/g)) {
+    if (!['info', 'config|resetstat', 'ping', 'command|docs'].includes(name)) counts[name] = Number(calls)
+  }
+  return counts
+}
+
+describe('commands', () => {
+  it('an uncontended acquire and its release take one script call each', async () => {
+    const store = await bench.store()
+    await granted(store, fresh(), 'warm')
+    await store.release(grantOf(fresh(), 'warm'))
+    await on('config', 'resetstat')
+    const key = fresh()
+    await granted(store, key, 'a', { queue: { pollMs: 1_000 } })
+    await store.release(grantOf(key, 'a'))
+    expect(await commands()).toEqual({ evalsha: 2, get: 2, set: 1, setrange: 1, time: 2 })
+  })
+
+  it('a lease changes hands between processes by two commands: a release, and the acquire of the waiter that it wakes', async () => {
+    const stores = [await bench.store(), await bench.store()]
+    const [one, other] = stores.map((store) => createLeases({ store, closeStore: false }))
+    if (one === undefined || other === undefined) throw new Error('two clients')
+    let commandsMin = Number.POSITIVE_INFINITY
+    let held = await one.acquire(fresh())
+    // On a busy machine a wake-up may come so late that the waiter had better ask: once is enough.
+    for (let n = 0; n < 20 && commandsMin > 2; n++) {
+      const next = (n % 2 === 0 ? other : one).acquire(held.key)
+      await waitUntil('a waiter', async () => ((await stores[0]?.inspect(held.key))?.waiters.length ?? 0) > 0)
+      await on('config', 'resetstat')
+      await held.release()
+      const before = held.token
+      held = await next
+      expect(held.token).toBeGreaterThan(before)
+      commandsMin = Math.min(commandsMin, (await commands()).evalsha ?? 0)
+    }
+    expect(commandsMin).toBe(2)
+    await held.release()
+  })
+
+  it('of 64 acquires in one turn the first is sent at once, the others in batches of 16', async () => {
+    const store = await bench.store()
+    await granted(store, fresh(), 'warm')
+    await store.release(grantOf(fresh(), 'warm'))
+    const keys = Array.from({ length: 64 }, () => fresh())
+    await on('config', 'resetstat')
+    const claimOf = (key: string) => `claim of ${key}`
+    await Promise.all(keys.map((key) => granted(store, key, claimOf(key), { holder: 'this process' })))
+    await Promise.all(keys.map((key) => store.release(grantOf(key, claimOf(key)))))
+    expect((await commands()).evalsha).toBe(2 * (1 + Math.ceil(63 / 16)))
+  })
+
+  it('the first acquires of a store are sent in batches too', async () => {
+    const store = await bench.store()
+    const keys = Array.from({ length: 64 }, () => fresh())
+    await on('config', 'resetstat')
+    await Promise.all(keys.map((key) => granted(store, key, 'a', { holder: 'this process' })))
+    expect((await commands()).evalsha).toBe(4)
+  })
+
+  it('acquires of different holders are sent in different batches, and keep their holders', async () => {
+    const store = await bench.store()
+    await granted(store, fresh(), 'warm')
+    const keys = Array.from({ length: 20 }, () => fresh())
+    await on('config', 'resetstat')
+    const holderOf = (n: number) => (n % 2 === 0 ? 'an even one' : 'an odd one')
+    await Promise.all(keys.map((key, n) => granted(store, key, 'a', { holder: holderOf(n) })))
+    expect((await commands()).evalsha).toBe(3) // the first at once, and one batch for each holder
+    const records = await Promise.all(keys.map((key) => store.inspect(key)))
+    expect(records.map((record) => record?.holder)).toEqual(keys.map((_, n) => holderOf(n)))
+  })
+
+  it('clients that share a store keep their own holder names', async () => {
+    const store = await bench.store()
+    const names = ['first', 'second', 'third']
+    const clients = names.map((holder) => createLeases({ store, holder, closeStore: false }))
+    const keys = names.map(() => fresh())
+    const leases = await Promise.all(clients.map((client, n) => client.acquire(keys[n] ?? '')))
+    expect(await Promise.all(keys.map(async (key) => (await store.inspect(key))?.holder))).toEqual(names)
+    expect(leases.map(({ grant }) => grant.holder)).toEqual(names)
+    await Promise.all(leases.map((lease) => lease.release()))
+    await Promise.all(clients.map((client) => client.close()))
+  })
+
+  it('1,000 renewals are sent in batches of 128', async () => {
+    const store = await bench.store()
+    const keys = Array.from({ length: 1_000 }, () => fresh())
+    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    await store.renew([{ key: keys[0] ?? '', claim: 'a', ttlMs: HOUR_MS }])
+    await on('config', 'resetstat')
+    const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+    expect(outcomes.every(({ is }) => is === 'renewed')).toBe(true)
+    expect((await commands()).evalsha).toBe(8)
+  })
+
+  it('acquires in one turn keep their own ttl and holder', async () => {
+    const store = await bench.store()
+    const keys = [1, 2, 3].map((n) => [fresh(), n] as const)
+    await Promise.all(keys.map(([key, n]) => granted(store, key, 'a', { holder: `h${n}`, ttlMs: n * 100_000 })))
+    const left = async () => Promise.all(keys.map(([key]) => store.inspect(key)))
+    expect((await left()).map((record) => [record?.holder, Math.ceil((record?.remainingMs ?? 0) / 50_000)])).toEqual([
+      ['h1', 2],
+      ['h2', 4],
+      ['h3', 6],
+    ])
+    await store.renew(keys.map(([key, n]) => ({ key, claim: 'a', ttlMs: n * 1_000_000 })))
+    expect((await left()).map((record) => Math.ceil((record?.remainingMs ?? 0) / 500_000))).toEqual([2, 4, 6])
+  })
+
+  it('in a batch each operation has its own outcome', async () => {
+    const store = await bench.store()
+    const [held, foreign, free] = [fresh(), fresh(), fresh()]
+    await granted(store, held, 'a')
+    await on('lpush', `holdfast:${foreign}`, 'x')
+    const answers = await Promise.allSettled([held, foreign, free].map((key) => store.acquire(request(key, 'b'))))
+    expect(answers[0]).toMatchObject({ value: { is: 'held' } })
+    expect(answers[1]).toMatchObject({ reason: { outcome: 'none' } })
+    expect(answers[2]).toMatchObject({ value: { is: 'granted' } })
+    const renewals = await store.renew(
+      [held, foreign, free].map((key, i) => ({ key, claim: 'aab'[i] ?? '', ttlMs: 1 })),
+    )
+    expect(renewals.map(({ is }) => is)).toEqual(['renewed', 'unknown', 'renewed'])
+  })
+})
+
+describe('keys in Redis', () => {
+  it('each lease has one key, which Redis deletes when the retention is over', async () => {
+    const store = await bench.store({ retentionMs: 50_000 })
+    const key = fresh('a {b} c')
+    const before = Number(await on('dbsize'))
+    await granted(store, key, 'a', { ttlMs: 10_000, queue: { pollMs: 100 } })
+    expect(Number(await on('pttl', `holdfast:${key}`))).toBeGreaterThan(55_000)
+    await store.acquire(request(key, 'b', { queue: { pollMs: 100 } }))
+    await store.withdraw(key, 'c')
+    expect(Number(await on('dbsize')) - before).toBe(1)
+    await store.release(grantOf(key, 'a'))
+    const left = Number(await on('pttl', `holdfast:${key}`))
+    expect(left).toBeLessThanOrEqual(60_000)
+    expect(left).toBeGreaterThan(40_000)
+  })
+
+  it('a withdrawn claim is refused for a minute, also when the retention is shorter', async () => {
+    const store = await bench.store({ retentionMs: 1 })
+    const key = fresh()
+    await store.withdraw(key, 'a')
+    expect(Number(await on('pttl', `holdfast:${key}`))).toBeGreaterThan(50_000)
+    expect(await store.acquire(request(key, 'a'))).toMatchObject({ is: 'held', because: 'ended' })
+  })
+
+  it('when the record is deleted, the holder loses its lease, and the next token is bigger', async () => {
+    const store = await bench.store()
+    const key = fresh()
+    const first = await granted(store, key, 'a')
+    await on('del', `holdfast:${key}`)
+    expect(await store.renew([{ key, claim: 'a', ttlMs: 1_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
+    expect(await granted(store, key, 'b')).toBeGreaterThan(first)
+  })
+
+  it('a record whose token is ahead of the clock is kept until the clock has passed the token', async () => {
+    const store = await bench.store({ retentionMs: 60_000, prefix: 'ahead:' }) // its own prefix, for prune
+    const key = fresh()
+    const [seconds] = (await on('time')).split('\n')
+    const ahead = (Number(seconds) + 3_600) * 1_000_000
+    expect(await granted(store, key, 'a', { ttlMs: 1_000, tokenFloor: ahead })).toBe(ahead)
+    const left = async () => Number(await on('pttl', `ahead:${key}`))
+    expect(await left()).toBeGreaterThan(3_600_000)
+    await store.renew([{ key, claim: 'a', ttlMs: 2_000 }])
+    expect(await left()).toBeGreaterThan(3_600_000)
+    await store.release(grantOf(key, 'a', ahead))
+    expect(await left()).toBeGreaterThan(3_600_000)
+    expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+    expect(await granted(store, key, 'b', { ttlMs: 1_000 })).toBe(ahead + 2) // one is skipped for a local handover
+    await store.release(grantOf(key, 'b', ahead + 2))
+    expect(await left()).toBeGreaterThan(3_600_000)
+  })
+})
+
+describe('bad input', () => {
+  it.each([
+    ['nothing', undefined],
+    ['a URL', 'redis://127.0.0.1'],
+    ['an object of another kind', { get: () => {} }],
+    ['a pipeline', new Redis({ lazyConnect: true }).pipeline(), /and not a pipeline/],
+    ['a pool', createClientPool(), /and not a pool: give it the client of createClient/],
+  ])('%s is refused as a client', (_name, client, more: RegExp = /./) => {
+    expect(() => redisStore(client as unknown as RedisClient)).toThrow(more)
+    expect(() => redisStore(client as unknown as RedisClient)).toThrow(InvalidArgumentError)
+    expect(() => redisStore(client as unknown as RedisClient)).toThrow(/client must be a client of ioredis 5 or 6/)
+  })
+
+  it.each([
+    ['retentionMs', { retentionMs: -1 }],
+    ['endedRetentionMs', { endedRetentionMs: Number.NaN }],
+    ['replicas', { replicas: 1.5 }],
+    ['replicasTimeoutMs', { replicasTimeoutMs: 0 }],
+    ['prefix', { prefix: '' }],
+  ])('a wrong %s is refused before any command', (option, options) => {
+    const client = new Redis({ lazyConnect: true })
+    expect(() => redisStore(client, options)).toThrow(new RegExp(`^${option} must`))
+  })
+
+  it('a client with a keyPrefix is refused, and the error says where to put the prefix', () => {
+    const client = new Redis({ lazyConnect: true, keyPrefix: 'app:' })
+    expect(() => redisStore(client)).toThrow("redisStore(client, { prefix: 'app:' })")
+    const cluster = new Cluster([], { lazyConnect: true, keyPrefix: 'app:' })
+    expect(() => redisStore(cluster)).toThrow('must have no keyPrefix')
+    const nodes = new Cluster([], { lazyConnect: true, redisOptions: { keyPrefix: 'app:' } })
+    expect(() => redisStore(nodes)).toThrow("redisStore(client, { prefix: 'app:' })")
+    expect(() => redisStore(createClient({ keyPrefix: 'app:' }))).toThrow('must have no keyPrefix')
+  })
+
+  it('a server older than 6.2 is refused at the first use, before any script', async () => {
+    const client = new Redis({ port: bench.port })
+    const sent: string[] = []
+    const { call } = client
+    client.call = (async (name: string, ...args: string[]) => {
+      sent.push(name)
+      const answer = await Reflect.apply(call, client, [name, ...args])
+      return name === 'info' ? String(answer).replace(/redis_version:.*/, 'redis_version:6.0.16') : answer
+    }) as typeof client.call
+    await expect(redisStore(client).acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+      outcome: 'none',
+      permanent: true,
+      message: expect.stringContaining('this server is Redis 6.0, and Holdfast needs 6.2 or newer'),
+    })
+    expect(sent).toEqual(['info'])
+    client.disconnect()
+  })
+
+  it('a client that was never connected, or is closed, gets an error that says so', async () => {
+    const never = redisStore(createClient())
+    await expect(never.acquire(request('a', 'a'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('await client.connect()'),
+    })
+    for (const kind of clientKinds) {
+      const { client, close } = await kind.standalone(bench.port)
+      const store = redisStore(client)
+      await granted(store, fresh(), 'a')
+      await close()
+      const error = await store.acquire(request('a', 'a')).catch((thrown: unknown) => thrown)
+      expect(error, kind.name).toBeInstanceOf(StoreError)
+      expect(error, kind.name).toMatchObject({
+        outcome: 'none',
+        message: expect.stringMatching(/closed|not connected/),
+      })
+    }
+  })
+
+  it.each([
+    ['ioredis 6', () => new Redis({ port: bench.port, protocol: 2 })],
+    ['ioredis 5', () => new Redis5({ port: bench.port })],
+  ])('a client in subscriber mode gets an error that names client.duplicate(): %s', async (_, make) => {
+    const client = make() as Redis
+    bench.closing({ close: () => client.disconnect() })
+    const store = redisStore(client)
+    await granted(store, fresh(), 'a')
+    await client.subscribe('something')
+    await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('client.duplicate()'),
+    })
+  })
+
+  it('with RESP3 a client that subscribes can be used: ioredis 6', async () => {
+    const client = new Redis({ port: bench.port, protocol: 3 })
+    bench.closing({ close: () => client.disconnect() })
+    await client.subscribe('something')
+    await granted(redisStore(client), fresh(), 'a')
+  })
+
+  it.each(['string', 'list', 'hash'])(
+    'a %s that Holdfast did not write is left alone, and every operation on its key fails',
+    async (type) => {
+      const store = await bench.store()
+      const key = fresh()
+      const full = `holdfast:${key}`
+      if (type === 'string') await on('set', full, 'of another application')
+      if (type === 'list') await on('rpush', full, 'of another application')
+      if (type === 'hash') await on('hset', full, 'a', 'of another application')
+      const message = expect.stringContaining(`(a ${type})`)
+      const refused = { outcome: 'none', message }
+      await expect(store.acquire(request(key, 'a'))).rejects.toMatchObject(refused)
+      await expect(store.release(grantOf(key, 'a'))).rejects.toMatchObject(refused)
+      await expect(store.withdraw(key, 'a')).rejects.toMatchObject(refused)
+      await expect(store.revoke(key)).rejects.toMatchObject(refused)
+      await expect(store.inspect(key)).rejects.toMatchObject(refused)
+      for await (const record of store.list({ prefix: key, free: true })) expect(record.key).not.toBe(key)
+      expect(await on('type', full)).toBe(type)
+    },
+  )
+})
+
+describe('an operation that the server refuses was not applied, and the error says what to do', () => {
+  const refused = (advice: string | RegExp) => ({ outcome: 'none', message: expect.stringMatching(advice) })
+
+  it.each(clientKinds)('READONLY, OOM: $name', async (kind) => {
+    const store = await bench.store({}, kind)
+    const key = fresh()
+    await granted(store, key, 'a')
+    await on('replicaof', '127.0.0.1', '1')
+    await expect(store.acquire(request(fresh(), 'b'))).rejects.toMatchObject(
+      refused('is a replica, as after a failover'),
+    )
+    await expect(store.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])).rejects.toMatchObject(refused('is a replica'))
+    await on('replicaof', 'no', 'one')
+    await on('config', 'set', 'maxmemory', '1')
+    await expect(store.acquire(request(fresh(), 'b'))).rejects.toMatchObject(refused('has reached maxmemory'))
+    await on('config', 'set', 'maxmemory', '0')
+    expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+  })
+
+  it('NOAUTH: the client has not authenticated', async () => {
+    const server = await RedisServer.start('--requirepass', 'secret')
+    const client = new Redis({ port: server.port })
+    client.on('error', () => {})
+    await expect(redisStore(client).acquire(request('a', 'a'))).rejects.toMatchObject(refused('has not authenticated'))
+    client.disconnect()
+    await server.stop()
+  })
+
+  it('NOPERM: the user lacks EVALSHA, TIME, PUBLISH or SUBSCRIBE', async () => {
+    const acl = (...rules: string[]) => on('acl', 'setuser', 'app', 'reset', 'on', '>pw', '~*', '&*', '+@all', ...rules)
+    const ask = async (...rules: string[]) => {
+      await acl(...rules)
+      const client = new Redis({ port: bench.port, username: 'app', password: 'pw' })
+      bench.closing({ close: () => client.disconnect() })
+      return bench.closing(redisStore(client))
+    }
+    const noRight = refused('the ACL needs \\+evalsha')
+    await expect((await ask('-evalsha')).acquire(request(fresh(), 'a'))).rejects.toMatchObject(noRight)
+    await expect((await ask('-time')).acquire(request(fresh(), 'a'))).rejects.toMatchObject(noRight)
+    const key = fresh()
+    const store = await ask('-publish')
+    await granted(store, key, 'a')
+    await store.acquire(request(key, 'b', { queue: { pollMs: 60_000 } }))
+    await expect(store.release(grantOf(key, 'a'))).rejects.toMatchObject(noRight)
+    const unsubscribed = await ask('-subscribe')
+    const wakeUps = unsubscribed
+      .watch(key, { claim: 'b', signal: new AbortController().signal })
+      [Symbol.asyncIterator]()
+    await expect(wakeUps.next()).rejects.toMatchObject(noRight)
+  })
+})
+
+describe('serverId', () => {
+  it('serverId is the same for two stores on one server, and differs between servers', async () => {
+    const other = await RedisServer.start()
+    const [one, two] = [await bench.store(), await bench.store({ prefix: 'other:' }, clientKinds[2])]
+    const client = new Redis({ port: other.port })
+    expect(await two.serverId()).toBe(await one.serverId())
+    expect(await redisStore(client).serverId()).not.toBe(await one.serverId())
+    expect(await redisStore(client).keptForMs()).toBeLessThanOrEqual(60_000)
+    expect(await one.keptForMs()).toBeGreaterThanOrEqual(0)
+    client.disconnect()
+    await other.stop()
+  })
+})
+
+describe('slots of a Cluster', () => {
+  it('slotOf gives the slot that the server gives', async () => {
+    const server = await RedisServer.start('--cluster-enabled', 'yes')
+    for (const key of ['', 'a', 'ä', '{a}b', '{}b', '{b', 'a}b{c}d', '{{a}}', '}{a', 'x'.repeat(500)]) {
+      if (key !== '') expect(slotOf(key), key).toBe(Number(await cli(server.port, 'cluster', 'keyslot', key)))
+    }
+    await server.stop()
+  })
+
+  it('tagOf gives a different text for each slot, which is in that slot', () => {
+    const tags = Array.from({ length: 16_384 }, (_, slot) => tagOf(slot))
+    expect(tags.every((tag, slot) => slotOf(`{${tag}}x`) === slot)).toBe(true)
+    expect(new Set(tags).size).toBe(16_384)
+  })
+})

@@ -1,0 +1,250 @@
+// Faults of several servers: a failover during a hold, a slot that moves while its leases are held, a shard that is
+// down.
+import { Redis } from 'ioredis'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { createLeases } from '../../../../src/client/create-leases.js'
+import type { LeaseStore } from '../../../../src/protocol/contract.js'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { redisStore } from '../../../../src/stores/redis/index.js'
+import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
+import { fresh, granted, grantOf, HOUR_MS, request, waitInQueue } from '../harness.js'
+
+describe('in a Cluster', () => {
+  let cluster: RedisCluster
+  beforeAll(async () => {
+    cluster = await RedisCluster.start()
+  })
+  afterAll(() => cluster?.stop())
+
+  describe.each(clientKinds)('$name', (kind) => {
+    let connected: Connected
+    let store: LeaseStore
+    beforeAll(async () => {
+      connected = await kind.cluster(cluster)
+      store = redisStore(connected.client)
+    })
+    afterAll(async () => {
+      await store?.close()
+      await connected?.close()
+    })
+
+    it('a lease can be renewed, waited for and released while its slot moves to another node', async () => {
+      const key = fresh()
+      const first = await granted(store, key, 'a')
+      await cluster.moveSlot(slotOf(`holdfast:${key}`), async () => {
+        // The key is on the other node already, which does not own the slot yet: ASK.
+        expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      })
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      const waiter = await waitInQueue(connected.client, key, 'b')
+      expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      expect(await waiter.token).toBeGreaterThan(first)
+      await waiter.close()
+    })
+
+    it.each([
+      ['none of the keys', 0],
+      ['half of the keys', 4],
+      ['all keys', 100],
+    ])('when %s of a slot have moved, every operation works on every lease in it', async (_, moved) => {
+      const prefix = `{${fresh()}}:`
+      const together = redisStore(connected.client, { prefix })
+      const keys = Array.from({ length: 8 }, () => fresh())
+      const tokens = await Promise.all(keys.map((key) => granted(together, key, 'a', { holder: 'me' })))
+      const all = keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS }))
+      const operations = async () => {
+        expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
+        const again = await Promise.all(keys.map((key) => granted(together, key, 'a', { holder: 'me' })))
+        expect(again).toEqual(tokens)
+        for (const key of keys) {
+          expect(await together.inspect(key)).toMatchObject({ claim: 'a' })
+          expect(await together.acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
+        }
+        await granted(together, fresh(), 'a') // of a key that is not there yet
+        const first = keys[0] ?? ''
+        tokens[0] = await granted(together, first, 'c', { replaces: 'a' })
+        tokens[0] = await granted(together, first, 'a2', { replaces: 'c' })
+        all[0] = { key: first, claim: 'a2', ttlMs: HOUR_MS }
+        expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
+        const listed: string[] = []
+        for await (const { key } of together.list()) listed.push(key)
+        expect(listed).toEqual(expect.arrayContaining(keys))
+        await together.withdraw(first, 'a2')
+        expect(await together.release(grantOf(keys[1] ?? '', 'a'))).toEqual({ is: 'released' })
+        await together.revoke(keys[2] ?? '', { force: true })
+        const released = await Promise.all(keys.slice(3).map((key) => together.release(grantOf(key, 'a'))))
+        expect(released.map(({ is }) => is)).toEqual(released.map(() => 'released'))
+      }
+      await cluster.moveSlot(slotOf(prefix), operations, moved)
+      const after = await Promise.all(keys.map((key) => granted(together, key, 'z', { holder: 'me' })))
+      expect(after.every((token, i) => token > (tokens[i] ?? 0))).toBe(true)
+    })
+
+    it('in a Cluster 210 leases with any names are acquired, renewed and released together', async () => {
+      const names = ['{', '}', '{}', '{a}b', '}{', '{{x}}y', 'a{b}c{d}', 'ä{ö}', ' ', '{ }']
+      const keys = [...names, ...Array.from({ length: 200 }, () => fresh())].map((name) => `${fresh()}/${name}`)
+      const tokens = await Promise.all(keys.map((key) => granted(store, key, `claim of ${key}`)))
+      expect(tokens.every(Number.isSafeInteger)).toBe(true)
+      const outcomes = await store.renew(keys.map((key) => ({ key, claim: `claim of ${key}`, ttlMs: HOUR_MS })))
+      expect(outcomes.every(({ is }) => is === 'renewed')).toBe(true)
+      const released = await Promise.all(keys.map((key) => store.release(grantOf(key, `claim of ${key}`))))
+      expect(released.every(({ is }) => is === 'released')).toBe(true)
+    })
+
+    it('acquires work after SCRIPT FLUSH on one shard', async () => {
+      for (const port of cluster.ports) {
+        await cli(port, 'script', 'flush')
+        await Promise.all(Array.from({ length: 10 }, () => granted(store, fresh(), 'a')))
+      }
+    })
+  })
+
+  it('with a prefix that has a part in braces, 256 renewals in a Cluster take two commands', async () => {
+    const { client, close } = await clientKind('ioredis 6').cluster(cluster)
+    const store = redisStore(client, { prefix: '{billing}:' })
+    const keys = Array.from({ length: 256 }, () => fresh())
+    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const { port } = await cluster.ownerOf(slotOf('{billing}:'))
+    await cli(port, 'config', 'resetstat')
+    await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 2 * HOUR_MS })))
+    expect(await cli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
+    await store.close()
+    await close()
+  })
+
+  it('a client of one node gets an error that names Cluster clients, for a key on another node', async () => {
+    const key = fresh()
+    const owner = await cluster.ownerOf(slotOf(`holdfast:${key}`))
+    const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
+    await expect(redisStore(client).acquire(request(key, 'a'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('this client talks to one node of a Cluster'),
+    })
+    client.disconnect()
+  })
+})
+
+describe('a Cluster with replicas', () => {
+  /** A lease with a waiter in the queue. The master of its shard is killed, and a replica takes over. */
+  async function takenOver(kind: ClientKind, ttlMs: number) {
+    const cluster = await RedisCluster.start({ replicas: true })
+    const { client, close } = await kind.cluster(cluster)
+    const store = redisStore(client)
+    const holds = createLeases({ store })
+    const key = fresh()
+    const full = `holdfast:${key}`
+    const { node, replica } = await cluster.shardOf(slotOf(full))
+    const lease = await holds.acquire(key, { ttlMs, renewEveryMs: 200 })
+    const waiter = await waitInQueue(client, key, 'b')
+    await waitUntil('the record on the replica', async () => (await readOf(replica, 'exists', full)) === '1')
+    await node.kill()
+    await waitUntil('the failover', async () => /role:master/.test(await cli(replica.port, 'info', 'replication')))
+    const end = async () => {
+      await waiter.close()
+      await holds.close({ drainMs: 0 }).catch(() => {})
+      await close()
+      await cluster.stop()
+    }
+    return { lease, waiter, replica, full, store, end }
+  }
+
+  /** Reads from a replica. */
+  const readOf = async ({ port }: RedisServer, ...command: string[]) => {
+    const client = new Redis({ port, readOnly: true })
+    const answer = String(await client.call(...(command as [string, ...string[]])))
+    client.disconnect()
+    return answer
+  }
+
+  it.each(clientKinds.filter(({ name }) => name !== 'node-redis 5'))(
+    'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
+    async (kind) => {
+      const { lease, waiter, replica, full, end } = await takenOver(kind, 60_000)
+      let before = Number.POSITIVE_INFINITY
+      await waitUntil('a renewal on the new master', async () => {
+        const left = Number(await cli(replica.port, 'pttl', full))
+        const isRenewed = left > before
+        before = left
+        return isRenewed
+      })
+      expect(lease.held).toBe(true)
+      await lease.release()
+      expect(await waiter.token).toBeGreaterThan(lease.token)
+      await end()
+    },
+  )
+
+  it('node-redis 5 does not find a replica that took over: leases of its shard end at their deadline', async () => {
+    const { lease, store, end } = await takenOver(clientKind('node-redis 5'), 10_000)
+    await waitUntil('the loss', () => lease.signal.aborted)
+    expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
+    const others = createLeases({ store, closeStore: false })
+    await expect(others.tryAcquire(lease.key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+    await end()
+  })
+})
+
+describe('a Cluster with a shard down', () => {
+  it('CLUSTERDOWN becomes a StoreError with outcome none', async () => {
+    const alone = await RedisServer.start('--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf')
+    const client = new Redis({ port: alone.port })
+    await expect(redisStore(client).acquire(request('a', 'a'))).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('CLUSTER INFO'),
+    })
+    client.disconnect()
+    await alone.stop()
+  })
+})
+
+describe('through Sentinel', () => {
+  it.each(clientKinds)(
+    'a failover through Sentinel keeps a lease, and its release wakes the waiter: $name',
+    async (kind) => {
+      const replication = await RedisReplication.start()
+      const connected = await kind.sentinel(replication)
+      const store = redisStore(connected.client)
+      const leases = createLeases({ store })
+      const key = fresh()
+      const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 200 })
+      const waiter = await waitInQueue(connected.client, key, 'b')
+      const [primary, replica] = replication.servers
+      await waitUntil(
+        'the record on the replica',
+        async () => (await cli(replica?.port ?? 0, 'exists', `holdfast:${key}`)) === '1',
+      )
+      await primary?.kill()
+      await waitUntil('the failover', async () => (await replication.primary()) === replica?.port)
+      await waitUntil('a renewal on the new primary', async () => {
+        const record = await store.inspect(key).catch(() => null)
+        return record !== null && record.remainingMs > 59_000
+      })
+      expect(lease.held).toBe(true)
+      await lease.release()
+      expect(await waiter.token).toBeGreaterThan(lease.token)
+      await waiter.close()
+      await leases.close()
+      await connected.close()
+      await replication.stop()
+    },
+  )
+
+  it('after a failover to a replica that lacks the grant, the holder learns of its loss, and the next token is bigger', async () => {
+    const primary = await RedisServer.start()
+    const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${primary.port}`)
+    await waitUntil('the replica', async () =>
+      (await cli(primary.port, 'info', 'replication')).includes('state=online'),
+    )
+    const client = new Redis({ port: primary.port })
+    await cli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
+    const token = await granted(redisStore(client), 'a', 'a')
+    const promoted = new Redis({ port: replica.port })
+    const after = redisStore(promoted)
+    expect(await after.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
+    expect(await granted(after, 'a', 'b')).toBeGreaterThan(token)
+    client.disconnect()
+    promoted.disconnect()
+    await Promise.all([primary.stop(), replica.stop()])
+  })
+})

@@ -1,0 +1,86 @@
+// Faults of observed expiry that the simulation has found, each as the shortest story that shows it.
+import { expect, it } from 'vitest'
+import { createLeases } from '../../../../src/index.js'
+import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
+import type { Versioned } from '../../../../src/stores/shared/versioned/entries.js'
+import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
+import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
+
+const TTL_MS = 1_000
+
+it('a grant that is repeated is a heartbeat: others may have seen the first one long before', async () => {
+  const clock = new VirtualClock()
+  const register = new VersionedRegister()
+  const open = () =>
+    observedStore({
+      name: 'register',
+      capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
+      records: register.connect(),
+      clock,
+      random: seededRandom(1),
+    })
+  const ask = (claim: string) => ({ key: 'k', claim, holder: claim, ttlMs: TTL_MS })
+  await open().acquire(ask('a')) // granted by a reply that its caller never saw
+  const other = open()
+  expect(await other.acquire(ask('b'))).toMatchObject({ is: 'held' })
+
+  await clock.advance(0.9 * TTL_MS)
+  const repeated = await open().acquire(ask('a'))
+  expect(repeated).toMatchObject({ is: 'granted', ttlMs: TTL_MS })
+  await clock.advance(0.9 * TTL_MS) // Its caller considers itself the holder.
+  expect(await other.acquire(ask('b'))).toMatchObject({ is: 'held', because: 'held' })
+})
+
+it('a waiter whose watch has missed a write takes over from a dead holder all the same (G8)', async () => {
+  const clock = new VirtualClock()
+  const register = new VersionedRegister()
+  const store = observedStore({
+    name: 'register',
+    capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
+    records: {
+      ...register.connect(),
+      async *watch(key, signal) {
+        yield register.read(key)
+        await new Promise((resolve) => signal.addEventListener('abort', resolve))
+      },
+    },
+    clock,
+    random: seededRandom(1),
+  })
+  const others = observedStore({ name: 'others', capabilities: store.capabilities, records: register.connect(), clock })
+  const first = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS, token: 0 }
+  await others.acquire(first)
+  const waiting = createLeases({ store, clock }).acquire('k', { ttlMs: TTL_MS, waitMs: Number.POSITIVE_INFINITY })
+  await clock.advance(0.3 * TTL_MS) // the watch is in place, and hears of nothing that comes now
+  await others.release(first)
+  await others.acquire({ ...first, claim: 'b', holder: 'b' }) // and dies
+
+  const diedMs = clock.monoMs()
+  const lease = await clock.advanceUntil(waiting)
+  expect(lease.held).toBe(true)
+  expect(clock.monoMs() - diedMs).toBeLessThan(2.5 * TTL_MS)
+})
+
+it('a record that goes back to an older state, as after a power failure, begins the wait anew (G1)', async () => {
+  const clock = new VirtualClock()
+  const register = new VersionedRegister()
+  const engine = register.connect()
+  const lost = new Map<string, Versioned | null>()
+  const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
+  const holder = observedStore({ name: 'holder', capabilities, records: engine, clock })
+  const records = { ...engine, read: async (key: string) => lost.get(key) ?? register.read(key) }
+  const other = observedStore({ name: 'other', capabilities, records, clock })
+  const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS }
+  const ask = () => other.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
+  await holder.acquire(mine)
+  const before = register.read('k')
+  await ask()
+  await clock.advance(0.9 * TTL_MS)
+  await holder.renew([mine])
+  await ask()
+
+  await clock.advance(0.5 * TTL_MS) // The holder relies on a renewal that the backend then forgets
+  lost.set('k', before)
+  expect(await ask()).toMatchObject({ is: 'held', remainingMs: TTL_MS })
+})

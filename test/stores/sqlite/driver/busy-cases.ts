@@ -1,0 +1,72 @@
+// Successful writes are committed, also after BUSY errors. libsql leaves a prepared statement unfinished after BUSY.
+// Later writes outside a transaction then succeed, but are silently rolled back when the connection closes.
+import assert from 'node:assert/strict'
+import { StoreError } from '../../../../src/core/errors.js'
+import { type Case, grantOf, longestBlockMs, request } from '../harness.js'
+
+/** A call on the fast path that gets BUSY until it times out. */
+const givenUp = (error: unknown) => error instanceof StoreError && error.outcome === 'none'
+
+export const busyCases: Case[] = [
+  {
+    name: 'G1 a release that follows an acquire refused as busy is committed, as others see and after closing',
+    async run({ open, raw }) {
+      const store = open()
+      const other = open()
+      await store.acquire(request('a', 'first'))
+      const blocker = raw()
+      blocker.exec('BEGIN IMMEDIATE')
+      await assert.rejects(store.acquire(request('b', 'second'), { timeoutMs: 20 }), givenUp)
+      blocker.exec('COMMIT')
+      assert.equal((await store.release(grantOf('a', 'first'))).is, 'released')
+      assert.equal((await other.inspect('a'))?.state, 'free')
+      await store.close()
+      assert.equal((await other.acquire(request('a', 'third'))).is, 'granted')
+    },
+  },
+  {
+    name: 'a grant that follows BUSY errors is committed, so other connections are refused',
+    async run({ open, raw }) {
+      const store = open()
+      const other = open()
+      const blocker = raw()
+      for (let round = 0; round < 5; round++) {
+        blocker.exec('BEGIN IMMEDIATE')
+        const refused = [
+          store.acquire(request('x', `x${round}`), { timeoutMs: 20 }),
+          store.acquire(request('y', `y${round}`), { timeoutMs: 20 }),
+          store.release(grantOf('z', `z${round}`), { timeoutMs: 20 }),
+        ]
+        for (const step of refused) await assert.rejects(step, givenUp)
+        blocker.exec('COMMIT')
+        assert.equal((await store.acquire(request(`key ${round}`, 'mine'))).is, 'granted')
+        assert.equal((await other.acquire(request(`key ${round}`, 'theirs'))).is, 'held')
+      }
+      await store.close()
+      for (let round = 0; round < 5; round++) assert.equal((await other.inspect(`key ${round}`))?.claim, 'mine')
+    },
+  },
+  {
+    name: 'control: the busy handler of SQLite blocks the event loop, and fails a transaction that has read',
+    async run({ open, raw, path }) {
+      await open().acquire(request('k', 'a'))
+      const blocker = raw()
+      const naive = raw(path)
+      naive.exec('PRAGMA busy_timeout = 800')
+      blocker.exec('BEGIN IMMEDIATE')
+      const blockedMs = await longestBlockMs(async () => {
+        assert.throws(() => naive.exec('BEGIN IMMEDIATE'))
+      })
+      blocker.exec('COMMIT')
+      assert.ok(blockedMs >= 700, `the event loop stood still for ${blockedMs} ms only`)
+
+      naive.exec('BEGIN')
+      naive.prepare('SELECT token FROM holdfast_lease').all()
+      blocker.exec("UPDATE holdfast_lease SET holder = 'another'")
+      const startMs = performance.now()
+      assert.throws(() => naive.exec("UPDATE holdfast_lease SET holder = 'naive'"))
+      assert.ok(performance.now() - startMs < 700, 'refused at once, in spite of the timeout')
+      naive.exec('ROLLBACK')
+    },
+  },
+]

@@ -1,0 +1,194 @@
+// A store in which each part can be replaced by a faulty one. It tests the conformance suite: a case that no faulty
+// store fails proves nothing.
+import type { Clock } from '../../../src/core/clock.js'
+import { StoreError } from '../../../src/core/errors.js'
+import type { LeaseRecord, LeaseStore, RenewOutcome, RenewRequest } from '../../../src/protocol/contract.js'
+import * as right from '../../../src/protocol/protocol.js'
+import { memoryCapabilities } from '../../../src/stores/memory/index.js'
+import { Watcher } from '../../../src/stores/shared/watches/watcher.js'
+import { type ConformanceTarget, VirtualClock } from '../../../src/testing/index.js'
+
+/** The replaceable parts of the store. */
+export interface Behaviour {
+  acquire: typeof right.acquire
+  renew: typeof right.renew
+  release: typeof right.release
+  withdraw: typeof right.withdraw
+  revoke: typeof right.revoke
+  record: typeof right.record
+  mayBeFree: typeof right.mayBeFree
+  nextToken: right.Rules['nextToken']
+  /** Whether the token after each grant is reserved for a local handover. */
+  reservesTokens: boolean
+  /** Changes the state of a key whenever it is read. */
+  read(state: right.KeyState, nowMs: number): right.KeyState
+  /** Changes the state of a key when it is listed. */
+  list(state: right.KeyState, nowMs: number): right.KeyState
+  /** The name under which a key is kept. */
+  nameOf(key: string): string
+  /** Internal names that the store occupies when it grants a key. */
+  namesBeside(key: string): string[]
+  /** Whether other calls can run between the read and the write of an operation. */
+  readsThenWrites: boolean
+  /** Whether two handles share their data. */
+  shared: boolean
+  renewMany(
+    leases: readonly RenewRequest[],
+    renewOne: (lease: RenewRequest) => Promise<RenewOutcome>,
+  ): Promise<RenewOutcome[]>
+  isUnder(prefix: string, key: string): boolean
+  order(a: string, b: string): number
+  /** Changes each answer before the caller gets it. */
+  answer(value: object): object
+  /** Which keys are pruned, and which token is remembered for them. */
+  isForgettable: typeof right.isForgettable
+  tokenAfterPruning(token: number): number
+  /** Whether a new watch of a free key gets a wake-up. */
+  wakesAtStart: boolean
+  /** Whether an operation wakes the watcher of `claim`. An empty `wake` is meant for all watchers. */
+  wakes(wake: string, claim: string, operation: string): boolean
+  watchEnds: 'at abort or close' | 'at abort' | 'never'
+  /** The error of a call after `close`; undefined if the store keeps working. */
+  closedError(): Error | undefined
+  closesOnce: boolean
+  /** How an acquire treats an aborted signal. */
+  aborted: 'acquires' | 'throws the reason' | 'acquires, then says none'
+}
+
+export const correctBehaviour: Behaviour = {
+  ...right,
+  nextToken: right.counterToken,
+  reservesTokens: true,
+  read: (state) => state,
+  list: (state) => state,
+  nameOf: (key) => key,
+  namesBeside: () => [],
+  readsThenWrites: false,
+  shared: true,
+  renewMany: (leases, renewOne) => Promise.all(leases.map(renewOne)),
+  isUnder: (prefix, key) => key.startsWith(prefix),
+  order: (a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)),
+  answer: (value) => value,
+  tokenAfterPruning: (token) => token,
+  wakesAtStart: true,
+  wakes: (wake, claim) => wake === '' || wake === claim,
+  watchEnds: 'at abort or close',
+  closedError: () => new StoreError('closed', { outcome: 'none' }),
+  closesOnce: false,
+  aborted: 'acquires',
+}
+
+interface Data {
+  readonly states: Map<string, right.KeyState>
+  readonly watchers: Map<Watcher, string>
+  prunedToken: number
+}
+
+const emptyData = (): Data => ({ states: new Map(), watchers: new Map(), prunedToken: 0 })
+
+/** A target for the suite: a store with these behaviour, in virtual time. */
+export function naiveTarget(behaviour: Behaviour): ConformanceTarget {
+  const clock = new VirtualClock()
+  const data = emptyData()
+  return {
+    store: naiveStore(behaviour, clock, data),
+    passMs: (ms) => clock.advance(ms),
+    open: () => naiveStore(behaviour, clock, behaviour.shared ? data : emptyData()),
+    prune() {
+      for (const [name, state] of data.states) {
+        if (!behaviour.isForgettable(state, clock.monoMs())) continue
+        data.prunedToken = Math.max(data.prunedToken, behaviour.tokenAfterPruning(state.token))
+        data.states.delete(name)
+      }
+    },
+  }
+}
+
+function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore {
+  const rules: right.Rules = {
+    nextToken: behaviour.nextToken,
+    endedRetentionMs: right.ENDED_RETENTION_MS,
+    localHandover: behaviour.reservesTokens,
+  }
+  const closing = new AbortController()
+  let closed = false
+
+  const read = (name: string) =>
+    behaviour.read(data.states.get(name) ?? right.unknownKey(data.prunedToken), clock.monoMs())
+
+  async function step<Answer>(
+    operation: string,
+    key: string,
+    run: (state: right.KeyState, nowMs: number) => right.Step<Answer>,
+  ): Promise<Answer> {
+    const error = closed ? behaviour.closedError() : undefined
+    if (error !== undefined) throw error
+    const name = behaviour.nameOf(key)
+    const { state, answer, wake } = run(read(name), clock.monoMs())
+    if (behaviour.readsThenWrites) await Promise.resolve()
+    data.states.set(name, state)
+    for (const [watcher, watched] of data.watchers) {
+      if (watched === name && wake?.some((claim) => behaviour.wakes(claim, watcher.claim, operation))) watcher.wake()
+    }
+    return (typeof answer === 'object' && answer !== null ? behaviour.answer(answer) : answer) as Answer
+  }
+
+  return {
+    name: 'naive',
+    contract: 1,
+    capabilities: { ...memoryCapabilities, successors: true },
+    async acquire(request, call) {
+      const aborted = call?.signal?.aborted === true
+      if (aborted && behaviour.aborted === 'throws the reason') throw call.signal?.reason
+      const answer = await step('acquire', request.key, (state, nowMs) =>
+        behaviour.acquire(state, request, nowMs, rules),
+      )
+      if (answer.is === 'granted') for (const name of behaviour.namesBeside(request.key)) data.states.set(name, taken)
+      if (aborted && behaviour.aborted !== 'acquires') throw new StoreError('aborted', { outcome: 'none' })
+      return answer
+    },
+    renew: (leases) =>
+      behaviour.renewMany(leases, (lease) =>
+        step('renew', lease.key, (state, nowMs) => behaviour.renew(state, lease, nowMs)),
+      ),
+    release: ({ key, claim }) => step('release', key, (state, nowMs) => behaviour.release(state, claim, nowMs)),
+    withdraw: (key, claim) => step('withdraw', key, (state, nowMs) => behaviour.withdraw(state, claim, nowMs, rules)),
+    inspect: (key) => step('inspect', key, (state, nowMs) => ({ state, answer: behaviour.record(key, state, nowMs) })),
+    async *list({ prefix = '', free = false } = {}) {
+      const error = closed ? behaviour.closedError() : undefined
+      if (error !== undefined) throw error
+      const keys = [...data.states.keys()].filter((key) => behaviour.isUnder(prefix, key)).sort(behaviour.order)
+      for (const key of keys) {
+        data.states.set(key, behaviour.list(read(key), clock.monoMs()))
+        const record = behaviour.record(key, read(key), clock.monoMs())
+        const listed = record !== null && (free || record.state === 'held' || record.waiters.length > 0)
+        if (listed) yield behaviour.answer(record) as LeaseRecord
+      }
+    },
+    revoke: (key, { force = false } = {}) =>
+      step<LeaseRecord | null>('revoke', key, (state, nowMs) => {
+        const next = behaviour.revoke(state, force, nowMs, rules)
+        return { ...next, answer: next.answer ? behaviour.record(key, state, nowMs) : null }
+      }),
+    watch(key, { claim, signal }) {
+      const name = behaviour.nameOf(key)
+      const until = behaviour.watchEnds === 'never' ? new AbortController().signal : signal
+      const watcher: Watcher = new Watcher(claim, until, () => data.watchers.delete(watcher))
+      data.watchers.set(watcher, name)
+      if (behaviour.watchEnds === 'at abort or close') {
+        if (closed) watcher.end()
+        closing.signal.addEventListener('abort', watcher.end)
+      }
+      if (behaviour.wakesAtStart && behaviour.mayBeFree(read(name), claim, clock.monoMs())) watcher.wake()
+      return watcher
+    },
+    async close() {
+      if (closed && behaviour.closesOnce) throw new TypeError('cannot close what is closed')
+      closed = true
+      closing.abort()
+    },
+  }
+}
+
+/** The state under an internal name. A user's key with that name appears to be held for ever. */
+const taken: right.KeyState = { ...right.unknownKey(1), claim: 'own', changes: 1, expiresMs: Number.MAX_VALUE }

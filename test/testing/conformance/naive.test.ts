@@ -1,0 +1,49 @@
+// The suite itself under test: a case about a fault that no naive store fails proves nothing.
+import { describe, expect, it } from 'vitest'
+import { checkConformance, conformance } from '../../../src/testing/index.js'
+import { naive, naiveBehaviour } from './naive-faults.js'
+import { correctBehaviour, naiveTarget } from './naive-store.js'
+
+/** Which cases a store with this behaviour fails. */
+async function failuresOf(behaviour: Parameters<typeof naiveTarget>[0]): Promise<Set<string>> {
+  const results = await checkConformance(() => naiveTarget(behaviour))
+  return new Set(results.flatMap((result) => (result.outcome === 'failed' ? [result.case.id] : [])))
+}
+
+describe('conformance', async () => {
+  const failures = new Map<string, Set<string>>()
+  for (const name of Object.keys(naive)) failures.set(name, await failuresOf(naiveBehaviour(name)))
+  const failing = (id: string) => [...failures].flatMap(([name, failed]) => (failed.has(id) ? [name] : []))
+
+  it('every case has a unique id that starts with its guarantee', () => {
+    expect(new Set(conformance.map((one) => one.id)).size).toBe(conformance.length)
+    for (const one of conformance) expect(one.id.startsWith(`${one.guarantee}-`), one.id).toBe(true)
+  })
+
+  it('a correct store passes every case, and none is skipped', async () => {
+    const results = await checkConformance(() => naiveTarget(correctBehaviour))
+    for (const result of results)
+      expect([result.case.id, result.outcome, 'error' in result && result.error]).toEqual([
+        result.case.id,
+        'passed',
+        false,
+      ])
+  })
+
+  it('every case about a fault is failed by a store with a single fault', () => {
+    const single = (id: string) => failing(id).filter((name) => !name.startsWith('the usual'))
+    expect(conformance.filter((one) => one.aboutFault && single(one.id).length === 0).map((one) => one.id)).toEqual([])
+  })
+
+  it('every faulty store fails a case', () => {
+    expect([...failures].filter(([, failed]) => failed.size === 0).map(([name]) => name)).toEqual([])
+  })
+
+  it('the faulty stores pass the basic cases', () => {
+    const plain = conformance.filter((one) => !one.aboutFault).map((one) => one.id)
+    const wronged = [...failures].flatMap(([name, failed]) =>
+      plain.filter((id) => failed.has(id)).map((id) => `${name}: ${id}`),
+    )
+    expect(wronged).toEqual([])
+  })
+})
