@@ -1,11 +1,12 @@
 // `createCache`, and the methods that belong to a whole cache.
+import { checkFunction } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { Context } from './context.js'
 import { follow } from './follow/follow.js'
 import { listOf } from './lists.js'
 import { tagName, tagText } from './names.js'
 import { CacheNamespace } from './namespace.js'
-import { checkCacheOptions, checkFunction, checkNamespaceOptions } from './options.js'
+import { checkCacheOptions, checkNamespaceOptions } from './options.js'
 import type { Cache, CacheKey, CacheOptions, NamespaceOptions } from './types.js'
 import type { Change } from './write/invalidator.js'
 

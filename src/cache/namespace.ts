@@ -1,4 +1,5 @@
 // The methods of a namespace. They check their arguments and choose the way for the namespace's consistency level.
+import { checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { BATCH_MAX } from './backend/connection.js'
@@ -7,7 +8,6 @@ import { chunks, listOf } from './lists.js'
 import { LocalReader } from './local/local-reader.js'
 import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'
-import { checkFunction } from './options.js'
 import { type Answer, Reader } from './read/reader.js'
 import { type Loader, Source, type Target } from './read/source.js'
 import type { CacheKey, Load, Namespace, NamespaceOptions, NamespaceStats, WriteContext } from './types.js'

@@ -1,4 +1,5 @@
 // Checks the options of a cache and of a namespace.
+import { checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, NamespaceOptions } from './types.js'
@@ -81,10 +82,6 @@ function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
     }
     refuse(['consistency', 'staleWhileRevalidateMs', 'staleIfErrorMs'], 'owners, whose reads are always up to date')
   }
-}
-
-export function checkFunction(option: string, value: unknown): void {
-  if (typeof value !== 'function') throw new InvalidArgumentError(option, value, 'must be a function')
 }
 
 export function checkDuration(option: string, value: unknown, leastMs = 0): number {

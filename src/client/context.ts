@@ -1,5 +1,6 @@
 // The state that all parts of one client share: its store, clock, events and background work.
 
+import { checkFunction, checkInteger, checkMethods } from '../core/checks.js'
 import { systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { Events } from '../core/events.js'
@@ -12,7 +13,7 @@ import { Alarms } from '../core/timers.js'
 import type { LeaseStore } from '../protocol/contract.js'
 import { AbortHub } from './abort-hub.js'
 import { HeldLeases } from './held-leases.js'
-import { type ClientOptions, checkFunction, checkMethods, count, holderLabel } from './options.js'
+import { type ClientOptions, holderLabel } from './options.js'
 import { Renewals } from './renewals.js'
 import { Withdrawals } from './withdrawals.js'
 
@@ -57,8 +58,8 @@ export class Context {
     this.store = store
     this.prefix = prefix
     this.holder = holderLabel(options.holder)
-    this.maxLocalWaiters = count('maxLocalWaiters', maxLocalWaiters)
-    this.maxHandovers = count('maxHandovers', maxHandovers)
+    this.maxLocalWaiters = checkInteger('maxLocalWaiters', maxLocalWaiters)
+    this.maxHandovers = checkInteger('maxHandovers', maxHandovers)
     this.events = new Events(onEvent)
     this.timeline = new Timeline(clock)
     const onError = (cause: unknown) => this.events.emit({ type: 'callback-failed', callback: 'timer', cause })

@@ -1,5 +1,6 @@
 // The client checks the arguments of each call, gets the lease from the key's local queue, and runs the work under it.
 
+import { checkBoolean, checkDuration, checkFunction } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, LeaseHeldError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
@@ -27,9 +28,6 @@ import {
   CALL_OPTIONS,
   CLIENT_OPTIONS,
   type ClientOptions,
-  checkFunction,
-  duration,
-  flag,
   type LeaseSettings,
   settingsOf,
   type TryOptions,
@@ -87,8 +85,8 @@ export class Client implements LockClient {
     this.#options = { ...options }
     this.#defaults = settingsOf(options, undefined, store)
     this.#tryDefaults = { ...this.#defaults, waitMs: 0 }
-    this.#drainMs = duration('drainMs', drainMs)
-    this.#closeStore = flag('closeStore', closeStore)
+    this.#drainMs = checkDuration('drainMs', drainMs)
+    this.#closeStore = checkBoolean('closeStore', closeStore)
     this.#queues = new LocalQueues(this.#context)
     this.#coalescer = new Coalescer(this.#context.aborts)
   }
@@ -174,7 +172,7 @@ export class Client implements LockClient {
   async close(options: { drainMs?: number | undefined } = {}): Promise<void> {
     checkOptions(options, ['drainMs'])
     const { drainMs = this.#drainMs } = options
-    this.#closed ??= close(this.#context, this.#queues, duration('drainMs', drainMs), this.#closeStore)
+    this.#closed ??= close(this.#context, this.#queues, checkDuration('drainMs', drainMs), this.#closeStore)
     return this.#closed
   }
 

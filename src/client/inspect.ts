@@ -1,11 +1,11 @@
 // `inspect`, `list` and `revoke`: the store's records as an application sees them. They leave out the client's prefix,
 // and also the claims, because a claim is all it takes to end a lease.
 
+import { checkBoolean } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import type { Json, LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
-import { flag } from './options.js'
 
 /** A key as `inspect` and `list` show it. */
 export interface LeaseInfo {
@@ -85,7 +85,7 @@ export async function revoke(
   const { caller, store, prefix } = context
   checkOptions(options, ['force'])
   const { force = false } = options
-  flag('force', force)
+  checkBoolean('force', force)
   return holdersOf(await caller.run('a revoke', timeoutMs, (call) => store.revoke(prefix + key, { force }, call)))
 }
 

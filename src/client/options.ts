@@ -1,6 +1,7 @@
 // The options of a client and of its calls, with their defaults. They are checked before any command is sent, and each
 // error names the option and its value.
 
+import { checkBoolean, checkDuration } from '../core/checks.js'
 import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
@@ -157,7 +158,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   const pick = <Name extends keyof AcquireOptions>(name: Name): AcquireOptions[Name] =>
     given[name] === undefined ? base?.[name] : given[name]
   const ms = (name: DurationName, byDefault: number, endless?: boolean) =>
-    duration(name, orDefault(pick(name), byDefault), endless)
+    checkDuration(name, orDefault(pick(name), byDefault), { endless })
 
   const ttlMs = Math.ceil(ms('ttlMs', TTL_MS))
   const { ttlMsMin } = store.capabilities
@@ -167,7 +168,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   const marginMs = ms('marginMs', Math.max(MARGIN_MS_MIN, ttlMs / 10))
   const renewEveryMs = ms('renewEveryMs', ttlMs / 2)
   const callTimeoutMs = ms('callTimeoutMs', Math.min(CALL_TIMEOUT_MS_MAX, ttlMs / 8))
-  const renew = flag('renew', orDefault(pick('renew'), true))
+  const renew = checkBoolean('renew', orDefault(pick('renew'), true))
   if (marginMs >= ttlMs && pick('marginMs') === undefined)
     refuse('ttlMs', ttlMs, `must be above the default of marginMs (${marginMs})`)
   if (marginMs >= ttlMs) refuse('marginMs', marginMs, `must be below ttlMs (${ttlMs}): nothing would be left to hold`)
@@ -209,28 +210,6 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
 /** Unlike `??`, this passes null on, so that it is refused like any other value of the wrong type. */
 const orDefault = <T>(value: T | undefined, byDefault: T): T => (value === undefined ? byDefault : value)
 
-/** Returns `value` if it is a number of ms, 0 or more. `endless` also allows `Infinity`. */
-export function duration(option: string, value: unknown, endless = false): number {
-  if (typeof value === 'number' && value >= 0 && (endless || value !== Number.POSITIVE_INFINITY)) return value
-  refuse(
-    option,
-    value,
-    `must be a ${endless ? '' : 'finite '}number of ms, 0 or more${endless ? ' (Infinity is allowed)' : ''}`,
-  )
-}
-
-/** Returns `value` if it is a whole number, 0 or more. */
-export function count(option: string, value: unknown): number {
-  if (Number.isSafeInteger(value) && (value as number) >= 0) return value as number
-  refuse(option, value, 'must be a whole number, 0 or more')
-}
-
-/** Returns `value` if it is a boolean. */
-export function flag(option: string, value: unknown): boolean {
-  if (typeof value === 'boolean') return value
-  refuse(option, value, 'must be true or false')
-}
-
 /** The name of this process: the given one, or else `host:pid` as far as the platform knows them. */
 export function holderLabel(given: string | undefined): string {
   if (given !== undefined) {
@@ -242,18 +221,6 @@ export function holderLabel(given: string | undefined): string {
   }
   const host = process?.getBuiltinModule?.('node:os')?.hostname() || 'unknown-host'
   return process?.pid === undefined ? host : `${host}:${process.pid}`
-}
-
-/** Throws unless `value` is an object with these methods. */
-export function checkMethods(option: string, value: unknown, methods: readonly string[], expected: string): void {
-  const given = value as Record<string, unknown> | null
-  if (typeof given === 'object' && given !== null && methods.every((name) => typeof given[name] === 'function')) return
-  refuse(option, value, expected)
-}
-
-/** Throws unless `fn` is a function. */
-export function checkFunction(option: string, fn: unknown): void {
-  if (typeof fn !== 'function') refuse(option, fn, 'must be a function')
 }
 
 /** Returns the limit as the store expects it. */

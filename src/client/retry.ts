@@ -1,10 +1,10 @@
 // Retry policies decide when a waiting caller asks the store again. A policy is a pure function of the situation: the
 // number of attempts, the time, and the store's last answer.
 
+import { checkDuration } from '../core/checks.js'
 import { InvalidArgumentError, type StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { QueueRequest } from '../protocol/contract.js'
-import { duration } from './options.js'
 
 /** The input of a retry policy. */
 export interface Situation {
@@ -51,7 +51,7 @@ export interface AttemptLimit {
 export function fixed(options: { readonly delayMs: number } & AttemptLimit): RetryPolicy {
   checkOptions(options, ['delayMs', 'maxAttempts'])
   const { delayMs, maxAttempts = Number.POSITIVE_INFINITY } = options
-  duration('delayMs', delayMs)
+  checkDuration('delayMs', delayMs)
   checkAttempts(maxAttempts)
   return ({ attempt }) => (attempt >= maxAttempts ? null : delayMs)
 }
@@ -70,8 +70,8 @@ export function exponential(
 ): RetryPolicy {
   checkOptions(options, ['minMs', 'maxMs', 'jitter', 'maxAttempts'])
   const { minMs, maxMs, jitter = 0.5, maxAttempts = Number.POSITIVE_INFINITY } = options
-  duration('minMs', minMs)
-  duration('maxMs', maxMs)
+  checkDuration('minMs', minMs)
+  checkDuration('maxMs', maxMs)
   if (maxMs < minMs) throw new InvalidArgumentError('maxMs', maxMs, `must not be below minMs (${minMs})`)
   if (typeof jitter !== 'number' || !(jitter >= 0 && jitter <= 1))
     throw new InvalidArgumentError('jitter', jitter, 'must be a number from 0 to 1')

@@ -1,7 +1,7 @@
 // `fencedFetch` adds the grant of a lease to requests, so that the server can refuse those of a former holder.
 
 import type { Lease } from '../client/lease.js'
-import { checkMethods } from '../client/options.js'
+import { checkMethods } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { type ClaimForm, formatGrant, GRANT_HEADER } from './grant-header.js'

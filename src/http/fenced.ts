@@ -1,7 +1,7 @@
 // `fenced` checks the grant of a request against a fence before the handler runs, and answers a former holder with 412.
 // A higher token can arrive between this check and the handler's write, so that write needs a fence too.
 
-import { checkFunction } from '../client/options.js'
+import { checkFunction } from '../core/checks.js'
 import { InvalidArgumentError, StaleTokenError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'

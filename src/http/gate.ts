@@ -1,7 +1,7 @@
 // The handling of `Idempotency-Key` that all frameworks share: runs the handler through `once`, with the key and the
 // fingerprint of the request, and turns the errors of `once` into problem documents.
 
-import { checkFunction } from '../client/options.js'
+import { checkFunction } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'

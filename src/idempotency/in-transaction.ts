@@ -1,7 +1,7 @@
 // Commits the record and the effect in one transaction, so the outcome is never unknown. A concurrent repeat waits for
 // the row lock. It gets the result if the first transaction commits, and runs the work if that rolls back.
 
-import { checkFunction, checkMethods } from '../client/options.js'
+import { checkFunction, checkMethods } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'
 import { systemRandom } from '../core/random.js'
 import { failureCodec } from './codec.js'

@@ -1,7 +1,7 @@
 // `once` runs the work of a key once and replays its outcome. One store call claims the key and another records the
 // outcome; in between, the claim is renewed like a lease. A run that ends without a record is reported as unknown.
 
-import { checkFunction } from '../client/options.js'
+import { checkFunction } from '../core/checks.js'
 import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
 import type { CallOptions } from '../core/store-call.js'
 import type { BeginRequest, Begun, End, Records, RunId, StoredEnd } from './contract.js'

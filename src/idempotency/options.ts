@@ -1,6 +1,7 @@
 // The options of `once`, their defaults and their checks, which run before any command is sent.
 
-import { checkFunction, checkMethods, duration, holderLabel } from '../client/options.js'
+import { holderLabel } from '../client/options.js'
+import { checkDuration, checkFunction, checkMethods } from '../core/checks.js'
 import { type Clock, systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
@@ -160,7 +161,10 @@ export function settleOnce<T>(options: OnceOptions<T>): OnceSettings<T> {
   } = options
   const ttlMs = wholeMs('ttlMs', options.ttlMs ?? TTL_MS, TTL_MS_MIN)
   const marginMs = Math.max(20, ttlMs / 10)
-  const callTimeoutMs = duration('callTimeoutMs', options.callTimeoutMs ?? Math.min(CALL_TIMEOUT_MS_MAX, ttlMs / 8))
+  const callTimeoutMs = checkDuration(
+    'callTimeoutMs',
+    options.callTimeoutMs ?? Math.min(CALL_TIMEOUT_MS_MAX, ttlMs / 8),
+  )
   if (callTimeoutMs <= 0 || ttlMs / 2 + callTimeoutMs >= ttlMs - marginMs) {
     throw new InvalidArgumentError(
       'callTimeoutMs',
@@ -182,7 +186,7 @@ export function settleOnce<T>(options: OnceOptions<T>): OnceSettings<T> {
     codec,
     resultBytesMax,
     holder,
-    waitMs: duration('waitMs', options.waitMs ?? WAIT_MS, true),
+    waitMs: checkDuration('waitMs', options.waitMs ?? WAIT_MS, { endless: true }),
     signal,
     ttlMs,
     marginMs,
@@ -219,7 +223,7 @@ function checkFingerprint(fingerprint: unknown): void {
 
 /** A fraction is rounded up. */
 function wholeMs(option: string, value: unknown, min: number): number {
-  const ms = Math.ceil(duration(option, value))
+  const ms = Math.ceil(checkDuration(option, value))
   if (ms >= min && ms <= MS_MAX) return ms
   throw new InvalidArgumentError(option, value, `must be from ${min} to ${MS_MAX} ms (ten years)`)
 }

@@ -1,8 +1,8 @@
 // Turns changed rows into invalidations by calling the application's handlers.
+import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { Context } from '../context.js'
 import { CACHE_EPOCH, keyText } from '../names.js'
-import { checkFunction } from '../options.js'
 import type { Change } from '../write/invalidator.js'
 import type { ChangeHandlers, RowChange } from './types.js'
 

@@ -1,12 +1,14 @@
 // The user's side of a namespace: its settings, and the calls of its loaders and other functions, with their results
 // checked and counted.
+
 import { Buffer } from 'node:buffer'
+import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { decode, encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
 import { LoadTimeoutError, NotCacheableError } from '../errors.js'
 import { entryNames, tagText } from '../names.js'
-import { checkDuration, checkFunction } from '../options.js'
+import { checkDuration } from '../options.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
 
 const NOT_FOUND_TTL_MS = 10_000

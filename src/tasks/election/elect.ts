@@ -1,7 +1,9 @@
 // Leader election: wait for a lease, run the application's function, release, and wait again until the task stops.
+
 import type { Lease } from '../../client/lease.js'
-import { checkFunction, type LeaseOptions } from '../../client/options.js'
+import type { LeaseOptions } from '../../client/options.js'
 import type { RetryPolicy } from '../../client/retry.js'
+import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'

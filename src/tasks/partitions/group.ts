@@ -1,5 +1,7 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
-import { checkFunction, duration, type LeaseOptions } from '../../client/options.js'
+
+import type { LeaseOptions } from '../../client/options.js'
+import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { Note } from '../cas-register.js'
@@ -47,7 +49,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     host,
     name,
     count,
-    settleMs: duration('settleMs', settleMs),
+    settleMs: checkDuration('settleMs', settleMs),
     pollMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
     planNote: new Note(host, `${name}#plan`, callTimeoutMs),

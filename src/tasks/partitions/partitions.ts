@@ -1,5 +1,5 @@
 // The object that `leases.partition` returns. It maps ids to partitions and runs one call per id at a time.
-import { checkFunction } from '../../client/options.js'
+import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError, LeaseLostError, type Outcome } from '../../core/errors.js'
 import { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'

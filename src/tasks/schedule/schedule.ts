@@ -1,6 +1,8 @@
 // `leases.schedule`: its options, their checks and their defaults.
+
 import type { Lease } from '../../client/lease.js'
-import { checkFunction, duration, flag, type LeaseOptions } from '../../client/options.js'
+import type { LeaseOptions } from '../../client/options.js'
+import { checkBoolean, checkDuration, checkFunction } from '../../core/checks.js'
 import { checkOptions } from '../../core/options.js'
 import { Note } from '../cas-register.js'
 import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
@@ -42,8 +44,8 @@ export function schedule(
   const { callTimeoutMs, ttlMs } = host.settings(leaseOptions)
   const job: Job = {
     next,
-    maxLateMs: duration('maxLateMs', maxLateMs, true),
-    restartInterrupted: flag('restartInterrupted', restartInterrupted),
+    maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
+    restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
     upSinceMs: timeOfDay(host),
     leaseOptions,
     ttlMs,

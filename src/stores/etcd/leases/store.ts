@@ -1,6 +1,7 @@
 // The lease store for etcd. A conditional transaction grants a key (G1), its revision is the token (G2), and the etcd
 // lease to which the key is attached decides expiry (G4).
 
+import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
@@ -8,7 +9,7 @@ import { type Random, systemRandom } from '../../../core/random.js'
 import { Timeline } from '../../../core/timeline.js'
 import type { LeaseRecord, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, whole } from '../../shared/common.js'
+import { closedError, DAY_MS } from '../../shared/common.js'
 import { Watcher } from '../../shared/watches/watcher.js'
 import type { EtcdConnection } from '../driver/client.js'
 import { Gateway, type Limits } from '../driver/gateway.js'
@@ -99,7 +100,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     prefix,
     clock,
     timeline,
-    endedRetentionMs: whole('endedRetentionMs', options.endedRetentionMs ?? 60_000),
+    endedRetentionMs: checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000),
     held: new ClaimCache(),
     places: new ClaimCache(),
     refused: new ClaimCache(),
@@ -221,7 +222,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async prune({ olderThanMs = DAY_MS } = {}) {
       check()
-      return await prune(context, whole('olderThanMs', olderThanMs))
+      return await prune(context, checkInteger('olderThanMs', olderThanMs))
     },
 
     async close() {

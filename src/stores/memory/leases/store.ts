@@ -1,12 +1,13 @@
 // A store for one process, which keeps the protocol's states in a Map. It serves users' unit tests, the simulation, and
 // as the reference with which other stores are compared.
+import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { byText, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
 import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { closedError, DAY_MS, duration } from '../../shared/common.js'
+import { closedError, DAY_MS } from '../../shared/common.js'
 import { KeyWatchers } from '../../shared/watches/key-watchers.js'
 import { tokenBeforeFirst } from './first-token.js'
 
@@ -69,7 +70,7 @@ const GRANTS_PER_PRUNE = 10_000
 export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   checkOptions(options, ['clock', 'endedRetentionMs', 'retentionMs', 'localHandover', 'successors'])
   const clock = options.clock ?? systemClock
-  const retentionMs = duration('retentionMs', options.retentionMs ?? DAY_MS, true)
+  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })
   const localHandover = options.localHandover ?? options.successors ?? false
   const states = new Map<string, protocol.KeyState>()
   const lastUseMs = new Map<string, number>()
@@ -82,7 +83,9 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
 
   const rules: protocol.Rules = {
     nextToken: protocol.counterToken,
-    endedRetentionMs: duration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, true),
+    endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
+      endless: true,
+    }),
     localHandover,
   }
 
@@ -108,7 +111,7 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
 
   function prune(pruneOptions: { olderThanMs?: number } = {}): number {
     checkOptions(pruneOptions, ['olderThanMs'])
-    const olderThanMs = duration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, true)
+    const olderThanMs = checkDuration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, { endless: true })
     const nowMs = clock.monoMs()
     let count = 0
     for (const [key, state] of states) {

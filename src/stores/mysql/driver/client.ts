@@ -1,7 +1,7 @@
 // Checks that the client is a promise pool of mysql2, and takes connections from it. The types of mysql2 are not
 // imported, so that an application installs only the client that it uses.
+import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { hasMethods } from '../../shared/common.js'
 
 /** A statement for mysql2. Its options take precedence over those of the pool. */
 export interface MysqlStatement {

@@ -1,8 +1,8 @@
 // Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
 // to do. When the server reports an error it has rolled the transaction back. When the statement was interrupted, or
 // the connection broke, the outcome is unknown.
+import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
-import { driverMessageOf } from '../../shared/common.js'
 
 const RIGHTS =
   'the user lacks rights: it needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database of the leases; and, to create tables and procedures, CREATE, INDEX and CREATE ROUTINE, or a user who has them runs the SQL of mysqlSchema() once (migrate: false)'
@@ -85,7 +85,7 @@ export const blamesOne = (error: StoreError): boolean =>
 /** `sent`: whether the statement may have reached the server. */
 export function failure(error: unknown, label: string, sent: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const message = driverMessageOf(error)
+  const message = messageOf(error)
   const errno = errnoOf(error)
   const advice = errno === undefined ? undefined : ADVICE.get(errno)
   const permanent = errno !== undefined && PERMANENT.has(errno)

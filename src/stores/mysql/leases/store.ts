@@ -1,5 +1,6 @@
 // The store of leases in MySQL and MariaDB: one row for each key. Stored procedures decide, by the server's clock; each
 // call is one transaction, for all operations that a process requests at the same time.
+import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -18,7 +19,7 @@ import type {
 } from '../../../protocol/contract.js'
 import { exactToken } from '../../shared/answer-codes.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
@@ -119,8 +120,8 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   checkPool(pool)
   const { clock = systemClock, random = systemRandom, migrate = true } = options
   const names = namesOf(options)
-  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
-  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
   const server = new Server({ pool, names, migrate, clock, random })
   const fastPath = new FastPath(server, names, clock)
   const pruning = new Pruning(pruningOf(server, retentionMs))
@@ -341,7 +342,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       check()
-      return pruneAll(pruningOf(server, whole('olderThanMs', olderThanMs), call))
+      return pruneAll(pruningOf(server, checkInteger('olderThanMs', olderThanMs), call))
     },
 
     async close() {

@@ -1,8 +1,8 @@
 // Tells the supported client libraries apart, pg and postgres.js, and gives each the same interface: `Driver`. Their
 // types are not imported, so that an application installs only the client that it uses.
+import { hasMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { hasMethods } from '../../shared/common.js'
 import { pgDriver } from './pg.js'
 import type { PgPool } from './pg-pool.js'
 import { type PostgresJs, postgresJsDriver } from './postgres-js.js'

@@ -1,8 +1,8 @@
 // Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
 // to do. When the server reports an error it has rolled the statement back. When it shuts down, or the connection
 // breaks, the outcome is unknown.
+import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
-import { driverMessageOf } from '../../shared/common.js'
 
 const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
 
@@ -72,7 +72,7 @@ const POOL_ENDED = /Cannot use a pool after calling end|CONNECTION_ENDED/
 /** `sent`: whether the statement may have reached the server. */
 export function failure(error: unknown, label: string, sent: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const message = driverMessageOf(error)
+  const message = messageOf(error)
   const code = codeOf(error)
   const clientCode = String((error as { code?: unknown } | null)?.code ?? '')
   if (!sent || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {

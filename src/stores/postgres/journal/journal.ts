@@ -1,9 +1,10 @@
 // `postgresJournal`: the unsaved values of a write-behind cache, in a table of the database that they are saved to.
 // Entries are deleted in the transaction that saves them, so each is saved once, wherever a process dies.
+
 import type { Journal, JournalBackend, JournalEntry } from '../../../cache/write/journal.js'
+import { checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
-import { whole } from '../../shared/common.js'
 import { CacheTables, linesOf, queryIn } from '../driver/cache-tables.js'
 import type { PostgresClient } from '../driver/client.js'
 import { inTransaction, type PostgresTransactionOf } from '../fence/transaction.js'
@@ -60,8 +61,8 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   const journal: JournalBackend<Key, Value> = {
     kind: 'journal',
     save,
-    everyMs: whole('everyMs', everyMs, 1),
-    maxEntries: whole('maxEntries', maxEntries, 1),
+    everyMs: checkInteger('everyMs', everyMs, { min: 1 }),
+    maxEntries: checkInteger('maxEntries', maxEntries, { min: 1 }),
 
     // The lock puts the ids in the order of the commits. Otherwise an older entry could appear after a newer one has
     // been saved, and overwrite it.

@@ -1,5 +1,6 @@
 // The store of leases in Postgres: one row for each key. Functions in the database decide, by the server's clock. The
 // store keeps no state in a session, so that it works through any pool or proxy.
+import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
@@ -15,7 +16,7 @@ import type {
   WatchOptions,
 } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
@@ -108,8 +109,8 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
   const { clock = systemClock, random = systemRandom, migrate = true, prepare = true } = options
   const driver = driverOf(client, clock)
   const names = namesOf(options)
-  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
-  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
   const server = new Server({ driver, names, migrate, prepare, clock })
   const listens = options.listen !== false
   const listener = listens && options.listen !== undefined ? driverOf(options.listen, clock, 'listen') : driver
@@ -233,7 +234,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
     async prune({ olderThanMs = retentionMs } = {}) {
       check()
-      return pruneAll(pruningOf(server, whole('olderThanMs', olderThanMs)))
+      return pruneAll(pruningOf(server, checkInteger('olderThanMs', olderThanMs)))
     },
 
     async close() {

@@ -1,9 +1,9 @@
 // One node of a quorum: a store that may be slow, hung, or the same server as another node. Every request gets a reply
 // within a time limit. An answer that arrives later is passed on too, since the node has applied it.
+import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
-import { messageOf } from '../../shared/common.js'
 
 /** The answer of a node, or its error. The outcome of a StoreError says whether the request may have been applied. */
 export type Reply<T> =

@@ -1,10 +1,10 @@
 // The state that the operations of a quorum share, and `round`, which asks all nodes until the outcome is certain.
+import { messageOf } from '../../../core/causes.js'
 import type { Clock } from '../../../core/clock.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import type { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
-import { messageOf } from '../../shared/common.js'
 import { type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
 import type { Attempts } from './attempts.js'
 import type { Ballots, Claims } from './claims.js'

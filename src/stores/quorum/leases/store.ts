@@ -1,5 +1,6 @@
 // Leases that are held on a majority of independent stores, so that a minority may hang or fail. With Redis servers as
 // the stores, this is Redlock with fencing tokens.
+import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -7,7 +8,7 @@ import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import type { LeaseStore } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, duration } from '../../shared/common.js'
+import { closedError } from '../../shared/common.js'
 import { Closing } from '../../shared/watches/closing.js'
 import { BACKGROUND_MAX, Node, Servers } from '../driver/node.js'
 import { acquire } from './acquire.js'
@@ -70,9 +71,9 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
   checkOptions(options, ['nodeTimeoutMs', 'waitAfterLossMs', 'closeStores', 'clock', 'random'])
   checkStores(stores)
   const { clock = systemClock, random = systemRandom, closeStores = true } = options
-  const nodeTimeoutMs = duration('nodeTimeoutMs', options.nodeTimeoutMs ?? NODE_TIMEOUT_MS)
+  const nodeTimeoutMs = checkDuration('nodeTimeoutMs', options.nodeTimeoutMs ?? NODE_TIMEOUT_MS)
   if (nodeTimeoutMs === 0) throw new InvalidArgumentError('nodeTimeoutMs', 0, 'must be above 0')
-  const waitAfterLossMs = duration('waitAfterLossMs', options.waitAfterLossMs ?? 0)
+  const waitAfterLossMs = checkDuration('waitAfterLossMs', options.waitAfterLossMs ?? 0)
   if (waitAfterLossMs > 0) checkKeptFor(stores)
   if (typeof closeStores !== 'boolean')
     throw new InvalidArgumentError('closeStores', closeStores, 'must be true or false')

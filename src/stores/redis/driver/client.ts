@@ -1,7 +1,7 @@
 // The application's client: ioredis (Redis, Cluster) or node-redis (client, cluster, sentinel), recognised by its
 // methods. Their types are not imported, so that an application needs only the client that it uses.
+import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { hasMethods } from '../../shared/common.js'
 import type { Breaks } from './breaks.js'
 import { type IoredisClient, type IoredisCluster, ioredisWire } from './ioredis.js'
 import { type NodeRedisClient, type NodeRedisCluster, type NodeRedisSentinel, nodeRedisWire } from './node-redis.js'

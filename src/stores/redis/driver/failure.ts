@@ -1,7 +1,7 @@
 // Turns errors of Redis and of its clients into StoreErrors, which say whether the command may have been applied, and
 // what to do. A command that the server refused was not applied. After a broken connection that is unknown.
+import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
-import { messageOf } from '../../shared/common.js'
 
 /** The error code of a fenced script that was sent twice, and whose first answer is not stored (see once.ts). */
 export const RAN_BEFORE = 'RANBEFORE'

@@ -2,11 +2,12 @@
 // The record of a run is kept for the retention after the run has expired, so that a run that crashed differs from
 // one that never began.
 
+import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Begun, End, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
-import { recordsClosedError, whole } from '../../shared/common.js'
+import { recordsClosedError } from '../../shared/common.js'
 import { type RedisClient, wireOf } from '../driver/client.js'
 import { Server } from '../driver/server.js'
 import { Batcher } from '../leases/batches.js'
@@ -59,8 +60,8 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   const wire = wireOf(client)
   const { prefix = 'holdfast-record:', replicas = 0, replicasTimeoutMs = 1_000 } = options
   checkKey('prefix', prefix, 128)
-  whole('replicas', replicas, 0)
-  whole('replicasTimeoutMs', replicasTimeoutMs, 1)
+  checkInteger('replicas', replicas, { min: 0 })
+  checkInteger('replicasTimeoutMs', replicasTimeoutMs, { min: 1 })
   const server = new Server({ client, wire, replicas, replicasTimeoutMs })
   let closed = false
 

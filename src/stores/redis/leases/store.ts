@@ -1,12 +1,13 @@
 // Leases in Redis: one string for each key, and one script for each operation, which decides by the server's clock.
 // Redis runs one script at a time, so operations are atomic (G1). The record outlives the lease, so tokens rise (G2).
+import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, renewEach, whole } from '../../shared/common.js'
+import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { type RedisClient, wireOf } from '../driver/client.js'
 import { idOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
@@ -97,15 +98,15 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
   const wire = wireOf(client)
   const { clock = systemClock, random = systemRandom, prefix = 'holdfast:' } = options
   checkKey('prefix', prefix, 128)
-  const retentionMs = whole('retentionMs', options.retentionMs ?? DAY_MS)
-  const endedRetentionMs = whole('endedRetentionMs', options.endedRetentionMs ?? 60_000)
-  const replicas = whole('replicas', options.replicas ?? 0)
+  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
+  const replicas = checkInteger('replicas', options.replicas ?? 0)
   const server = new Server({
     client,
     wire,
     kept: { retentionMs, endedRetentionMs },
     replicas,
-    replicasTimeoutMs: whole('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, 1),
+    replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
   // The NUL keeps this channel apart from those of keys. A Cluster has none, since messages stay in the key's shard.
   const inbox = wire.cluster ? '' : `${prefix}\0${random.claim()}`
@@ -192,7 +193,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
 
     async prune({ olderThanMs = retentionMs } = {}) {
       check()
-      return await prune(server, prefix, whole('olderThanMs', olderThanMs))
+      return await prune(server, prefix, checkInteger('olderThanMs', olderThanMs))
     },
 
     async close() {

@@ -1,6 +1,8 @@
 // Leases in an SQLite file that the processes of a machine share. Each operation reads the key's row, applies a
 // function of protocol/protocol.ts and writes the row back. It holds SQLite's write lock meanwhile, which makes it atomic.
+
 import { stat } from 'node:fs/promises'
+import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -18,7 +20,7 @@ import type {
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { DAY_MS, duration } from '../../shared/common.js'
+import { DAY_MS } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import type { SqliteDatabaseClass } from '../driver/client.js'
 import type { Connection } from '../driver/connection.js'
@@ -103,11 +105,13 @@ const ROWS_PER_PAGE = 200
 export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
   checkOptions(options, ['path', 'Database', 'synchronous', 'retentionMs', 'endedRetentionMs', 'clock'])
   const { clock = systemClock, synchronous = 'normal' } = options
-  const retentionMs = duration('retentionMs', options.retentionMs ?? DAY_MS, true)
+  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })
   const microseconds = microsecondClock()
   const rules: protocol.Rules = {
     nextToken: (previous, floor, nowMs) => protocol.microsecondToken(previous, floor, microseconds(nowMs)),
-    endedRetentionMs: duration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, true),
+    endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
+      endless: true,
+    }),
   }
 
   const { path, connections, writes } = openFile(options, { synchronous, clock })
@@ -199,7 +203,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
-      return pruneAll(pruningOf(writes, duration('olderThanMs', olderThanMs, true), call))
+      return pruneAll(pruningOf(writes, checkDuration('olderThanMs', olderThanMs, { endless: true }), call))
     },
 
     async close() {

@@ -1,0 +1,31 @@
+// Reads the chain of causes of an error. Anything can be thrown, so nothing here trusts its argument.
+
+/** Ends a chain that loops. */
+const CAUSES_MAX = 10
+
+/** Returns `error`, its `cause`, the cause of that, and so on. */
+export function causesOf(error: unknown): unknown[] {
+  const chain: unknown[] = []
+  for (let next = error; next !== undefined && chain.length < CAUSES_MAX; next = (Object(next) as Error).cause) {
+    chain.push(next)
+  }
+  return chain
+}
+
+/** The message of an error, or any other thrown value as text. */
+export function messageOf(thrown: unknown): string {
+  if (typeof thrown !== 'object' || thrown === null) return String(thrown)
+  const { message, errors } = thrown as Partial<AggregateError>
+  if (typeof message === 'string' && message !== '') return message
+  // Node reports a host with several addresses as an AggregateError without a message.
+  return Array.isArray(errors) && errors.length > 0 ? errors.map(messageOf).join('; ') : 'no message'
+}
+
+/** The messages of an error and its causes in one text. A message that an outer error quotes is left out. */
+export function describeCauses(error: unknown): string {
+  let text = ''
+  for (const message of causesOf(error).map(messageOf)) {
+    if (!text.includes(message)) text += text === '' ? message : `; caused by: ${message}`
+  }
+  return text
+}

@@ -1,0 +1,55 @@
+// Checks the value of one option or argument. Each check throws InvalidArgumentError with the rule that was broken.
+import { InvalidArgumentError } from './errors.js'
+
+/** The allowed values, including both ends. */
+export interface Range {
+  /** Default: 0. */
+  readonly min?: number
+  /** Default: no limit. */
+  readonly max?: number
+  /** Also allows `Infinity`. */
+  readonly endless?: boolean | undefined
+}
+
+/** Returns `value` if it is a number of ms in the range. */
+export function checkDuration(option: string, value: unknown, range?: Range): number {
+  if (typeof value === 'number' && isInRange(value, Number.isFinite(value), range)) return value
+  const finite = range?.endless === true || range?.max !== undefined ? '' : 'finite '
+  throw new InvalidArgumentError(option, value, `must be a ${finite}number of ms${describeRange(range)}`)
+}
+
+/** Returns `value` if it is a whole number in the range. */
+export function checkInteger(option: string, value: unknown, range?: Range): number {
+  if (typeof value === 'number' && isInRange(value, Number.isSafeInteger(value), range)) return value
+  const unit = option.endsWith('Ms') ? ' of ms' : ''
+  throw new InvalidArgumentError(option, value, `must be a whole number${unit}${describeRange(range)}`)
+}
+
+/** Returns `value` if it is a boolean. */
+export function checkBoolean(option: string, value: unknown): boolean {
+  if (typeof value === 'boolean') return value
+  throw new InvalidArgumentError(option, value, 'must be true or false')
+}
+
+export function checkFunction(option: string, value: unknown): void {
+  if (typeof value !== 'function') throw new InvalidArgumentError(option, value, 'must be a function')
+}
+
+/** Throws unless `value` is an object with all these methods. `expected` is the rule for the message. */
+export function checkMethods(option: string, value: unknown, methods: readonly string[], expected: string): void {
+  if (typeof value === 'object' && value !== null && hasMethods(value, ...methods)) return
+  throw new InvalidArgumentError(option, value, expected)
+}
+
+/** Recognizes an object, such as a database client, by its methods, without importing its library. */
+export const hasMethods = (object: object, ...methods: readonly string[]): boolean =>
+  methods.every((name) => typeof (object as Record<string, unknown>)[name] === 'function')
+
+function isInRange(value: number, isWellFormed: boolean, range: Range | undefined): boolean {
+  if (value === Number.POSITIVE_INFINITY) return range?.endless === true
+  return isWellFormed && value >= (range?.min ?? 0) && value <= (range?.max ?? value)
+}
+
+function describeRange({ min = 0, max, endless = false }: Range = {}): string {
+  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${max}`}${endless ? ' (Infinity is allowed)' : ''}`
+}

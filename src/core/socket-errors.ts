@@ -1,0 +1,21 @@
+// The errors of sockets, DNS and TLS that prove that a request did not reach its server.
+import { causesOf } from './causes.js'
+
+/** These codes can also come from an open connection, so the failed system call is checked too. */
+const NO_CONNECTION =
+  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|EADDRNOTAVAIL|ENOENT|UND_ERR_CONNECT_TIMEOUT)$/
+const CONNECTING_CALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo']
+
+/** The server's certificate was rejected, which happens before any request is sent. */
+const BAD_CERTIFICATE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_TO_)/
+
+/** Whether `error`, or one of its causes, shows that no connection was made. Any other failure may have been applied. */
+export function wasNeverSent(error: unknown): boolean {
+  return causesOf(error).some((cause) => {
+    const { code, syscall, errors } = Object(cause) as { code?: unknown; syscall?: unknown; errors?: unknown }
+    // Node tries each address of a host, and reports all their errors.
+    if (Array.isArray(errors) && errors.length > 0) return errors.every(wasNeverSent)
+    if (typeof code !== 'string') return false
+    return BAD_CERTIFICATE.test(code) || (NO_CONNECTION.test(code) && CONNECTING_CALLS.includes(syscall))
+  })
+}

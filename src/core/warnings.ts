@@ -1,0 +1,81 @@
+// Prints trouble that no listener receives, as a process warning of the type `HoldfastWarning`. Repeats are counted,
+// so that an outage does not flood the log. docs/troubleshooting.md explains each code.
+import { describeCauses } from './causes.js'
+import type { Clock } from './clock.js'
+import { hidePasswords } from './passwords.js'
+
+/** Something went wrong in the background, where no caller gets an error. */
+export interface Trouble {
+  /** A constant. Users filter by it, so it never changes. */
+  readonly code: `HOLDFAST_${string}`
+  /** The key, namespace or table concerned. Trouble with the same code and key counts as a repeat. */
+  readonly key?: string | undefined
+  /** What happened, with the key in it, as a clause: `the lease on "report" was lost`. */
+  readonly summary: string
+  readonly cause?: unknown
+  /** What the reader should do, as a sentence without its full stop. */
+  readonly nextStep: string
+  /** Printed below the warning, such as the stack of an error of the application. */
+  readonly detail?: string | undefined
+}
+
+const WINDOW_MS = 60_000
+/** In one window, a code is printed for this many keys. Further keys are only counted, which bounds the memory. */
+const KEYS_PER_WINDOW = 5
+
+/** The minute after a warning, in which repeats are counted. */
+interface Window {
+  readonly endsMs: number
+  repeats: number
+  latest: Trouble
+}
+
+/** Stands for all keys of a code that are beyond `KEYS_PER_WINDOW`. */
+const OTHER_KEYS = Symbol('other keys')
+type WindowsByKey = Map<string | undefined | typeof OTHER_KEYS, Window>
+
+/** All clients and caches of a process share the system clock, and so their windows. */
+const windowsByClock = new WeakMap<Clock, Map<string, WindowsByKey>>()
+
+/** Prints `trouble`, unless it was printed in the last minute. Repeats are printed as a count when that minute ends. */
+export function warn(clock: Clock, trouble: Trouble): void {
+  const windows = windowsOf(clock, trouble.code)
+  const nowMs = clock.monoMs()
+  for (const [key, { endsMs, repeats }] of windows) if (repeats === 0 && endsMs <= nowMs) windows.delete(key)
+  const key = windows.has(trouble.key) || windows.size < KEYS_PER_WINDOW ? trouble.key : OTHER_KEYS
+  const open = (latest: Trouble): Window => {
+    const window = { endsMs: clock.monoMs() + WINDOW_MS, repeats: 0, latest }
+    windows.set(key, window)
+    return window
+  }
+  if (key !== OTHER_KEYS && !windows.has(key)) {
+    open(trouble)
+    print(trouble, '')
+    return
+  }
+  const window = windows.get(key) ?? open(trouble)
+  window.latest = trouble
+  if (window.repeats++ > 0) return
+  const printCount = (): void => {
+    open(window.latest)
+    const times = `${window.repeats} more ${window.repeats === 1 ? 'time' : 'times'}`
+    print(window.latest, ` (${times} in the last minute${key === OTHER_KEYS ? ', for this and other keys' : ''})`)
+  }
+  clock.setTimer(window.endsMs - nowMs, printCount).keepAlive(false)
+}
+
+function windowsOf(clock: Clock, code: string): WindowsByKey {
+  const byCode = windowsByClock.get(clock) ?? new Map<string, WindowsByKey>()
+  const windows: WindowsByKey = byCode.get(code) ?? new Map()
+  windowsByClock.set(clock, byCode.set(code, windows))
+  return windows
+}
+
+function print({ code, summary, cause, nextStep, detail }: Trouble, count: string): void {
+  const because = cause === undefined ? '' : `: ${describeCauses(cause)}`
+  const message = hidePasswords(`${summary}${because}${count}. ${nextStep}.`)
+  // Looked up without an import, so that this file also runs on platforms other than Node.
+  const { process } = globalThis as { process?: { emitWarning?(message: string, options: object): void } }
+  if (process?.emitWarning === undefined) console.warn(`[${code}] HoldfastWarning: ${message}`)
+  else process.emitWarning(message, { type: 'HoldfastWarning', code, detail: detail && hidePasswords(detail) })
+}
