@@ -1,11 +1,13 @@
 // The simulation of tasks finds no violation in the library, and finds one in each copy that lacks a guard.
+// The copies run with HOLDFAST_SOAK=1. Other runs only check that each patch applies.
 import { createRequire } from 'node:module'
 import { expect, it } from 'vitest'
-import { makeMutant } from '../testing/simulation/mutants.js'
+import { makeMutant, patchedFiles } from '../testing/simulation/mutants.js'
 import { SCENARIOS, simulate } from './simulation.js'
 
 type Scenario = keyof typeof SCENARIOS
-const SEEDS = process.env.HOLDFAST_SOAK === '1' ? 3_000 : 40
+const SOAK = process.env.HOLDFAST_SOAK === '1'
+const SEEDS = SOAK ? 3_000 : 40
 
 it.each(Object.keys(SCENARIOS) as Scenario[])(
   `%s: no rule is broken in ${SEEDS} seeds`,
@@ -59,7 +61,11 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
     'tasks/partitions/member.js', 'plan[partition.number] === token', 'true'],
 ]
 
-it.each(MUTATIONS)(
+it.each(MUTATIONS)('the patch that removes %s applies exactly once', (name, _scenario, _rule, file, find, replace) => {
+  expect(() => patchedFiles({ name, file, find, replace })).not.toThrow()
+})
+
+it.each(SOAK ? MUTATIONS : [])(
   'without %s, the scenario %s finds that %s',
   async (guard, scenario, violation, file, find, replace) => {
     const folder = makeMutant({ name: `tasks-${guard.replaceAll(' ', '-')}`, file, find, replace })

@@ -29,7 +29,8 @@ export function loadLibrary(patch?: Patch): Library {
     if (known !== undefined) return known
     const exports = {}
     modules.set(path, exports)
-    const source = patched(path, patch)
+    const source =
+      patch !== undefined && path === join(FOLDER, patch[0]) ? patchedSource(patch) : readFileSync(path, 'utf8')
     const code = compiled.get(source) ?? ts.transpileModule(source, { compilerOptions }).outputText
     compiled.set(source, code)
     const require = (name: string) =>
@@ -42,11 +43,9 @@ export function loadLibrary(patch?: Patch): Library {
   return Object.assign({}, ...files.map((file) => load(join(FOLDER, file))))
 }
 
-function patched(path: string, patch: Patch | undefined): string {
-  const source = readFileSync(path, 'utf8')
-  if (patch === undefined || path !== join(FOLDER, patch[0])) return source
-  const [file, find, replace] = patch
-  const parts = source.split(find)
+/** Returns the patched text of the file. Throws unless the patch applies exactly once. */
+export function patchedSource([file, find, replace]: Patch): string {
+  const parts = readFileSync(join(FOLDER, file), 'utf8').split(find)
   if (parts.length !== 2) throw new Error(`${file} contains "${find}" ${parts.length - 1} times, not once`)
   return parts.join(replace)
 }

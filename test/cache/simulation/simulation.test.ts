@@ -1,10 +1,12 @@
 // The real cache code keeps its promises in simulated runs, and breaks one when any guard is removed.
+// The mutants run with HOLDFAST_SOAK=1. Other runs only check that each patch applies.
 import { expect, it } from 'vitest'
-import { loadLibrary } from './library.js'
+import { loadLibrary, patchedSource } from './library.js'
 import { mutations } from './mutations.js'
 import { type ScenarioName, scenarios, simulate } from './simulate.js'
 
-const RUNS = process.env.HOLDFAST_SOAK === '1' ? 3_000 : 40
+const SOAK = process.env.HOLDFAST_SOAK === '1'
+const RUNS = SOAK ? 3_000 : 40
 const SEARCHED_SEEDS_MAX = 3_000
 const options = { timeout: 900_000 }
 const library = loadLibrary()
@@ -19,7 +21,13 @@ it.each(Object.keys(scenarios) as ScenarioName[])('the cache keeps its promises:
   expect(reads).toBeGreaterThan(50 * RUNS)
 })
 
-it.each(mutations)('a promise breaks without this guard: $guard', options, async ({ scenario, seed: first, patch }) => {
+it.each(mutations)('the patch that removes this guard applies exactly once: $guard', ({ patch }) => {
+  expect(() => patchedSource(patch)).not.toThrow()
+})
+
+const mutants = SOAK ? mutations : []
+
+it.each(mutants)('a promise breaks without this guard: $guard', options, async ({ scenario, seed: first, patch }) => {
   const mutant = loadLibrary(patch)
   for (let seed = first; seed < first + SEARCHED_SEEDS_MAX; seed++) {
     const { violations } = await simulate(mutant, scenario, seed)

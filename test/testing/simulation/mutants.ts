@@ -1,5 +1,4 @@
-// Makes a mutant: a copy of the built package with one guard taken away, and runs the simulation of that copy in a process of
-// its own until it finds a violation, or has tried all seeds.
+// Builds mutants, which are copies of the built package with one guard removed, and runs their simulation.
 import { spawn } from 'node:child_process'
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -10,37 +9,35 @@ const root = join(dirname(fileURLToPath(import.meta.url)), '../../..')
 const dist = join(root, 'dist')
 const mutants = join(root, '.cache/mutants')
 
-/** What the simulation of a mutant came to. */
+/** The result of a mutant's simulation. */
 export interface MutantResult {
   /** The guarantees found broken, in the first run that broke any. */
   readonly broken: readonly string[]
-  /** Which run that was; the number of runs if none. */
+  /** The number of runs until the first violation, or of all runs. */
   readonly runs: number
   readonly output: string
 }
 
-/** Writes the mutant's files; gives their folder. Throws when the patch does not fit exactly once. */
-export function makeMutant({
-  name,
-  file,
-  find,
-  replace,
-  also,
-}: Pick<Mutation, 'name' | 'file' | 'find' | 'replace' | 'also'>): string {
-  const folder = join(mutants, name)
+type Patches = Pick<Mutation, 'name' | 'file' | 'find' | 'replace' | 'also'>
+
+/** Returns the patched text of each file that the mutation changes. Throws unless each patch applies exactly once. */
+export function patchedFiles({ name, file, find, replace, also }: Patches): Map<string, string> {
+  const files = new Map<string, string>()
+  for (const patch of [{ file, find, replace }, ...(also === undefined ? [] : [also])]) {
+    const parts = (files.get(patch.file) ?? readFileSync(join(dist, patch.file), 'utf8')).split(patch.find)
+    if (parts.length !== 2) throw new Error(`${name}: its text occurs ${parts.length - 1} times in ${patch.file}`)
+    files.set(patch.file, parts.join(patch.replace))
+  }
+  return files
+}
+
+/** Writes the mutant's files and returns their folder. */
+export function makeMutant(mutation: Patches): string {
+  const folder = join(mutants, mutation.name)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
   cpSync(dist, folder, { recursive: true, filter: (path) => !/\.(map|d\.ts|tsbuildinfo)$/.test(path) })
-  for (const patch of [{ file, find, replace }, ...(also === undefined ? [] : [also])]) {
-    const path = join(folder, patch.file)
-    const text = readFileSync(path, 'utf8')
-    const times = text.split(patch.find).length - 1
-    if (times !== 1) throw new Error(`${name}: its text occurs ${times} times in ${patch.file}, not once`)
-    writeFileSync(
-      path,
-      text.replace(patch.find, () => patch.replace),
-    )
-  }
+  for (const [file, text] of patchedFiles(mutation)) writeFileSync(join(folder, file), text)
   return folder
 }
 
