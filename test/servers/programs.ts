@@ -1,0 +1,152 @@
+// Lists the programs that tests start, and finds them on this machine.
+import { spawnSync } from 'node:child_process'
+import { existsSync, readdirSync, realpathSync, statSync } from 'node:fs'
+import { basename, delimiter, dirname, join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+
+/** Where a program is found, and which packages bring it. */
+export interface Program {
+  /** The package of Debian and Ubuntu. */
+  readonly apt?: string
+  /** The package of conda-forge. */
+  readonly conda?: string
+  /** The formula of Homebrew. */
+  readonly brew?: string
+  /** An environment variable that holds the program's path or folder. If it is set, no other place is searched. */
+  readonly variable?: string
+  /** A program that must be of the same version. Only that program's folder is searched. */
+  readonly beside?: string
+  /** The file's name, if it differs from the name in the table. */
+  readonly file?: string
+  /** Whether only the Linux version of the program will do. */
+  readonly linuxOnly?: boolean
+}
+
+const POSTGRES = { apt: 'postgresql', conda: 'postgresql', brew: 'postgresql' }
+const MARIADB = { apt: 'mariadb-server', brew: 'mariadb' }
+const REDIS = { conda: 'redis-server', brew: 'redis' }
+const ETCD = { conda: 'etcd', brew: 'etcd' }
+
+const TABLE = {
+  postgres: { ...POSTGRES, variable: 'HOLDFAST_POSTGRES' },
+  initdb: { ...POSTGRES, beside: 'postgres' },
+  pg_basebackup: { ...POSTGRES, beside: 'postgres' },
+  pgbouncer: { apt: 'pgbouncer', brew: 'pgbouncer' },
+  pgpool: { apt: 'pgpool2', brew: 'pgpool-ii' },
+  mariadbd: MARIADB,
+  'mariadb-install-db': MARIADB,
+  mysqld: { conda: 'mysql-server', variable: 'HOLDFAST_MYSQLD' },
+  'redis-server': { ...REDIS, apt: 'redis-server' },
+  'redis-sentinel': { ...REDIS, apt: 'redis-sentinel' },
+  'redis-cli': { ...REDIS, apt: 'redis-tools' },
+  etcd: { ...ETCD, apt: 'etcd-server' },
+  etcdctl: { ...ETCD, apt: 'etcd-client' },
+  'nats-server': { apt: 'nats-server', brew: 'nats-server' },
+  'kube-apiserver': { conda: 'kubernetes-server' },
+  openssl: { apt: 'openssl', conda: 'openssl', brew: 'openssl' },
+  ps: { apt: 'procps' },
+  faketime: { apt: 'faketime', file: 'libfaketimeMT.so.1', linuxOnly: true },
+  prlimit: { apt: 'util-linux', linuxOnly: true },
+  setpriv: { apt: 'util-linux', linuxOnly: true },
+  script: { apt: 'bsdutils', linuxOnly: true },
+  'g++': { apt: 'g++' },
+  make: { apt: 'make' },
+  python3: { apt: 'python3' },
+} satisfies Record<string, Program>
+
+export type ProgramName = keyof typeof TABLE
+
+/** The programs that `npm test` installs if they are missing. For `faketime`, the file is the library to preload. */
+export const PROGRAMS: Readonly<Record<ProgramName, Program>> = TABLE
+
+/** The ignored folder into which `npm test` installs packages of conda-forge. */
+export const CONDA_FOLDER: string = fileURLToPath(new URL('../../.cache/conda', import.meta.url))
+
+/** What a test can need of the machine, besides programs. */
+const CONDITIONS = {
+  root: (): boolean => process.getuid?.() === 0,
+  '/dev/full': (): boolean => existsSync('/dev/full'),
+}
+
+export type Requirement = ProgramName | keyof typeof CONDITIONS
+
+/** Returns a program's path, or undefined. Names in HOLDFAST_TEST_WITHOUT, separated by commas, count as missing. */
+export function findProgram(name: ProgramName): string | undefined {
+  const { variable, beside, file = name, linuxOnly = false } = PROGRAMS[name]
+  if (process.env.HOLDFAST_TEST_WITHOUT?.split(',').includes(name)) return undefined
+  if (linuxOnly && process.platform !== 'linux') return undefined
+  const chosen = variable === undefined ? undefined : process.env[variable]
+  if (chosen) return [chosen, join(chosen, file)].find(isFile)
+  if (beside !== undefined) {
+    const other = findProgram(beside as ProgramName)
+    return other === undefined ? undefined : [join(dirname(realpathSync(other)), file)].find(isFile)
+  }
+  for (const folder of searchedFolders()) {
+    const path = join(folder, file)
+    if (isFile(path) && !(name === 'mysqld' && isMariadb(path))) return path
+  }
+  return undefined
+}
+
+/** Returns a program's path. A missing program has the effect that `requires` describes. */
+export function programPath(name: ProgramName): string {
+  const path = findProgram(name)
+  if (path === undefined) throw missing(name)
+  return path
+}
+
+/**
+ * Throws if the machine lacks a requirement. Call it in a test, in a hook or at the top of a file.
+ * The test runner turns that error into a skip of the test, suite or file. With CI set, the error stays a failure.
+ */
+export function requires(...requirements: Requirement[]): void {
+  for (const name of requirements) {
+    if (name !== 'root' && name !== '/dev/full') programPath(name)
+    else if (!CONDITIONS[name]()) throw missing(name)
+  }
+}
+
+/** Returns the requirement that a message of `requires` or `programPath` names, or undefined for any other text. */
+export function missingIn(message: string): Requirement | undefined {
+  return /this machine lacks "([^"]+)"/.exec(message)?.[1] as Requirement | undefined
+}
+
+function missing(name: Requirement): Error {
+  return new Error(`this machine lacks "${name}"; "npm test -- programs" installs what it can`)
+}
+
+/** The folder of conda-forge comes last, so that its programs never hide those of the machine. */
+function* searchedFolders(): Generator<string> {
+  yield* (process.env.PATH ?? '').split(delimiter).filter(Boolean)
+  const bindir = spawnSync('pg_config', ['--bindir'], { encoding: 'utf8' }).stdout?.trim()
+  if (bindir) yield bindir
+  yield* ['/usr/sbin', '/usr/local/sbin']
+  yield* foldersIn('/usr/lib/postgresql', /^\d/, 'bin')
+  yield* foldersIn('/usr/lib', /-linux-/, 'faketime')
+  for (const homebrew of ['/opt/homebrew', '/usr/local']) {
+    yield* [join(homebrew, 'bin'), join(homebrew, 'sbin')]
+    yield* foldersIn(join(homebrew, 'opt'), /^(postgresql|mysql|mariadb)(@|$)/, 'bin')
+  }
+  yield join(CONDA_FOLDER, 'bin')
+}
+
+/** Returns `parent/NAME/child` for each name that matches, the highest version first. */
+function foldersIn(parent: string, pattern: RegExp, child: string): string[] {
+  return (existsSync(parent) ? readdirSync(parent) : [])
+    .filter((name) => pattern.test(name))
+    .sort((a, b) => b.localeCompare(a, 'en', { numeric: true }))
+    .map((name) => join(parent, name, child))
+}
+
+function isFile(path: string): boolean {
+  try {
+    return statSync(path).isFile()
+  } catch {
+    return false // The path is missing, or leads through a folder that this user cannot read.
+  }
+}
+
+/** MariaDB installs `mysqld` as a link to its own server. */
+function isMariadb(path: string): boolean {
+  return basename(realpathSync(path)).startsWith('mariadb')
+}
