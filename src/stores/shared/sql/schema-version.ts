@@ -45,6 +45,19 @@ export class SchemaVersion {
     return this.#inUse !== sent
   }
 
+  /** Calls a routine of the version in use. If `mayBeMissing` accepts the error, the database's version is tried. */
+  send<T>(
+    timeoutMs: number,
+    mayBeMissing: (error: unknown) => boolean,
+    send: (version: number) => Promise<T>,
+  ): Promise<T> {
+    const version = this.#inUse
+    return send(version).catch(async (error: unknown) => {
+      if (mayBeMissing(error) && (await this.differsFrom(version, timeoutMs))) return send(this.#inUse)
+      throw error
+    })
+  }
+
   /** Notices an upgrade by another process. Needed before a call about holders that version 1 cannot see. */
   async refresh(call?: CallOptions): Promise<void> {
     if (this.#inUse !== VERSION) await this.differsFrom(this.#inUse, call?.timeoutMs)

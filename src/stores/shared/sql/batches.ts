@@ -1,0 +1,102 @@
+// Sends lease operations in batches or alone. The server skips a row that another transaction has locked, and that
+// operation is sent again until the call's time is nearly over. So a locked row delays no other key.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import type { Batcher } from '../batcher.js'
+import { DEFAULT_TIMEOUT_MS } from './driver.js'
+
+/**
+ * Nothing is sent in the last part of a call's time, since a late answer would leave the outcome unknown. That part is
+ * this share of the whole, within the two limits.
+ */
+const RESERVED_SHARE = 0.25
+const RESERVED_MS_MIN = 100
+const RESERVED_MS_MAX = 1_000
+
+/** How long a renewal retries a locked row. With several renewals it gives up soon, since they are answered together. */
+export const lockedRenewalMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
+
+/** How an engine reports locked rows. */
+export interface RowLocks<Reply> {
+  readonly clock: Clock
+  /** The view in which the server shows its row locks. */
+  readonly seeLocks: string
+  isLocked(reply: Reply): boolean
+  /** Waits before a retry, for a server that does not wait for the lock itself. `attempt` counts from 1. */
+  pause?(attempt: number): Promise<void>
+}
+
+export interface BatchesOptions<Op, Reply> {
+  /** Names the operation in error messages: "an acquire". */
+  readonly label: string
+  readonly batcher: Batcher<Op, Reply>
+  /** Sends an operation whose row was locked. */
+  resend(op: Op, timeoutMs: number): Promise<Reply>
+}
+
+/** The operations of one kind: acquire, renew or release. */
+export class Batches<Op, Reply> {
+  readonly #locks: RowLocks<Reply>
+  readonly #options: BatchesOptions<Op, Reply>
+
+  constructor(locks: RowLocks<Reply>, options: BatchesOptions<Op, Reply>) {
+    this.#locks = locks
+    this.#options = options
+  }
+
+  /**
+   * Resolves to the result of `read`. A locked row is retried for `lockedMs` at most. The method is not async, which
+   * saves a promise for each operation.
+   */
+  run<Answer>(
+    op: Op,
+    call: CallOptions | undefined,
+    read: (reply: Reply) => Answer,
+    lockedMs = Number.POSITIVE_INFINITY,
+  ): Promise<Answer> {
+    const { clock, isLocked } = this.#locks
+    const { label, batcher, resend } = this.#options
+    const startMonoMs = clock.monoMs()
+    return batcher.run(op, call, (reply) => {
+      if (!isLocked(reply)) return read(reply)
+      const endMonoMs = Math.min(startMonoMs + (call?.timeoutMs ?? DEFAULT_TIMEOUT_MS), clock.monoMs() + lockedMs)
+      return retryLocked(this.#locks, label, endMonoMs, (timeoutMs) => resend(op, timeoutMs)).then(read)
+    })
+  }
+}
+
+/** Sends an operation outside of any batch, and again while its row is locked. */
+export async function runSingle<Reply>(
+  locks: RowLocks<Reply>,
+  label: string,
+  call: CallOptions | undefined,
+  send: (timeoutMs: number) => Promise<Reply>,
+): Promise<Reply> {
+  const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
+  const endMonoMs = locks.clock.monoMs() + timeoutMs
+  const reply = await send(timeoutMs)
+  return locks.isLocked(reply) ? retryLocked(locks, label, endMonoMs, send) : reply
+}
+
+async function retryLocked<Reply>(
+  { clock, seeLocks, isLocked, pause }: RowLocks<Reply>,
+  label: string,
+  endMonoMs: number,
+  send: (timeoutMs: number) => Promise<Reply>,
+): Promise<Reply> {
+  const share = RESERVED_SHARE * (endMonoMs - clock.monoMs())
+  const reservedMs = Math.max(RESERVED_MS_MIN, Math.min(RESERVED_MS_MAX, share))
+  for (let attempt = 1; ; attempt++) {
+    await pause?.(attempt)
+    const leftMs = endMonoMs - clock.monoMs()
+    if (leftMs <= reservedMs) {
+      throw new StoreError(
+        `${label} was not done: another transaction has kept the row of this key locked: see ${seeLocks}`,
+        { outcome: 'none' },
+      )
+    }
+    const reply = await send(leftMs)
+    if (!isLocked(reply)) return reply
+  }
+}

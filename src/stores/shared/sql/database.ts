@@ -1,0 +1,148 @@
+// One feature's way to its tables. It creates them at the first use, repairs them after a drop, and repeats statements
+// that the server rolled back because of other transactions.
+import { backoffMs } from '../../../core/backoff.js'
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import { singleFlight } from '../../../core/single-flight.js'
+import { sleep } from '../../../core/sleep.js'
+import { warn } from '../../../core/warnings.js'
+import {
+  type Call,
+  DEFAULT_TIMEOUT_MS,
+  type Driver,
+  type Executor,
+  INSTALL_TIMEOUT_MS,
+  type Result,
+  type Statement,
+} from './driver.js'
+import { missingTablesError, repairTrouble, type Schema } from './schema.js'
+
+const RETRY_BACKOFF = { minMs: 2, maxMs: 50 }
+
+export interface DatabaseOptions {
+  /** Whether a call may create and repair the tables. */
+  readonly migrate: boolean
+  readonly clock: Clock
+  readonly random?: Random | undefined
+}
+
+export class Database<Answer extends Result = Result> {
+  readonly #driver: Driver<Answer>
+  readonly #schema: Schema
+  readonly #options: DatabaseOptions
+  /** Whether this process has used the tables. It then recognizes a loss even if nothing of them is left. */
+  #hasSeenTables = false
+
+  constructor(driver: Driver<Answer>, schema: Schema, options: DatabaseOptions) {
+    this.#driver = driver
+    this.#schema = schema
+    this.#options = options
+  }
+
+  /** Runs one statement and commits it. */
+  run(statement: Statement, call: Call): Promise<Answer> {
+    return this.attempt(call, (timeoutMs) => this.#driver.run(statement, { label: call.label, timeoutMs }))
+  }
+
+  /** Returns an executor that runs each statement with `run`. */
+  executor(call: Call): Executor<Answer> {
+    return { query: (text, values = []) => this.run({ text, values }, call) }
+  }
+
+  /** Returns an executor for the application's open transaction. */
+  join(tx: unknown): Promise<Executor<Answer>> {
+    return this.#driver.join(tx)
+  }
+
+  /**
+   * Calls `send`, and calls it again after a conflict or after creating missing tables. `send` gets the time that is
+   * left. It may run a whole transaction, provided that a failure rolls it back.
+   */
+  async attempt<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T> {
+    const { clock, migrate } = this.#options
+    const endMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
+    let hasInstalled = false
+    for (let attempt = 1; ; attempt++) {
+      try {
+        const answer = await send(Math.max(1, endMonoMs - clock.monoMs()))
+        this.#hasSeenTables = true
+        return answer
+      } catch (error) {
+        const kind = this.#driver.classify(error)
+        if (kind === 'missing' && !migrate) throw missingTablesError(this.#schema, error)
+        if (kind === 'missing' && !hasInstalled) {
+          hasInstalled = true
+          await this.install()
+          if (clock.monoMs() >= endMonoMs) throw installedTooLate(call, error)
+        } else if (kind !== 'conflict' || !(await this.#pauseBefore(endMonoMs, attempt))) throw error
+      }
+    }
+  }
+
+  /** Like `attempt`, for a call that only reads. Before the first installation it returns undefined, and creates nothing. */
+  read<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T | undefined> {
+    const sendOrSkip = (timeoutMs: number): Promise<T> =>
+      send(timeoutMs).catch(async (error: unknown) => {
+        if (!this.#options.migrate || this.#hasSeenTables || this.#driver.classify(error) !== 'missing') throw error
+        const { wasInstalled } = await this.#schema.inspect(this.#catalog(timeoutMs))
+        throw wasInstalled ? error : NOT_INSTALLED
+      })
+    return this.attempt(call, sendOrSkip).catch((error) =>
+      error === NOT_INSTALLED ? undefined : Promise.reject(error),
+    )
+  }
+
+  /** Creates, repairs and migrates the tables, also with `migrate: false`. Concurrent calls share one run. */
+  readonly install: () => Promise<void> = singleFlight(async () => {
+    const endMonoMs = this.#options.clock.monoMs() + INSTALL_TIMEOUT_MS
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await this.#install()
+      } catch (error) {
+        if (this.#driver.classify(error) !== 'conflict' || !(await this.#pauseBefore(endMonoMs, attempt))) throw error
+      }
+    }
+  })
+
+  /** Creates missing tables in the application's transaction, for an engine whose DDL is transactional. */
+  async installIn(tx: Executor): Promise<void> {
+    if (!this.#options.migrate) throw missingTablesError(this.#schema)
+    await this.#install(tx)
+  }
+
+  /** Waits before a retry. `attempt` counts from 1. */
+  pause(attempt: number): Promise<void> {
+    const { clock, random = systemRandom } = this.#options
+    return sleep(clock, backoffMs(attempt, RETRY_BACKOFF, random.unit()))
+  }
+
+  /** Pauses, and returns whether time is left for another attempt. */
+  async #pauseBefore(endMonoMs: number, attempt: number): Promise<boolean> {
+    await this.pause(attempt)
+    return this.#options.clock.monoMs() < endMonoMs
+  }
+
+  async #install(tx?: Executor): Promise<void> {
+    const hadSeenTables = this.#hasSeenTables
+    const { missing, wasInstalled } = await this.#schema.inspect(tx ?? this.#catalog(INSTALL_TIMEOUT_MS))
+    await this.#schema.create(tx)
+    // The application may still roll its transaction back.
+    if (tx === undefined) this.#hasSeenTables = true
+    if (missing.length > 0 && (wasInstalled || hadSeenTables)) {
+      warn(this.#options.clock, repairTrouble(this.#schema, missing))
+    }
+  }
+
+  #catalog(timeoutMs: number): Executor {
+    const call = { label: 'a check of the tables', timeoutMs }
+    return { query: (text, values = []) => this.#driver.run({ text, values }, call) }
+  }
+}
+
+/** Ends the attempts of `read`. It never reaches a caller. */
+const NOT_INSTALLED = new Error('the tables were never installed')
+
+/** The error is transient: the tables exist, so the next call succeeds. */
+const installedTooLate = ({ label }: Call, cause: unknown): StoreError =>
+  new StoreError(`${label} was not done in time: its tables had to be created first`, { outcome: 'none', cause })

@@ -1,0 +1,43 @@
+// Reads the answers of a fence's statements, for all SQL engines.
+import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
+import type { Grant } from '../../../protocol/contract.js'
+import type { Cells } from './driver.js'
+
+const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
+
+/** The forms in which engines and client libraries return a boolean. */
+const BOOLEANS: Readonly<Record<string, boolean>> = { true: true, t: true, 1: true, false: false, f: false, 0: false }
+
+const decoder = new TextDecoder()
+const textOf = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
+
+/**
+ * Takes the rows of the check, and throws StaleTokenError if the grant was refused. `expected` is the message for any
+ * other rows. `cellsOf` reads a row whose columns the client has renamed.
+ */
+export function verifyAdmission(
+  rows: readonly unknown[],
+  expected: string,
+  cellsOf: (row: object) => Cells = Object.values,
+): void {
+  const row: unknown = Array.isArray(rows) && rows.length === 1 ? rows[0] : undefined
+  if (typeof row !== 'object' || row === null) throw new InvalidArgumentError('rows', rows, expected)
+  const [resource, admitted, asked, ok] = 'ok' in row ? COLUMNS.map((name) => Reflect.get(row, name)) : cellsOf(row)
+  const isAdmitted = BOOLEANS[textOf(ok)]
+  const hasResource = typeof resource === 'string' || resource instanceof Uint8Array
+  if (!hasResource || typeof isAdmitted !== 'boolean') throw new InvalidArgumentError('rows', rows, expected)
+  if (!isAdmitted) throw new StaleTokenError(textOf(resource), Number(textOf(asked)), Number(textOf(admitted)))
+}
+
+/**
+ * Explains a fenced UPDATE that changed no row. `seen` is the row's fence column, or undefined without a row. Throws
+ * StaleTokenError if the row has a bigger token.
+ */
+export function whyUnchanged(
+  { key, token }: Grant,
+  seen: number | bigint | string | null | undefined,
+): 'no such row' | 'not matched' {
+  if (seen === undefined) return 'no such row'
+  if (seen !== null && Number(seen) > token) throw new StaleTokenError(key, token, Number(seen))
+  return 'not matched'
+}
