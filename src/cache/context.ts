@@ -7,12 +7,12 @@ import { Connection } from './backend/connection.js'
 import type { Backend } from './backend/contract.js'
 import { MemoryCacheStore } from './backend/memory-store.js'
 import { Copies } from './local/copies.js'
+import { InvalidationSubscriber } from './local/invalidation-subscriber.js'
 import { MemoryBudget } from './local/memory-budget.js'
-import { Messages } from './local/messages.js'
 import { epochName } from './names.js'
 import { Epoch } from './read/epoch.js'
-import type { Outcome } from './read/flights.js'
 import { LoadLimit } from './read/load-limit.js'
+import type { Outcome } from './read/outcome.js'
 import { Time } from './time.js'
 import type { CacheEvent, CacheOptions } from './types.js'
 import { Invalidator } from './write/invalidator.js'
@@ -28,7 +28,7 @@ export class Context {
   readonly connection: Connection
   readonly loadLimit: LoadLimit
   readonly copies: Copies
-  readonly messages: Messages
+  readonly subscriber: InvalidationSubscriber
   readonly invalidator: Invalidator = new Invalidator(this)
   readonly writeLocks: WriteLocks = new WriteLocks(this)
   readonly transactions: Transactions = new Transactions(this)
@@ -51,7 +51,7 @@ export class Context {
     this.isShared = options.store !== undefined
     this.loadLimit = new LoadLimit(maxFallbackLoads, this.time)
     this.copies = new Copies(budget)
-    this.messages = new Messages(store, this.copies)
+    this.subscriber = new InvalidationSubscriber(store, this.copies)
     this.connection = new Connection(store, this.time, storeTimeoutMs, (event) => {
       if (event.type === 'store-up') {
         this.forgetEpochs()
@@ -78,7 +78,7 @@ export class Context {
   }
 
   close(): Promise<void> {
-    this.messages.close()
+    this.subscriber.close()
     this.#closing ??= Promise.allSettled(Array.from(this.tasks.values(), (stop) => stop()))
       .then(() => this.invalidator.flush())
       .then(() => this.connection.close())

@@ -1,5 +1,5 @@
 // The methods of a namespace. They check their arguments and choose the way for the namespace's consistency level.
-import { checkFunction } from '../core/checks.js'
+import { checkBoolean, checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { BATCH_MAX } from './backend/connection.js'
@@ -69,13 +69,13 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#context.checkOpen()
     checkOptions(options, ['reload'])
     const { reload = false } = options
-    if (typeof reload !== 'boolean') throw new InvalidArgumentError('reload', reload, 'must be true or false')
+    checkBoolean('reload', reload)
     if (reload) this.#source.loaderForMany() // throws if there is none
     const changes = this.#changesOf(keys, reload)
     this.#owned?.suspend(namesOf(changes))
     await transactions.submit(changes)
     if (!this.#isStrong || !transactions.isInside) return
-    await invalidator.noteCached(changes)
+    await invalidator.markCached(changes)
     // It takes no lock: the holder of the lock may be waiting for a row that this transaction has changed.
     await this.#hold(changes, { lock: false })
   }

@@ -1,11 +1,12 @@
 // Checks the options of a cache and of a namespace.
-import { checkFunction } from '../core/checks.js'
+import { checkDuration, checkFunction, checkInteger, type Range } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, NamespaceOptions } from './types.js'
 
 /** Ten years. Every entry expires, because the ttl is the last bound on a value whose invalidation was lost. */
-const DURATION_MAX_MS = 3_650 * 86_400_000
+export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
+const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
 
 export function checkCacheOptions(options: CacheOptions): void {
@@ -15,11 +16,9 @@ export function checkCacheOptions(options: CacheOptions): void {
     throw new InvalidArgumentError('store', store, "must be made by redisCacheStore(client) of 'holdfast/redis'")
   }
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
-  if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, 1)
+  if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {
-    const value = options[name]
-    if (value === undefined || (value >= 0 && Math.floor(value) === value)) continue
-    throw new InvalidArgumentError(name, value, 'must be a whole number, 0 or more')
+    if (options[name] !== undefined) checkInteger(name, options[name], { endless: true })
   }
 }
 
@@ -42,8 +41,8 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   const isGiven = (name: keyof typeof options) => options[name] !== undefined
 
   for (const name of functions.filter(isGiven)) checkFunction(name, options[name])
-  for (const name of timeouts.filter(isGiven)) checkDuration(name, options[name], 1)
-  if (ttlMs !== undefined && typeof ttlMs !== 'function') checkDuration('ttlMs', ttlMs)
+  for (const name of timeouts.filter(isGiven)) checkDuration(name, options[name], TIMEOUT_RANGE)
+  if (ttlMs !== undefined && typeof ttlMs !== 'function') checkDuration('ttlMs', ttlMs, DURATION_RANGE)
   if (codec !== undefined) {
     checkFunction('codec.encode', codec?.encode)
     checkFunction('codec.decode', codec.decode)
@@ -52,7 +51,7 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
     throw new InvalidArgumentError('consistency', consistency, "must be 'eventual', 'read-after-write' or 'strong'")
   }
   for (const name of staleTimes.filter(isGiven)) {
-    if (checkDuration(name, options[name]) === 0 || consistency !== 'strong') continue
+    if (checkDuration(name, options[name], DURATION_RANGE) === 0 || consistency !== 'strong') continue
     throw new InvalidArgumentError(name, options[name], "cannot be used with 'strong', which returns no expired values")
   }
   if (writeTimeoutMs !== undefined && consistency !== 'strong') {
@@ -82,9 +81,4 @@ function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
     }
     refuse(['consistency', 'staleWhileRevalidateMs', 'staleIfErrorMs'], 'owners, whose reads are always up to date')
   }
-}
-
-export function checkDuration(option: string, value: unknown, leastMs = 0): number {
-  if (typeof value === 'number' && value >= leastMs && value <= DURATION_MAX_MS) return value
-  throw new InvalidArgumentError(option, value, `must be a number of milliseconds, from ${leastMs} to ten years`)
 }

@@ -2,6 +2,12 @@
 import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
+/** How long the store's status is trusted. The time counts from the request, because the process may have paused since. */
+export const TRUST_MS = 800
+export const REFRESH_MS = TRUST_MS / 2
+/** How long `clear` waits, so that no process still trusts the old epoch. */
+export const CLEAR_MS = 1_000
+
 export class Time {
   readonly clock: Clock
   readonly #timeline: Timeline
@@ -22,10 +28,6 @@ export class Time {
   /** Up to 1 ms ahead of `now`. It reads one clock instead of two, which is a large part of a hit in memory. */
   roughNow(): number {
     return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastMs : this.now()) + 1
-  }
-
-  sleep(ms: number): Promise<void> {
-    return new Promise((resolve) => this.clock.setTimer(ms, resolve))
   }
 
   /** Sets a timer that does not keep the process alive. */

@@ -3,18 +3,26 @@
 // This is an array in which each lease knows its index. A Set that changes with every lease makes V8 replace its table
 // again and again, and the old tables keep released leases alive until a full garbage collection.
 
-import type { LeaseHandle } from './lease-handle.js'
+import type { LeaseLostError, LostReason } from '../core/errors.js'
+
+export interface HeldLease {
+  readonly key: string
+  readonly endError: LeaseLostError | undefined
+  heldIndex: number
+  close(): void
+  lose(reason: LostReason): void
+}
 
 export class HeldLeases {
-  readonly #leases: LeaseHandle[] = []
+  readonly #leases: HeldLease[] = []
   #onEmpty: (() => void) | undefined
 
-  add(lease: LeaseHandle): void {
+  add(lease: HeldLease): void {
     lease.heldIndex = this.#leases.push(lease) - 1
   }
 
   /** Returns false if the lease was deleted before. */
-  delete(lease: LeaseHandle): boolean {
+  delete(lease: HeldLease): boolean {
     if (lease.heldIndex < 0) return false
     const last = this.#leases.pop()
     if (last !== undefined && last !== lease) {
@@ -26,7 +34,7 @@ export class HeldLeases {
     return true
   }
 
-  all(): LeaseHandle[] {
+  all(): HeldLease[] {
     return [...this.#leases]
   }
 

@@ -4,6 +4,7 @@
 // It is safe for two reasons. The store never issues the token after a granted one, so the new lease can use it (G2).
 // And until the store confirms the handover, the new lease keeps the old one's expiry, which keeps others out (G5).
 
+import { sleep } from '../core/sleep.js'
 import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
 import { Claim } from './claim.js'
 import type { Context } from './context.js'
@@ -118,9 +119,8 @@ class HandedOverLease extends LeaseHandle {
       renewals.add(this)
       renewals.flush()
       await renewals.pending(this)
-      const retryAtMs = timeline.now() + RETRY_MS
-      if (this.#outcome.is !== 'unknown' || retryAtMs >= this.expiresMs) break
-      await alarms.sleepUntil(retryAtMs)
+      if (this.#outcome.is !== 'unknown' || timeline.now() + RETRY_MS >= this.expiresMs) break
+      await sleep(alarms, RETRY_MS)
     }
     super.finishDetach()
   }

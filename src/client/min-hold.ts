@@ -1,19 +1,29 @@
 // `minHoldMs` keeps a key taken after its holder has released it. Instead of a release, the client sends a last renewal
 // that sets the expiry to the end of the minimum time, so the key stays taken even if the process exits.
 
+import { backoffMs } from '../core/backoff.js'
 import { isPermanent, StoreError } from '../core/errors.js'
+import { sleep } from '../core/sleep.js'
 import type { Alarm } from '../core/timers.js'
 import type { CallOptions } from '../protocol/contract.js'
 import type { Context } from './context.js'
-import type { LeaseHandle } from './lease-handle.js'
-import { unknownOutcomeError } from './renewals.js'
-import { backoffMs } from './retry.js'
+import type { HeldLease } from './held-leases.js'
+import type { Released } from './lease.js'
+import { type RenewableLease, unknownOutcomeError } from './renewals.js'
 
-const RETRY_MS_MIN = 20
-const RETRY_MS_MAX = 2_000
+const RETRY_BACKOFF = { minMs: 20, maxMs: 2_000 }
+
+/** A lease whose release has begun. */
+interface ReleasedLease extends HeldLease, RenewableLease {
+  readonly token: number
+  readonly expiresMs: number
+  sendRelease(): Promise<void>
+  finishRelease(released: Released): void
+  reportRelease(released: Released): void
+}
 
 /** Retries the last renewal until the lease expires. `release()` waits for one call timeout, `close()` to the end. */
-export async function keepTaken(context: Context, lease: LeaseHandle, untilMs: number): Promise<void> {
+export async function keepTaken(context: Context, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
   const { key, token, grant, settings } = lease
   const timeoutMs = Math.round(settings.callTimeoutMs)
@@ -51,9 +61,9 @@ export async function keepTaken(context: Context, lease: LeaseHandle, untilMs: n
       cause = error
       events.emit({ type: 'renewal-failed', key, token, remainingMs: lease.expiresMs - timeline.now(), cause })
     }
-    const retryAtMs = timeline.now() + backoffMs(attempt, RETRY_MS_MIN, RETRY_MS_MAX, random.unit())
-    if (retryAtMs >= lease.expiresMs || (context.closing && isPermanent(cause))) break
-    await alarms.sleepUntil(retryAtMs)
+    const pauseMs = backoffMs(attempt, RETRY_BACKOFF, random.unit())
+    if (timeline.now() + pauseMs >= lease.expiresMs || (context.closing && isPermanent(cause))) break
+    await sleep(alarms, pauseMs)
   }
   alarms.cancel(timeout)
   if (!isReported) reportFailure()

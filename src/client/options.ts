@@ -1,7 +1,7 @@
 // The options of a client and of its calls, with their defaults. They are checked before any command is sent, and each
 // error names the option and its value.
 
-import { checkBoolean, checkDuration } from '../core/checks.js'
+import { checkBoolean, checkDuration, checkInteger } from '../core/checks.js'
 import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
@@ -225,9 +225,8 @@ export function holderLabel(given: string | undefined): string {
 
 /** Returns the limit as the store expects it. */
 export function checkLimit(option: string, given: number | undefined, store: LeaseStore): number {
-  const limit = given === Number.POSITIVE_INFINITY ? LIMIT_MAX : orDefault(given, 1)
-  if (!Number.isInteger(limit) || limit < 1 || limit > LIMIT_MAX)
-    refuse(option, given, `must be a whole number from 1 to ${LIMIT_MAX}, or Infinity`)
+  const range = { min: 1, max: LIMIT_MAX, endless: true }
+  const limit = Math.min(LIMIT_MAX, checkInteger(option, orDefault(given, 1), range))
   if (limit === 1 || store.capabilities.limit === true) return limit
   refuse(
     option,

@@ -1,12 +1,15 @@
 // Sends the renewals of one client. Leases that are due in the same turn of the event loop share calls to the store,
 // and each lease has at most one renewal in flight.
 
-import { StoreError } from '../core/errors.js'
-import type { CallOptions, RenewOutcome, RenewRequest } from '../protocol/contract.js'
-import type { Context } from './context.js'
-import type { LeaseHandle } from './lease-handle.js'
+import { backoffMs } from '../core/backoff.js'
+import { type LeaseLostError, StoreError } from '../core/errors.js'
+import type { RequestLimit } from '../core/request-limit.js'
+import type { Caller } from '../core/store-call.js'
+import type { Timeline } from '../core/timeline.js'
+import type { Alarms } from '../core/timers.js'
+import type { CallOptions, Grant, LeaseStore, RenewOutcome, RenewRequest } from '../protocol/contract.js'
+import type { Claim } from './claim.js'
 import type { LeaseSettings } from './options.js'
-import { backoffMs } from './retry.js'
 
 const BATCH_SIZE = 500
 const RETRY_MS_MIN = 20
@@ -18,30 +21,48 @@ const JITTER_AFTER_STALL = 0.5
 /** `stopping` means that the lease was revoked, but the store keeps others out until it expires. */
 export type RenewalResult = RenewOutcome | { readonly is: 'stopping' }
 
+export interface RenewableLease {
+  readonly grant: Grant
+  readonly claim: Claim
+  readonly claims: readonly string[]
+  readonly settings: LeaseSettings
+  readonly endError: LeaseLostError | undefined
+  renewalRequest(): RenewRequest | undefined
+  onRenewal(outcome: RenewalResult, sentMs: number): void
+}
+
 interface Renewal {
-  readonly lease: LeaseHandle
+  readonly lease: RenewableLease
   readonly request: RenewRequest
 }
 
-export class Renewals {
-  readonly #context: Context
-  readonly #due: LeaseHandle[] = []
-  /** The leases whose renewal is due or in flight, each with the callers that wait for its outcome. */
-  readonly #pending = new Map<LeaseHandle, ((result: RenewalResult) => void)[]>()
+interface RenewalsContext {
+  readonly store: LeaseStore
+  readonly caller: Caller
+  readonly timeline: Timeline
+  readonly alarms: Alarms
+  readonly releases: RequestLimit
+}
 
-  constructor(context: Context) {
+export class Renewals {
+  readonly #context: RenewalsContext
+  readonly #due: RenewableLease[] = []
+  /** The leases whose renewal is due or in flight, each with the callers that wait for its outcome. */
+  readonly #pending = new Map<RenewableLease, ((result: RenewalResult) => void)[]>()
+
+  constructor(context: RenewalsContext) {
     this.#context = context
   }
 
   /** Renews the lease at the end of this turn, unless it has a pending renewal. */
-  add(lease: LeaseHandle): void {
+  add(lease: RenewableLease): void {
     if (this.#pending.has(lease)) return
     this.#pending.set(lease, [])
     if (this.#due.push(lease) === 1) this.#context.alarms.soon(() => this.flush())
   }
 
   /** The outcome of the lease's pending renewal, if it has one. */
-  pending(lease: LeaseHandle): Promise<RenewalResult> | undefined {
+  pending(lease: RenewableLease): Promise<RenewalResult> | undefined {
     const waiting = this.#pending.get(lease)
     return waiting && new Promise((resolve) => waiting.push(resolve))
   }
@@ -84,7 +105,7 @@ export class Renewals {
     }
   }
 
-  #interpret(lease: LeaseHandle, outcome: RenewOutcome | undefined, apply: (result: RenewalResult) => void): void {
+  #interpret(lease: RenewableLease, outcome: RenewOutcome | undefined, apply: (result: RenewalResult) => void): void {
     if (outcome?.is === 'lost' && outcome.reason === 'revoked')
       void this.#isStillStored(lease).then((isStored) => apply(isStored ? { is: 'stopping' } : outcome))
     else if (outcome?.is === 'renewed' || outcome?.is === 'lost') apply(outcome)
@@ -95,7 +116,7 @@ export class Renewals {
   }
 
   /** A store also answers `revoked` when the key was freed by force. Only its record tells the two cases apart. */
-  async #isStillStored(lease: LeaseHandle): Promise<boolean> {
+  async #isStillStored(lease: RenewableLease): Promise<boolean> {
     const { caller, store, releases } = this.#context
     const send = (call: CallOptions) => store.inspect(lease.grant.key, call)
     const record = await caller
@@ -104,7 +125,7 @@ export class Renewals {
     return record?.state === 'held' && (record.holders ?? [record]).some(({ claim }) => lease.claims.includes(claim))
   }
 
-  #finish(lease: LeaseHandle, result: RenewalResult, sentMs: number): void {
+  #finish(lease: RenewableLease, result: RenewalResult, sentMs: number): void {
     for (const resolve of this.#pending.get(lease) ?? []) resolve(result)
     this.#pending.delete(lease)
     lease.onRenewal(result, sentMs)
@@ -125,7 +146,8 @@ export function renewalDueMs(settings: LeaseSettings, sentMs: number, lateMs: nu
 /** When to try again after a number of failed renewals in a row. */
 export function retryDueMs(settings: LeaseSettings, nowMs: number, failures: number, random: number): number {
   const tickMs = Math.min(RETRY_MS_MIN, tickMsOf(settings))
-  const delayMs = backoffMs(failures, RETRY_MS_MIN, Math.max(RETRY_MS_MIN, settings.callTimeoutMs), random)
+  const maxMs = Math.max(RETRY_MS_MIN, settings.callTimeoutMs)
+  const delayMs = backoffMs(failures, { minMs: RETRY_MS_MIN, maxMs }, random)
   return Math.ceil((nowMs + delayMs) / tickMs) * tickMs
 }
 

@@ -1,7 +1,8 @@
 // Retry policies decide when a waiting caller asks the store again. A policy is a pure function of the situation: the
 // number of attempts, the time, and the store's last answer.
 
-import { checkDuration } from '../core/checks.js'
+import { backoffMs } from '../core/backoff.js'
+import { checkDuration, checkInteger } from '../core/checks.js'
 import { InvalidArgumentError, type StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { QueueRequest } from '../protocol/contract.js'
@@ -52,7 +53,7 @@ export function fixed(options: { readonly delayMs: number } & AttemptLimit): Ret
   checkOptions(options, ['delayMs', 'maxAttempts'])
   const { delayMs, maxAttempts = Number.POSITIVE_INFINITY } = options
   checkDuration('delayMs', delayMs)
-  checkAttempts(maxAttempts)
+  checkInteger('maxAttempts', maxAttempts, { min: 1, endless: true })
   return ({ attempt }) => (attempt >= maxAttempts ? null : delayMs)
 }
 
@@ -75,28 +76,16 @@ export function exponential(
   if (maxMs < minMs) throw new InvalidArgumentError('maxMs', maxMs, `must not be below minMs (${minMs})`)
   if (typeof jitter !== 'number' || !(jitter >= 0 && jitter <= 1))
     throw new InvalidArgumentError('jitter', jitter, 'must be a number from 0 to 1')
-  checkAttempts(maxAttempts)
-  return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, minMs, maxMs, random, jitter))
-}
-
-/** Exponential backoff: the delay after the given attempt, which counts from 1. */
-export function backoffMs(attempt: number, minMs: number, maxMs: number, random: number, jitter = 0.5): number {
-  return Math.min(maxMs, minMs * 2 ** Math.min(attempt - 1, 30)) * (1 - jitter * random)
+  checkInteger('maxAttempts', maxAttempts, { min: 1, endless: true })
+  return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
 /** The default policy is quick at first, then asks about once a second, and half as often while the store fails. */
 export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
-  error === undefined ? backoffMs(attempt, 25, 1_000, random) : backoffMs(attempt, 50, 2_000, random)
+  backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
 
 /** The default while a watch reports every write to the key. Polling then only guards against a silent watch. */
 export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
-
-function checkAttempts(value: unknown): void {
-  if (value === Number.POSITIVE_INFINITY) return
-  if (!Number.isSafeInteger(value) || (value as number) < 1) {
-    throw new InvalidArgumentError('maxAttempts', value, 'must be a whole number, 1 or more')
-  }
-}
 
 /** How often a client in the store's queue repeats its request, to show that it is alive. */
 export const QUEUE_POLL_MS = 1_000

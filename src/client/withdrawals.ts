@@ -1,27 +1,41 @@
 // Withdraws abandoned claims in the background. The store then frees the key if the claim holds it, and refuses the
 // claim's delayed requests (G6). If a withdrawal never gets through, the key stays taken for at most one ttl.
 
+import { backoffMs } from '../core/backoff.js'
 import { isPermanent } from '../core/errors.js'
+import type { Events } from '../core/events.js'
 import { JobQueue } from '../core/job-queue.js'
-import type { CallOptions } from '../protocol/contract.js'
-import type { Context } from './context.js'
+import type { Random } from '../core/random.js'
+import { sleep } from '../core/sleep.js'
+import type { Caller } from '../core/store-call.js'
+import type { Timeline } from '../core/timeline.js'
+import type { Alarms } from '../core/timers.js'
+import type { CallOptions, LeaseStore } from '../protocol/contract.js'
 import type { LeaseSettings } from './options.js'
-import { backoffMs } from './retry.js'
 
 /** A thousand leases that are lost together must not cause a thousand simultaneous commands. */
 const IN_FLIGHT_MAX = 16
-const RETRY_MS_MIN = 100
-const RETRY_MS_MAX = 5_000
+const RETRY_BACKOFF = { minMs: 100, maxMs: 5_000 }
 const TRY_FOR_MS_MIN = 60_000
 
+interface WithdrawalsContext {
+  readonly store: LeaseStore
+  readonly caller: Caller
+  readonly timeline: Timeline
+  readonly alarms: Alarms
+  readonly events: Events
+  readonly random: Random
+  readonly closed: boolean
+}
+
 export class Withdrawals {
-  readonly #context: Context
+  readonly #context: WithdrawalsContext
   readonly #jobs = new JobQueue(IN_FLIGHT_MAX)
   /** The number of withdrawals that are worth waiting for: all except those that pause after a permanent error. */
   #open = 0
   #onSettled: (() => void) | undefined
 
-  constructor(context: Context) {
+  constructor(context: WithdrawalsContext) {
     this.#context = context
   }
 
@@ -49,7 +63,7 @@ export class Withdrawals {
         if (nowMs >= untilMs || this.#context.closed) return events.emit({ type: 'withdrawal-failed', key, cause })
         events.emit({ type: 'withdrawal-pending', key, attempt, cause })
         if (isPermanent(cause)) this.#count(-1)
-        await alarms.sleepUntil(nowMs + backoffMs(attempt, RETRY_MS_MIN, RETRY_MS_MAX, random.unit()), false)
+        await sleep(alarms, backoffMs(attempt, RETRY_BACKOFF, random.unit()), { keepAlive: false })
         if (isPermanent(cause)) this.#count(1)
       }
     }

@@ -7,6 +7,8 @@ export interface Range {
   readonly min?: number
   /** Default: no limit. */
   readonly max?: number
+  /** How messages name `max`, such as 'ten years'. Default: the number. */
+  readonly maxText?: string
   /** Also allows `Infinity`. */
   readonly endless?: boolean | undefined
 }
@@ -20,7 +22,8 @@ export function checkDuration(option: string, value: unknown, range?: Range): nu
 
 /** Returns `value` if it is a whole number in the range. */
 export function checkInteger(option: string, value: unknown, range?: Range): number {
-  if (typeof value === 'number' && isInRange(value, Number.isSafeInteger(value), range)) return value
+  const isWhole = range?.endless === true ? Number.isInteger : Number.isSafeInteger
+  if (typeof value === 'number' && isInRange(value, isWhole(value), range)) return value
   const unit = option.endsWith('Ms') ? ' of ms' : ''
   throw new InvalidArgumentError(option, value, `must be a whole number${unit}${describeRange(range)}`)
 }
@@ -50,6 +53,6 @@ function isInRange(value: number, isWellFormed: boolean, range: Range | undefine
   return isWellFormed && value >= (range?.min ?? 0) && value <= (range?.max ?? value)
 }
 
-function describeRange({ min = 0, max, endless = false }: Range = {}): string {
-  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${max}`}${endless ? ' (Infinity is allowed)' : ''}`
+function describeRange({ min = 0, max, maxText, endless = false }: Range = {}): string {
+  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${endless ? ' (Infinity is allowed)' : ''}`
 }

@@ -67,8 +67,17 @@ export class Alarms {
     if (alarm !== undefined && alarm.place >= 0) this.#remove(alarm)
   }
 
-  sleepUntil(atMs: number, keepAlive = true): Promise<void> {
-    return new Promise((resolve) => this.set(atMs, resolve, keepAlive))
+  /** Sets an alarm in the form of a clock's timer, so that `sleep` works with alarms. */
+  setTimer(delayMs: number, fire: () => void): Timer {
+    let alarm = this.set(this.#timeline.now() + delayMs, fire)
+    return {
+      cancel: () => this.cancel(alarm),
+      keepAlive: (keepAlive) => {
+        if (alarm.place < 0) return
+        this.cancel(alarm)
+        alarm = this.set(alarm.atMs, fire, keepAlive)
+      },
+    }
   }
 
   /** Checks the clocks at least every `everyMs`, until the matching call of `stopClockChecks`. */

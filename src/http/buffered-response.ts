@@ -1,6 +1,6 @@
 // Buffers a Node response until it is recorded or exceeds the size limit. To handlers it behaves like a response that
 // is being sent: after `end`, nothing can change it.
-import type { ExpressResponse } from './express.js'
+import type { ExpressResponse } from './express-types.js'
 import { headerPairs } from './node-request.js'
 import { concat } from './problem.js'
 import type { Captured } from './stored-response.js'
@@ -116,7 +116,7 @@ export class BufferedResponse {
     this.#begin()
     this.#keep(chunk, rest[0])
     callbackIn(rest)?.()
-    if (this.#length > this.#bytesMax) this.#passOn()
+    if (this.#length > this.#bytesMax) this.#startStreaming()
     return true
   }
 
@@ -166,7 +166,7 @@ export class BufferedResponse {
   }
 
   /** Stops buffering a response that exceeds the limit, and streams it to the client. */
-  #passOn(): void {
+  #startStreaming(): void {
     this.#overflow = true
     this.restore()
     for (const chunk of this.#chunks) (this.#real.write as (chunk: Uint8Array) => boolean).call(this.#res, chunk)

@@ -1,6 +1,6 @@
 // Detects that an Express handler has thrown. Express passes an error only to later error handlers, so a middleware
 // would take their 500 for the handler's own response. We append an error handler to the route, which passes it on.
-import type { ExpressRequest } from './express.js'
+import type { ExpressRequest } from './express-types.js'
 import { hasStatus } from './node-request.js'
 
 /** An Express route. It also has a function for each HTTP method, and `all`, which append a handler. */
@@ -29,11 +29,11 @@ function watch(route: Route, requested: string): void {
   if (method === undefined || watched.has(method)) return
   watchedMethods.set(route, watched.add(method))
   const append = route[method]
-  if (typeof append === 'function') append.call(route, noteError)
+  if (typeof append === 'function') append.call(route, notifyListener)
 }
 
 /** Express recognizes an error handler by its four parameters. */
-function noteError(error: unknown, req: object, _res: unknown, next: (error: unknown) => void): void {
+function notifyListener(error: unknown, req: object, _res: unknown, next: (error: unknown) => void): void {
   if (!hasStatus(error)) listeners.get(req)?.()
   next(error)
 }

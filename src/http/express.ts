@@ -3,40 +3,14 @@
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
-import type { RunInfo } from '../idempotency/run.js'
+import type { RunInfo } from '../idempotency/options.js'
 import { BufferedResponse } from './buffered-response.js'
 import { onRouteError } from './express-errors.js'
+import type { ExpressRequest, ExpressResponse } from './express-types.js'
 import { Gate, type GateResult, type IdempotentOptions, type Incoming, NoResponse } from './gate.js'
-import { marked } from './idempotent.js'
-import { bounded, grouped, hasBody, isUnread, nodeIncoming, peek } from './node-request.js'
+import { withReplayHeader } from './idempotent.js'
+import { groupHeaders, hasBody, isUnread, limitSize, nodeIncoming, peek } from './node-request.js'
 import { filesIn, type UploadedFile } from './payload.js'
-
-/** The members of an Express request that the middleware uses. */
-export interface ExpressRequest {
-  readonly method: string
-  readonly originalUrl: string
-  readonly headers: Readonly<Record<string, string | string[] | undefined>>
-  /** The result of an earlier body parser. */
-  // biome-ignore lint/suspicious/noExplicitAny: later handlers of a route inherit this type, which is `any` in Express
-  body?: any
-  readonly readableEnded?: boolean
-}
-
-/** The members of an Express response that the middleware uses. */
-export interface ExpressResponse {
-  statusCode: number
-  readonly headersSent: boolean
-  write(...args: never[]): boolean
-  end(...args: never[]): unknown
-  writeHead(...args: never[]): unknown
-  flushHeaders(): void
-  setHeader(name: string, value: string | number | readonly string[]): unknown
-  getHeaders(): Readonly<Record<string, string | number | string[] | undefined>>
-  removeHeader(name: string): void
-  once(event: 'close', listener: () => void): unknown
-  // biome-ignore lint/suspicious/noExplicitAny: as in Express, for the same reason
-  locals: Record<string, any>
-}
 
 /**
  * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The payload is the body and the files
@@ -86,9 +60,9 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
     if (result.is === 'pass') return next()
     if (buffer !== undefined && !buffer.isReplaced(result.response)) return buffer.release()
     buffer?.drop()
-    const { status, headers, body } = marked(result.response, result.replayed)
+    const { status, headers, body } = withReplayHeader(result.response, result.replayed)
     res.statusCode = status
-    for (const [name, values] of grouped(headers)) res.setHeader(name, values)
+    for (const [name, values] of groupHeaders(headers)) res.setHeader(name, values)
     ;(res.end as (body: Uint8Array) => void)(body)
   }
 }
@@ -107,5 +81,5 @@ async function bodyOf(req: ExpressRequest, bytesMax: number): Promise<unknown> {
     const expected = 'must contain the body that was read: put this middleware before the one that reads it'
     throw new InvalidArgumentError('req.body', body, expected)
   }
-  return bounded(body, bytesMax)
+  return limitSize(body, bytesMax)
 }

@@ -2,12 +2,12 @@
 // are structural: Fastify is not imported.
 
 import type { Records } from '../idempotency/contract.js'
-import type { RunInfo } from '../idempotency/run.js'
+import type { RunInfo } from '../idempotency/options.js'
 
 import { Gate, type GateResult, type IdempotentOptions, type Incoming } from './gate.js'
-import { marked } from './idempotent.js'
-import { bounded, grouped, hasStatus, headerPairs, isUnread, nodeIncoming, peek } from './node-request.js'
-import { joined, readBounded } from './problem.js'
+import { withReplayHeader } from './idempotent.js'
+import { groupHeaders, hasStatus, headerPairs, isUnread, limitSize, nodeIncoming, peek } from './node-request.js'
+import { prependBytes, readBounded } from './problem.js'
 import type { Captured } from './stored-response.js'
 
 /** The members of a Fastify request that the hooks use. */
@@ -101,7 +101,7 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
       })
       const first = await Promise.race([result, begun])
       if (first === 'begun' || first.is === 'pass') return undefined
-      return send(reply, marked(first.response, first.replayed))
+      return send(reply, withReplayHeader(first.response, first.replayed))
     },
 
     async onSend(request, reply, payload) {
@@ -163,7 +163,7 @@ async function bodyOf(request: FastifyRequest, bytesMax: number): Promise<unknow
   const { raw = {} } = request as { raw?: object }
   // A parser may leave the body to the handler, as @fastify/multipart does.
   if ((body === undefined || body === null || body === raw) && isUnread(raw)) return await peek(raw, bytesMax)
-  return bounded(body, bytesMax)
+  return limitSize(body, bytesMax)
 }
 
 function clearHeaders(reply: FastifyReply): void {
@@ -172,7 +172,7 @@ function clearHeaders(reply: FastifyReply): void {
 }
 
 function setHeaders(reply: FastifyReply, headers: Captured['headers']): void {
-  for (const [name, values] of grouped(headers)) reply.header(name, values)
+  for (const [name, values] of groupHeaders(headers)) reply.header(name, values)
 }
 
 function send(reply: FastifyReply, { status, headers, body }: Captured): unknown {
@@ -205,7 +205,7 @@ async function captureOf(
   if (payload instanceof Uint8Array) return { response: { ...head, body: payload }, sent: payload }
   const { bytes, rest } = await readBounded(streamOf(payload), bytesMax)
   if (rest === undefined) return { response: { ...head, body: bytes }, sent: nodeBytes(bytes) }
-  return { response: { ...head, body: bytes, overflow: true }, sent: joined(bytes, rest) }
+  return { response: { ...head, body: bytes, overflow: true }, sent: prependBytes(bytes, rest) }
 }
 
 /** Fastify copies the status and the headers of a Response only after the hooks, which is too late for the record. */

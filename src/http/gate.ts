@@ -1,7 +1,7 @@
 // The handling of `Idempotency-Key` that all frameworks share: runs the handler through `once`, with the key and the
 // fingerprint of the request, and turns the errors of `once` into problem documents.
 
-import { checkFunction } from '../core/checks.js'
+import { checkFunction, checkInteger } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
@@ -10,8 +10,8 @@ import type { Records } from '../idempotency/contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from '../idempotency/errors.js'
 import { keyOf } from '../idempotency/fingerprint.js'
 import { onceResult } from '../idempotency/once.js'
-import { checkRecords, type FailureDecision, type OnceOptions, settleOnce } from '../idempotency/options.js'
-import type { RunInfo } from '../idempotency/run.js'
+import type { RunInfo } from '../idempotency/options.js'
+import { checkRecords, type FailureDecision, type OnceOptions, onceSettingsOf } from '../idempotency/options.js'
 import { sha256 } from '../idempotency/sha256.js'
 import { checkHeaderName } from './fenced-fetch.js'
 import { parseKey } from './key-header.js'
@@ -111,7 +111,7 @@ const MIB = 2 ** 20
 const RETRY_AFTER_SECONDS_MAX = 5
 
 /** Thrown through `once` to send a response without recording it. */
-class NotKept extends Error {
+class UnrecordedResponse extends Error {
   readonly response: Captured
   readonly decision: ResponseDecision
 
@@ -153,24 +153,19 @@ export class Gate<Request> {
     for (const name of ['decide', 'keepHeader', 'onError'] as const) {
       if (options[name] !== undefined) checkFunction(name, options[name])
     }
-    for (const name of ['bodyBytesMax', 'responseBytesMax'] as const) {
-      const bytes = options[name] ?? MIB
-      if (!Number.isSafeInteger(bytes) || bytes < 0) {
-        throw new InvalidArgumentError(name, bytes, 'must be a whole number of bytes, 0 or more')
-      }
-    }
+    checkInteger('bodyBytesMax', options.bodyBytesMax ?? MIB)
+    this.responseBytesMax = checkInteger('responseBytesMax', options.responseBytesMax ?? MIB)
     const { header = 'Idempotency-Key', methods = ['POST', 'PATCH'] } = options
     checkHeaderName(header)
     if (!Array.isArray(methods) || !methods.every((method) => /^[A-Z][A-Z-]*$/.test(method))) {
       throw new InvalidArgumentError('methods', methods, "must be a list of methods, such as ['POST', 'PATCH']")
     }
-    this.responseBytesMax = options.responseBytesMax ?? MIB
     this.#records = records
     this.#options = options
     this.#header = header
     this.#methods = new Set(methods)
     this.#clock = options.clock ?? systemClock
-    settleOnce(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
+    onceSettingsOf(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
   }
 
   /** `work` runs the handler and returns its response. It is not called for a repeat. */
@@ -230,7 +225,7 @@ export class Gate<Request> {
       onUnknown,
       clock: this.#clock,
       onFailure: (error) => {
-        if (error instanceof NotKept) return error.decision
+        if (error instanceof UnrecordedResponse) return error.decision
         if (!(error instanceof HandlerFailed)) return 'unknown'
         const status = error.error instanceof NoResponse ? 504 : 500
         return this.#options.decide?.({ status }) === 'forget' ? 'forget' : 'unknown'
@@ -246,7 +241,7 @@ export class Gate<Request> {
       throw new HandlerFailed(error)
     }
     const decision = this.#decide(response)
-    if (decision !== 'record') throw new NotKept(response, decision)
+    if (decision !== 'record') throw new UnrecordedResponse(response, decision)
     return response
   }
 
@@ -280,7 +275,7 @@ export class Gate<Request> {
   /** Turns an error of `once` into a response. The handler's own errors are rethrown. */
   #respondTo(error: unknown): GateResult {
     if (error instanceof HandlerFailed) throw error.error
-    if (error instanceof NotKept) return { is: 'answer', response: error.response, replayed: false }
+    if (error instanceof UnrecordedResponse) return { is: 'answer', response: error.response, replayed: false }
     if (error instanceof NotRecordedError && error.outcome.is === 'returned') {
       this.#report(error)
       return { is: 'answer', response: error.outcome.value as Captured, replayed: false }

@@ -1,7 +1,7 @@
 // The `Idempotency-Key` middleware for Hono 4. The types are structural: Hono is not imported.
 import type { Records } from '../idempotency/contract.js'
 import { Gate, type IdempotentOptions, TOO_LARGE } from './gate.js'
-import { buffered, capture, incomingOf, marked } from './idempotent.js'
+import { bufferBody, capture, incomingOf, withReplayHeader } from './idempotent.js'
 import { responseOf } from './problem.js'
 
 /** The members of a Hono context that the middleware uses. */
@@ -39,7 +39,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
           const bytes = new Uint8Array(await arrayBuffer.call(c.req))
           return bytes.length > bytesMax ? TOO_LARGE : bytes
         }
-        const { bytes, request } = await buffered(c.req.raw, bytesMax)
+        const { bytes, request } = await bufferBody(c.req.raw, bytesMax)
         c.req.raw = request
         return bytes
       },
@@ -57,7 +57,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       await next()
       return undefined
     }
-    const response = responseOf(marked(result.response, result.replayed))
+    const response = responseOf(withReplayHeader(result.response, result.replayed))
     // Hono merges the headers of the previous `c.res` into a new one. That keeps the headers of earlier middlewares,
     // such as CORS. If the handler ran, the response has them already.
     c.res = (ran ? undefined : c.res) as never

@@ -2,7 +2,7 @@
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
-import type { RunInfo } from '../idempotency/run.js'
+import type { RunInfo } from '../idempotency/options.js'
 import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.js'
 import { type Answer, readBounded, responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
@@ -46,7 +46,7 @@ export function idempotent(
       request,
       () => options.scope(request),
       async (bytesMax) => {
-        const { bytes, request: copy } = await buffered(request, bytesMax)
+        const { bytes, request: copy } = await bufferBody(request, bytesMax)
         again = copy
         return bytes
       },
@@ -54,12 +54,12 @@ export function idempotent(
     const result = await gate.handle(incoming, async (run) => capture(await handler(again, run), gate.responseBytesMax))
     return result.is === 'pass'
       ? await handler(request, undefined)
-      : responseOf(marked(result.response, result.replayed))
+      : responseOf(withReplayHeader(result.response, result.replayed))
   }
 }
 
 /** Reads the body, and returns a copy of the request from which the handler can read it again. */
-export async function buffered(
+export async function bufferBody(
   request: Request,
   bytesMax: number,
 ): Promise<{ bytes: Uint8Array | typeof TOO_LARGE; request: Request }> {
@@ -103,5 +103,5 @@ export async function capture(response: Response, bytesMax: number): Promise<Cap
 }
 
 /** Adds the replay header to a replayed response. */
-export const marked = <A extends Answer>(answer: A, replayed: boolean): A =>
+export const withReplayHeader = <A extends Answer>(answer: A, replayed: boolean): A =>
   replayed ? { ...answer, headers: [...answer.headers, [REPLAYED_HEADER, 'true'] as const] } : answer

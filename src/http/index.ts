@@ -1,5 +1,6 @@
 // `holdfast/http`: grants in requests, guards before handlers, and the `Idempotency-Key` header.
-export { type ExpressRequest, type ExpressResponse, expressIdempotent } from './express.js'
+export { expressIdempotent } from './express.js'
+export type { ExpressRequest, ExpressResponse } from './express-types.js'
 export {
   type FastifyIdempotentHooks,
   type FastifyReply,

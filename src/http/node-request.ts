@@ -46,7 +46,7 @@ export const headerPairs = (
   )
 
 /** Groups the values of a repeated header in a list, as `setHeader` expects. */
-export function grouped(headers: readonly (readonly [string, string])[]): Map<string, string | string[]> {
+export function groupHeaders(headers: readonly (readonly [string, string])[]): Map<string, string | string[]> {
   const byName = new Map<string, string | string[]>()
   for (const [name, value] of headers) {
     const known = byName.get(name)
@@ -56,7 +56,7 @@ export function grouped(headers: readonly (readonly [string, string])[]): Map<st
 }
 
 /** Applies the size limit to a body that a parser has left as text or bytes. */
-export const bounded = (body: unknown, bytesMax: number): unknown =>
+export const limitSize = (body: unknown, bytesMax: number): unknown =>
   (typeof body === 'string' || body instanceof Uint8Array) && body.length > bytesMax ? TOO_LARGE : body
 
 function headerOf({ headers }: { readonly headers: Headers }, name: string): string | undefined {

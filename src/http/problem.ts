@@ -34,13 +34,13 @@ export function problemAnswer({ status, code, title, detail, retryAfterSeconds }
 export function responseOf(answer: Answer & { readonly rest?: ReadableStream<Uint8Array> | undefined }): Response {
   const { status, headers, body, rest } = answer
   const bytes = body.length === 0 ? null : (body as Uint8Array<ArrayBuffer>) // 204 and 304 refuse even an empty body
-  const content = rest === undefined ? bytes : joined(body, rest)
+  const content = rest === undefined ? bytes : prependBytes(body, rest)
   // The headers go to the constructor. Without them, the Response class of @hono/node-server adds a content type.
   return new Response(content, { status, headers: headers.map(([name, value]): [string, string] => [name, value]) })
 }
 
 /** Returns a stream of the bytes already read, followed by the unread rest. */
-export function joined(start: Uint8Array, rest: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
+export function prependBytes(start: Uint8Array, rest: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
   const reader = rest.getReader()
   let begun = false
   return new ReadableStream({

@@ -1,7 +1,7 @@
 // Serializes results. The default codec accepts only plain data, because a Date replayed as a string, or a Map as {},
 // would make a repeat differ from the first result.
 import { type Failure, RecordedFailureError } from './errors.js'
-import { write } from './plain-data.js'
+import { toPlainJson } from './plain-data.js'
 
 /** Turns values into text and back. Throws for a value that it cannot represent. */
 export interface Codec<T> {
@@ -20,7 +20,7 @@ export interface Codec<T> {
  * ```
  */
 export const plainCodec: Codec<unknown> = {
-  encode: (value) => (value === undefined ? '' : write(value, { what: 'result', canonical: false })),
+  encode: (value) => (value === undefined ? '' : toPlainJson(value, { what: 'result', canonical: false })),
   decode: (text) => (text === '' ? undefined : JSON.parse(text)),
 }
 

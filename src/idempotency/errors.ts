@@ -1,4 +1,5 @@
 // The errors of `once`. Their codes are declared in core/errors.ts.
+import { messageOf } from '../core/causes.js'
 import { HoldfastError, type Outcome, registerError } from '../core/errors.js'
 
 /**
@@ -86,7 +87,7 @@ export class NotRecordedError extends HoldfastError {
   readonly outcome: Outcome
 
   constructor(key: string, outcome: Outcome, cause: unknown) {
-    const why = cause instanceof Error ? cause.message : String(cause)
+    const why = messageOf(cause)
     super('NOT_RECORDED', `the work of "${key}" was done, but its outcome could not be recorded: ${why}`, { cause })
     this.key = key
     this.outcome = outcome

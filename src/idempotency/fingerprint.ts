@@ -2,7 +2,7 @@
 // compose its Unicode differently, so the fingerprint hashes a canonical form.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
-import { write } from './plain-data.js'
+import { toPlainJson } from './plain-data.js'
 import { sha256 } from './sha256.js'
 
 /** The version of the canonical form. It must change with the form, so that old fingerprints can be recognized. */
@@ -22,7 +22,7 @@ const VERSION = 'h1'
  * ```
  */
 export function fingerprintOf(value: unknown): string {
-  return `${VERSION}-${sha256(write(value, { what: 'value', canonical: true }))}`
+  return `${VERSION}-${sha256(toPlainJson(value, { what: 'value', canonical: true }))}`
 }
 
 /**

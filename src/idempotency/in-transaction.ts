@@ -7,8 +7,8 @@ import { systemRandom } from '../core/random.js'
 import { failureCodec } from './codec.js'
 import type { BeginRequest, Begun, StoredEnd, SyncTransactionRecords, TransactionRecords } from './contract.js'
 import { InProgressError, KeyReusedError, UnknownOutcomeError } from './errors.js'
-import { type RecordOptions, type RecordSettings, settleRecord } from './options.js'
-import type { RunInfo } from './run.js'
+import type { RunInfo } from './options.js'
+import { type RecordOptions, type RecordSettings, recordSettingsOf } from './options.js'
 import { decodeEnd, encodeResult } from './stored.js'
 
 /** The argument of the work in a transaction. */
@@ -67,7 +67,7 @@ function inSync<Transaction, T>(
   options: RecordOptions<T>,
   work: (run: TransactionRun) => T,
 ): T {
-  const settings = settleRecord(options)
+  const settings = recordSettingsOf(options)
   checkFunction('work', work)
   const request = requestOf(settings)
   const begun = inSyncTransaction.begin(tx, request)
@@ -93,7 +93,7 @@ async function inAsync<Transaction, T>(
 ): Promise<T> {
   const inTransaction = (records as Partial<TransactionRecords<Transaction>> | null)?.inTransaction
   checkMethods('records', inTransaction, ['begin', 'finish'], 'must be records that support transactions')
-  const settings = settleRecord(options)
+  const settings = recordSettingsOf(options)
   checkFunction('work', work)
   const request = requestOf(settings)
   const begun = await records.inTransaction.begin(tx, request)

@@ -23,5 +23,4 @@ export {
 export { fingerprintOf, fingerprintOfJson, keyOf } from './fingerprint.js'
 export { onceInTransaction, type TransactionRun } from './in-transaction.js'
 export { type OnceResult, once, onceResult } from './once.js'
-export type { FailureDecision, FailureInfo, OnceOptions, RecordOptions, UnknownDecision } from './options.js'
-export type { RunInfo } from './run.js'
+export type { FailureDecision, FailureInfo, OnceOptions, RecordOptions, RunInfo, UnknownDecision } from './options.js'

@@ -1,15 +1,24 @@
 // `once` runs the work of a key once and replays its outcome. One store call claims the key and another records the
 // outcome; in between, the claim is renewed like a lease. A run that ends without a record is reported as unknown.
 
+import { backoffMs } from '../core/backoff.js'
 import { checkFunction } from '../core/checks.js'
 import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
+import { sleep } from '../core/sleep.js'
 import type { CallOptions } from '../core/store-call.js'
 import type { BeginRequest, Begun, End, Records, RunId, StoredEnd } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
-import { checkRecords, type OnceOptions, type OnceSettings, settleOnce, type UnknownDecision } from './options.js'
-import { limitsOf, type RunInfo, RunLease, type Time, timeOf } from './run.js'
+import {
+  checkRecords,
+  type OnceOptions,
+  type OnceSettings,
+  onceSettingsOf,
+  type RunInfo,
+  type UnknownDecision,
+} from './options.js'
+import { limitsOf, RunLease, type Time, timeOf } from './run.js'
 import { decodeEnd, encodeResult } from './stored.js'
-import { notify, pause } from './waiting.js'
+import { waitForRun, wakeWaiters } from './waiting.js'
 
 /** The result of `onceResult`. */
 export interface OnceResult<T> {
@@ -23,11 +32,10 @@ export interface OnceResult<T> {
 
 /** The least number of tries to record an outcome. */
 const FINISH_TRIES_MIN = 3
-const FINISH_RETRY_MS = 50
+const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
 
 const WITHDRAW_FOR_MS_MIN = 60_000
-const WITHDRAW_RETRY_MS = 100
-const WITHDRAW_RETRY_MS_MAX = 5_000
+const WITHDRAW_BACKOFF = { minMs: 100, maxMs: 5_000 }
 
 /**
  * Runs `work` once for the key and returns the same result to every repeat within `retentionMs`, including concurrent
@@ -74,7 +82,7 @@ export async function onceResult<T>(
   work: (run: RunInfo) => T | Promise<T>,
 ): Promise<OnceResult<T>> {
   checkRecords(records)
-  const settings = settleOnce(options)
+  const settings = onceSettingsOf(options)
   checkFunction('work', work)
   const { key, fingerprint, holder, ttlMs, retentionMs, signal, waitMs, onUnknown, random } = settings
   const time = timeOf(settings.clock)
@@ -91,7 +99,7 @@ export async function onceResult<T>(
   for (let asked = 1; ; asked++) {
     signal?.throwIfAborted()
     const { begun, sentAtMs } = await begin(records, settings, request, time)
-    if (begun.is === 'run') return await new OneRun(records, settings, request, begun, sentAtMs).through(work)
+    if (begun.is === 'run') return await new OneRun(records, settings, request, begun, sentAtMs).execute(work)
     if (begun.is === 'done') {
       const { end, token, attempt } = begun
       return { value: decodeEnd(end, settings), replayed: true, attempt, token }
@@ -101,7 +109,7 @@ export async function onceResult<T>(
     if (begun.is === 'ended') throw new StoreError(`the claim on "${key}" was withdrawn`, { outcome: 'none' })
     const waitedMs = time.timeline.now() - startMs
     if (waitedMs >= waitMs) throw new InProgressError(key, begun, waitMs === 0 ? 0 : waitedMs)
-    await pause(records, settings, Math.min(begun.remainingMs, waitMs - waitedMs), asked)
+    await waitForRun(records, settings, Math.min(begun.remainingMs, waitMs - waitedMs), asked)
   }
 }
 
@@ -151,14 +159,15 @@ async function withdraw(records: Records, callTimeoutMs: number, request: BeginR
   const { ends } = limitsOf(records, time)
   const send = (call: CallOptions) => records.withdraw(request, call)
   const untilMs = timeline.now() + Math.max(WITHDRAW_FOR_MS_MIN, 2 * request.ttlMs)
-  for (let pauseMs = WITHDRAW_RETRY_MS; ; pauseMs = Math.min(2 * pauseMs, WITHDRAW_RETRY_MS_MAX)) {
+  for (let attempt = 1; ; attempt++) {
+    const pauseMs = backoffMs(attempt, WITHDRAW_BACKOFF)
     try {
       await caller.run('a withdrawal', callTimeoutMs, send, { keepAlive: false, limit: ends })
       return
     } catch {
       if (timeline.now() + pauseMs >= untilMs) return
     }
-    await new Promise<void>((resolve) => alarms.set(timeline.now() + pauseMs, resolve, false))
+    await sleep(alarms, pauseMs, { keepAlive: false })
   }
 }
 
@@ -181,17 +190,17 @@ class OneRun<T> {
     this.#lease = new RunLease(records, settings as OnceSettings<never>, run, sentAtMs)
   }
 
-  async through(work: (run: RunInfo) => T | Promise<T>): Promise<OnceResult<T>> {
+  async execute(work: (run: RunInfo) => T | Promise<T>): Promise<OnceResult<T>> {
     try {
-      const value = await this.#value(work)
+      const value = await this.#runWork(work)
       return { value, replayed: false, attempt: this.#begun.attempt, token: this.#begun.token }
     } finally {
       this.#lease.end()
-      notify(this.#records, this.#settings.key)
+      wakeWaiters(this.#records, this.#settings.key)
     }
   }
 
-  async #value(work: (run: RunInfo) => T | Promise<T>): Promise<T> {
+  async #runWork(work: (run: RunInfo) => T | Promise<T>): Promise<T> {
     const { key, onUnknown } = this.#settings
     const { token, attempt, afterUnknown } = this.#begun
     if (this.#settings.signal?.aborted) {
@@ -214,15 +223,15 @@ class OneRun<T> {
         await this.#leaveUnknown()
         throw new UnknownOutcomeError(key, { holder: '', attempt: attempt - 1, token, forMs: 0 })
       }
-      if (decision !== 'run') return await this.#returned(decision.value)
+      if (decision !== 'run') return await this.#recordResult(decision.value)
     }
     let value: T
     try {
       value = await work(run)
     } catch (error) {
-      return await this.#threw(error)
+      return await this.#recordFailure(error)
     }
-    return await this.#returned(value)
+    return await this.#recordResult(value)
   }
 
   async #decide(ask: () => UnknownDecision<T> | Promise<UnknownDecision<T>>): Promise<UnknownDecision<T>> {
@@ -234,7 +243,7 @@ class OneRun<T> {
     }
   }
 
-  async #returned(value: T): Promise<T> {
+  async #recordResult(value: T): Promise<T> {
     const outcome: Outcome = { is: 'returned', value }
     let end: StoredEnd
     try {
@@ -248,7 +257,7 @@ class OneRun<T> {
   }
 
   /** Records the failure as `onFailure` decides, and rethrows the error of the work. */
-  async #threw(error: unknown): Promise<never> {
+  async #recordFailure(error: unknown): Promise<never> {
     const { onFailure, failureCodec } = this.#settings
     let end: End
     try {
@@ -293,14 +302,15 @@ class OneRun<T> {
     const { caller, timeline } = time
     const { ends } = limitsOf(this.#records, time)
     const giveUpMs = 'text' in end ? timeline.now() + ttlMs : 0
-    for (let tries = 1, retryMs = FINISH_RETRY_MS; ; tries++, retryMs *= 2) {
+    for (let tries = 1; ; tries++) {
       try {
         const send = (call: CallOptions) => this.#records.finish(this.#id, end, retentionMs, call)
         return await caller.run('a record', callTimeoutMs, send, { limit: ends })
       } catch (error) {
         if (!(error instanceof HoldfastError)) throw error
+        const retryMs = backoffMs(tries, FINISH_BACKOFF)
         if (tries >= FINISH_TRIES_MIN && timeline.now() + retryMs >= giveUpMs) throw error
-        await new Promise<void>((resolve) => clock.setTimer(retryMs, resolve))
+        await sleep(clock, retryMs)
       }
     }
   }

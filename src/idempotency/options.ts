@@ -1,7 +1,7 @@
 // The options of `once`, their defaults and their checks, which run before any command is sent.
 
 import { holderLabel } from '../client/options.js'
-import { checkDuration, checkFunction, checkMethods } from '../core/checks.js'
+import { checkDuration, checkFunction, checkInteger, checkMethods } from '../core/checks.js'
 import { type Clock, systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
@@ -9,7 +9,19 @@ import { checkOptions } from '../core/options.js'
 import { type Random, systemRandom } from '../core/random.js'
 import { type Codec, failureCodec, plainCodec } from './codec.js'
 import { FINGERPRINT_LENGTH_MAX, type Records } from './contract.js'
-import type { RunInfo } from './run.js'
+
+/** The argument of the work. */
+export interface RunInfo {
+  readonly key: string
+  /** Bigger than that of every run of this key before it. */
+  readonly token: number
+  /** 1 for the first run. */
+  readonly attempt: number
+  /** Whether a run before this one may have had its effect. */
+  readonly afterUnknown: boolean
+  /** Aborts when the run was taken over or cannot be renewed any more, and when the caller's own signal does. */
+  readonly signal: AbortSignal
+}
 
 /** How to treat a failed run: replay its error, allow another run, or mark its outcome as unknown. */
 export type FailureDecision = 'record' | 'forget' | 'unknown'
@@ -131,15 +143,13 @@ function thisProcess(): string {
   return label
 }
 
-export function settleRecord<T>(options: RecordOptions<T>): RecordSettings<T> {
+export function recordSettingsOf<T>(options: RecordOptions<T>): RecordSettings<T> {
   checkOptions(options, ONCE_OPTIONS)
   const { key, fingerprint, retentionMs = DAY_MS, codec, resultBytesMax = RESULT_BYTES_MAX, holder } = options
   checkKey('key', key)
   checkFingerprint(fingerprint)
   if (codec !== undefined) checkMethods('codec', codec, ['encode', 'decode'], 'must have encode and decode')
-  if (!Number.isSafeInteger(resultBytesMax) || resultBytesMax < 1) {
-    throw new InvalidArgumentError('resultBytesMax', resultBytesMax, 'must be a whole number of bytes, 1 or more')
-  }
+  checkInteger('resultBytesMax', resultBytesMax, { min: 1 })
   if (holder !== undefined) checkHolder(holder)
   return {
     key,
@@ -151,8 +161,8 @@ export function settleRecord<T>(options: RecordOptions<T>): RecordSettings<T> {
   }
 }
 
-export function settleOnce<T>(options: OnceOptions<T>): OnceSettings<T> {
-  const { key, fingerprint, retentionMs, codec, resultBytesMax, holder } = settleRecord(options)
+export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
+  const { key, fingerprint, retentionMs, codec, resultBytesMax, holder } = recordSettingsOf(options)
   const {
     signal,
     onUnknown = 'stop',
@@ -223,7 +233,5 @@ function checkFingerprint(fingerprint: unknown): void {
 
 /** A fraction is rounded up. */
 function wholeMs(option: string, value: unknown, min: number): number {
-  const ms = Math.ceil(checkDuration(option, value))
-  if (ms >= min && ms <= MS_MAX) return ms
-  throw new InvalidArgumentError(option, value, `must be from ${min} to ${MS_MAX} ms (ten years)`)
+  return checkDuration(option, Math.ceil(checkDuration(option, value)), { min, max: MS_MAX, maxText: 'ten years' })
 }

@@ -17,7 +17,7 @@ const DEPTH_MAX = 200
 const LONE_SURROGATE = /[\uD800-\uDBFF](?![\uDC00-\uDFFF])|(?<![\uD800-\uDBFF])[\uDC00-\uDFFF]/
 
 /** Writes the value as JSON. Throws InvalidArgumentError, naming the path, for anything but plain data. */
-export function write(value: unknown, form: Form, path = form.what, above: readonly object[] = []): string {
+export function toPlainJson(value: unknown, form: Form, path = form.what, above: readonly object[] = []): string {
   if (value === null || typeof value === 'boolean') return String(value)
   if (typeof value === 'string') return text(value, form, path)
   if (typeof value === 'number') return number(value, form, path)
@@ -27,13 +27,13 @@ export function write(value: unknown, form: Form, path = form.what, above: reado
   const inside = [...above, value]
   if (Array.isArray(value)) {
     if (Object.keys(value).length !== value.length) throw refused(path, value, 'is a list with holes, or with names')
-    return `[${value.map((item, i) => write(item, form, `${path}[${i}]`, inside)).join()}]`
+    return `[${value.map((item, i) => toPlainJson(item, form, `${path}[${i}]`, inside)).join()}]`
   }
   checkPlain(value, path)
   const entries = Object.entries(value).filter(([, member]) => !(form.canonical && member === undefined))
   const members = entries.map(([name, member]) => {
     const at = `${path}.${name}`
-    return [text(name, form, at), write(member, form, at, inside)] as const
+    return [text(name, form, at), toPlainJson(member, form, at, inside)] as const
   })
   return `{${(form.canonical ? sorted(members, value, path) : members).map(([name, member]) => `${name}:${member}`).join()}}`
 }

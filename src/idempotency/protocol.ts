@@ -54,23 +54,24 @@ export function begin(
     },
     answer: { is: 'run', token, attempt, afterUnknown },
   })
-  const stays = (answer: Begun): RecordStep<Begun> => ({ record: before, answer })
+  const unchanged = (answer: Begun): RecordStep<Begun> => ({ record: before, answer })
 
   if (before === undefined || nowMs >= before.keepMs) return run(1, nextToken(before?.token ?? 0), false)
   const { state, token, attempt, holder } = before
   if (state === 'free') {
-    return before.claim === asked.claim ? stays({ is: 'ended' }) : run(attempt + 1, nextToken(token), false)
+    return before.claim === asked.claim ? unchanged({ is: 'ended' }) : run(attempt + 1, nextToken(token), false)
   }
-  const over = state === 'running' && nowMs >= before.runEndsMs
-  if (before.fingerprint !== asked.fingerprint) return stays({ is: 'reused', state: over ? 'unknown' : state })
-  if (before.end !== null) return stays({ is: 'done', end: before.end, token, attempt })
-  if (over) {
+  const hasExpired = state === 'running' && nowMs >= before.runEndsMs
+  if (before.fingerprint !== asked.fingerprint)
+    return unchanged({ is: 'reused', state: hasExpired ? 'unknown' : state })
+  if (before.end !== null) return unchanged({ is: 'done', end: before.end, token, attempt })
+  if (hasExpired) {
     return takeOver
       ? run(attempt + 1, nextToken(token), true)
-      : stays({ is: 'unknown', holder, token, attempt, forMs: nowMs - before.runEndsMs })
+      : unchanged({ is: 'unknown', holder, token, attempt, forMs: nowMs - before.runEndsMs })
   }
   if (before.claim !== asked.claim)
-    return stays({ is: 'running', holder, token, remainingMs: before.runEndsMs - nowMs })
+    return unchanged({ is: 'running', holder, token, remainingMs: before.runEndsMs - nowMs })
   const runEndsMs = Math.max(before.runEndsMs, nowMs + ttlMs)
   return {
     record: { ...before, runEndsMs, keepMs: runEndsMs + retentionMs },
@@ -159,15 +160,15 @@ const NOTHING: RecordState = {
 export function view(key: string, record: RecordState | undefined, nowMs: number): RecordView | null {
   if (record === undefined || nowMs >= record.keepMs || record.attempt === 0) return null
   const { state, fingerprint, holder, token, attempt, runEndsMs, keepMs, end } = record
-  const over = state === 'running' && nowMs >= runEndsMs
+  const hasExpired = state === 'running' && nowMs >= runEndsMs
   return {
     key,
-    state: over ? 'unknown' : state,
+    state: hasExpired ? 'unknown' : state,
     fingerprint,
     holder,
     token,
     attempt,
-    remainingMs: (state === 'running' && !over ? runEndsMs : keepMs) - nowMs,
+    remainingMs: (state === 'running' && !hasExpired ? runEndsMs : keepMs) - nowMs,
     end,
   }
 }

@@ -1,6 +1,7 @@
 // Renews a run while its work goes on, and aborts its signal before another run could take over. As for a lease, the
 // deadline counts from when the last confirmed request was sent (G5).
 
+import { backoffMs } from '../core/backoff.js'
 import type { Clock } from '../core/clock.js'
 import { LeaseLostError } from '../core/errors.js'
 import { RequestLimit } from '../core/request-limit.js'
@@ -9,19 +10,6 @@ import { Timeline } from '../core/timeline.js'
 import { type Alarm, Alarms } from '../core/timers.js'
 import type { Records } from './contract.js'
 import type { OnceSettings } from './options.js'
-
-/** The argument of the work. */
-export interface RunInfo {
-  readonly key: string
-  /** Bigger than that of every run of this key before it. */
-  readonly token: number
-  /** 1 for the first run. */
-  readonly attempt: number
-  /** Whether a run before this one may have had its effect. */
-  readonly afterUnknown: boolean
-  /** Aborts when the run was taken over or cannot be renewed any more, and when the caller's own signal does. */
-  readonly signal: AbortSignal
-}
 
 /** The timers of one clock: all runs of a process share one timer. */
 export interface Time {
@@ -43,15 +31,15 @@ export function timeOf(clock: Clock): Time {
 }
 
 /** How many requests of each kind are under way at once, so that renewals do not wait behind claims. */
-export interface Limits {
+export interface RequestLimits {
   readonly claims: RequestLimit
   readonly renewals: RequestLimit
   readonly ends: RequestLimit
 }
 
-const limits = new WeakMap<Records, Limits>()
+const limits = new WeakMap<Records, RequestLimits>()
 
-export function limitsOf(records: Records, { timeline }: Time): Limits {
+export function limitsOf(records: Records, { timeline }: Time): RequestLimits {
   const known = limits.get(records)
   if (known !== undefined) return known
   const limit = () => new RequestLimit(timeline)
@@ -61,7 +49,7 @@ export function limitsOf(records: Records, { timeline }: Time): Limits {
 }
 
 /** The first delay before a failed renewal is retried. It doubles each time. */
-const RETRY_MS = 50
+const RETRY_MS_MIN = 50
 
 /** The renewals, the deadline and the signal of one run. */
 export class RunLease {
@@ -73,8 +61,8 @@ export class RunLease {
   #aborted: { readonly reason: unknown } | undefined
   readonly #renewal: Alarm
   readonly #deadline: Alarm
-  #retryMs = RETRY_MS
-  #over = false
+  #failures = 0
+  #isStopped = false
 
   constructor(
     records: Records,
@@ -89,7 +77,7 @@ export class RunLease {
     const { alarms } = this.#time
     const { ttlMs, marginMs, signal } = settings
     this.#renewal = alarms.set(sentAtMs + ttlMs / 2, () => void this.#renew(), false)
-    this.#deadline = alarms.set(sentAtMs + ttlMs - marginMs, () => this.#lost('deadline'), false)
+    this.#deadline = alarms.set(sentAtMs + ttlMs - marginMs, () => this.#lose('deadline'), false)
     alarms.startClockChecks(marginMs / 2)
     signal?.addEventListener('abort', this.#forward)
     if (signal?.aborted) this.#forward()
@@ -123,15 +111,15 @@ export class RunLease {
     this.#controller?.abort(reason)
   }
 
-  #lost(reason: 'deadline' | 'taken'): void {
+  #lose(reason: 'deadline' | 'taken'): void {
     const { key, token } = this.#run
     this.#stop()
     this.#abort(new LeaseLostError(key, token, reason))
   }
 
   #stop(): void {
-    if (this.#over) return
-    this.#over = true
+    if (this.#isStopped) return
+    this.#isStopped = true
     const { alarms } = this.#time
     alarms.cancel(this.#renewal)
     alarms.cancel(this.#deadline)
@@ -149,15 +137,15 @@ export class RunLease {
     try {
       const { renewals } = limitsOf(this.#records, this.#time)
       const answer = await caller.run('a renewal', callTimeoutMs, send, { keepAlive: false, limit: renewals })
-      if (this.#over) return
-      if (answer === 'lost') return this.#lost('taken')
-      this.#retryMs = RETRY_MS
+      if (this.#isStopped) return
+      if (answer === 'lost') return this.#lose('taken')
+      this.#failures = 0
       alarms.reset(this.#deadline, sentAtMs + ttlMs - marginMs)
       alarms.reset(this.#renewal, sentAtMs + ttlMs / 2)
     } catch {
-      if (this.#over) return
-      alarms.reset(this.#renewal, timeline.now() + this.#retryMs)
-      this.#retryMs = Math.min(2 * this.#retryMs, ttlMs / 8)
+      if (this.#isStopped) return
+      const maxMs = ++this.#failures === 1 ? RETRY_MS_MIN : ttlMs / 8
+      alarms.reset(this.#renewal, timeline.now() + backoffMs(this.#failures, { minMs: RETRY_MS_MIN, maxMs }))
     }
   }
 }

@@ -1,4 +1,5 @@
 // Encodes and decodes stored outcomes. A result that the codec refuses thus fails in the first run, not in a repeat.
+import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'
 import type { Codec } from './codec.js'
 import type { StoredEnd } from './contract.js'
@@ -27,8 +28,7 @@ export function decodeEnd<T>(end: StoredEnd, codecs: { codec: Codec<T>; failureC
     failure = codecs.failureCodec.decode(end.text)
   } catch (cause) {
     if (cause instanceof HoldfastError) throw cause
-    const said = cause instanceof Error ? cause.message : String(cause)
-    throw new StoreError(`the stored result cannot be read by the codec that was given: ${said}`, {
+    throw new StoreError(`the stored result cannot be read by the codec that was given: ${messageOf(cause)}`, {
       outcome: 'none',
       cause,
     })

@@ -1,23 +1,23 @@
 // Paces repeats that wait for another run. They poll with backoff, down to about twice a second. A run in this process
 // wakes them as soon as it ends.
+import { backoffMs } from '../core/backoff.js'
 import type { Records } from './contract.js'
 import type { OnceSettings } from './options.js'
 import { timeOf } from './run.js'
 
-const FIRST_MS = 15
-const LONGEST_MS = 500
+const POLL_BACKOFF = { minMs: 15, maxMs: 500 }
 
 const waiting = new WeakMap<Records, Map<string, Set<() => void>>>()
 
 /** Waits until it is time to ask again, `withinMs` at the latest. Rejects with the signal's reason. */
-export async function pause<T>(
+export async function waitForRun<T>(
   records: Records,
   { key, signal, clock, random }: OnceSettings<T>,
   withinMs: number,
   asked: number,
 ): Promise<void> {
   const { timeline, alarms } = timeOf(clock)
-  const backOffMs = Math.min(LONGEST_MS, FIRST_MS * 2 ** Math.min(asked - 1, 10)) * (0.75 + 0.5 * random.unit())
+  const pauseMs = backoffMs(asked, POLL_BACKOFF) * (0.75 + 0.5 * random.unit())
   signal?.throwIfAborted()
   await new Promise<void>((resolve, reject) => {
     const done = () => {
@@ -31,14 +31,14 @@ export async function pause<T>(
       reject(signal?.reason)
     }
     // The extra millisecond ensures that the other run has expired on the store's clock.
-    const alarm = alarms.set(timeline.now() + Math.min(withinMs + 1, backOffMs), done)
+    const alarm = alarms.set(timeline.now() + Math.min(withinMs + 1, pauseMs), done)
     add(records, key, done)
     signal?.addEventListener('abort', aborted)
   })
 }
 
 /** Wakes the repeats that wait for a run of this process. */
-export function notify(records: Records, key: string): void {
+export function wakeWaiters(records: Records, key: string): void {
   for (const wake of [...(waiting.get(records)?.get(key) ?? [])]) wake()
 }
 

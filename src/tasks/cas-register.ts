@@ -3,20 +3,22 @@
 // A write is an acquire that `replaces` the claim that was read, so the store refuses it if another process wrote in
 // between. That compare-and-set works only while the lease is held. This file therefore calls the store directly: the
 // client would withdraw its claim after a lost reply, and thereby free the lease.
-import { isPermanent, StoreError } from '../core/errors.js'
-import type { AcquireRequest, Json } from '../protocol/contract.js'
-import { sleep, type TaskHost } from './task.js'
 
-const NOTE_TTL_MS = 10 * 365 * 86_400_000
+import { isPermanent, StoreError } from '../core/errors.js'
+import { sleep } from '../core/sleep.js'
+import type { AcquireRequest, Json } from '../protocol/contract.js'
+import type { TaskHost } from './task.js'
+
+const REGISTER_TTL_MS = 10 * 365 * 86_400_000
 const RETRY_MS = 100
 
 /** A note as it was read or written. A note that does not exist has the value null and an empty claim. */
-export interface NoteVersion {
+export interface RegisterVersion {
   readonly value: Json
   readonly claim: string
 }
 
-export class Note {
+export class CasRegister {
   readonly #host: TaskHost
   readonly #key: string
   readonly #timeoutMs: number
@@ -29,7 +31,7 @@ export class Note {
   }
 
   /** A note whose lease an operator has freed still counts, for as long as the store keeps its record. */
-  async read(): Promise<NoteVersion> {
+  async read(): Promise<RegisterVersion> {
     const { caller, store } = this.#host.context
     const record = await caller.run('an inspection', this.#timeoutMs, (call) => store.inspect(this.#key, call))
     return { value: record?.meta ?? null, claim: record?.claim ?? '' }
@@ -39,13 +41,13 @@ export class Note {
    * Replaces `previous`. Returns undefined if another process has written since. A failed request is repeated with
    * the same claim, which is harmless, while `mayRetry` returns true.
    */
-  async write(value: Json, previous: NoteVersion, mayRetry: () => boolean): Promise<NoteVersion | undefined> {
+  async write(value: Json, previous: RegisterVersion, mayRetry: () => boolean): Promise<RegisterVersion | undefined> {
     const { context } = this.#host
     const request: AcquireRequest = {
       key: this.#key,
       claim: context.newClaim(),
       holder: context.holder,
-      ttlMs: NOTE_TTL_MS,
+      ttlMs: REGISTER_TTL_MS,
       meta: value,
       ...(previous.claim === '' ? {} : { replaces: previous.claim }),
     }
@@ -58,11 +60,11 @@ export class Note {
         if (answer.is === 'granted') return { value, claim: request.claim }
         // `new`: Kubernetes grants a key only a moment after it has created the record.
         if (answer.because !== 'new' || !mayRetry()) return undefined
-        await sleep(this.#host, answer.remainingMs)
+        await sleep(context.alarms, answer.remainingMs)
       } catch (error) {
         if (!(error instanceof StoreError) || isPermanent(error)) throw error
         if (error.outcome === 'unknown') uncertain = error
-        await sleep(this.#host, attempt * RETRY_MS)
+        await sleep(context.alarms, attempt * RETRY_MS)
         if (!mayRetry()) throw uncertain ?? error
       }
     }

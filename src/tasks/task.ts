@@ -128,20 +128,6 @@ export class BackgroundTask implements Task {
   }
 }
 
-/** Resolves after `ms`, or as soon as the signal aborts. */
-export function sleep({ context }: TaskHost, ms: number, signal?: AbortSignal): Promise<void> {
-  if (signal?.aborted === true) return Promise.resolve()
-  return new Promise((resolve) => {
-    const wake = () => {
-      context.alarms.cancel(alarm)
-      signal?.removeEventListener('abort', wake)
-      resolve()
-    }
-    const alarm = context.alarms.set(context.timeline.now() + ms, wake)
-    signal?.addEventListener('abort', wake)
-  })
-}
-
 function isCausedByAbort(error: unknown, signal: AbortSignal): boolean {
   if (!signal.aborted) return false
   const { name, cause } = Object(error) as Partial<Error>

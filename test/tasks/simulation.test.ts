@@ -32,7 +32,7 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
     'leases.js', 'task.abort()', 'void 0'],
   ['recording the time before the run', 'schedule', 'a time starts too often',
     'tasks/schedule/scheduler.js', 'Math.max(progress.last, run.time)', 'progress.last'],
-  ['replacing only the note that was read', 'schedule', 'a time starts too often',
+  ['replacing only the version that was read', 'schedule', 'a time starts too often',
     'tasks/cas-register.js', 'context.store.acquire(request, call)',
     'this.read().then(({ claim }) => context.store.acquire({ ...request, replaces: claim || undefined }, call))'],
   ['giving up after a refused write', 'schedule', 'a time starts too often',

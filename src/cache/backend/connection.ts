@@ -1,6 +1,7 @@
 // The way to the store, with a circuit breaker. After a failure the store counts as down: calls fail at once, and
 // invalidations are kept. It counts as up again only when all of them have been delivered, so a process never reads a
 // value that it has invalidated itself.
+import { messageOf } from '../../core/causes.js'
 import type { Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import { chunks } from '../lists.js'
@@ -136,8 +137,7 @@ export class Connection {
 
   #markDown(cause: unknown): void {
     if (this.#outage !== undefined) return
-    const reason = cause instanceof Error ? cause.message : String(cause)
-    const error = new StoreError(`the cache's store is down: ${reason}`, { outcome: 'none', cause })
+    const error = new StoreError(`the cache's store is down: ${messageOf(cause)}`, { outcome: 'none', cause })
     this.#outage = { sinceMs: this.#time.now(), error }
     this.#retryLater(this.#outage.sinceMs)
     this.#emit({ type: 'store-down', cause })

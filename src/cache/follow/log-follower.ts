@@ -77,7 +77,7 @@ export class LogFollower {
   async #step(): Promise<number> {
     const { connection, events, invalidator, time } = this.#context
     const hadCheckpoint = this.#text !== ''
-    this.#see((await connection.read([this.#name])).get(this.#name) ?? '')
+    this.#remember((await connection.read([this.#name])).get(this.#name) ?? '')
     const { position, reader } = this.#checkpoint
     if (reader !== '' && reader !== this.#id && time.now() - this.#unchangedSinceMs < TAKEOVER_MS) return POLL_MS
     if (time.now() >= this.#maintainAtMs) {
@@ -113,10 +113,10 @@ export class LogFollower {
     const { position, reader, ageMs, clusterEpoch } = checkpoint
     const to = `${position} ${reader} ${Math.round(ageMs)} ${clusterEpoch} ${++this.#writes}`
     await this.#context.invalidator.advance(changes, { name: this.#name, from: this.#text, to })
-    this.#see(to)
+    this.#remember(to)
   }
 
-  #see(text: string): void {
+  #remember(text: string): void {
     if (text !== this.#text) this.#unchangedSinceMs = this.#context.time.now()
     this.#text = text
   }

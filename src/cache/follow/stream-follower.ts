@@ -1,6 +1,7 @@
 // Follows an async iterable of change messages. The next message is requested only when the store has the invalidations
 // of this one, so a generator can acknowledge a message after its `yield`. An iterable cannot be read again, so the
 // follower counts its commands in the store, and clears the cache if the store has lost some.
+import { sleep } from '../../core/sleep.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
 import { chunks } from '../lists.js'
@@ -22,7 +23,7 @@ export class StreamFollower {
   #count = ''
   #recent: Change[][] = []
   #toRepeat: Change[][] = []
-  #lastTurn: Promise<unknown> = Promise.resolve()
+  #queue: Promise<unknown> = Promise.resolve()
   #waitingSinceMs: number | undefined
 
   constructor(context: Context, messages: AsyncIterable<unknown>, handlers: Handlers) {
@@ -30,7 +31,7 @@ export class StreamFollower {
     this.#messages = messages[Symbol.asyncIterator]()
     this.#handlers = handlers
     this.#name = checkpointName([context.random.claim()])
-    this.#loop = new Loop(context.time, () => this.#inTurn(() => this.#checkAndRepeat()).then(() => REPEAT_MS))
+    this.#loop = new Loop(context.time, () => this.#enqueue(() => this.#checkAndRepeat()).then(() => REPEAT_MS))
   }
 
   get lagMs(): number {
@@ -42,13 +43,14 @@ export class StreamFollower {
     this.#loop.startAfter(REPEAT_MS)
     for (let count = 1; !this.#loop.isStopped; count++) {
       // An iterable that never waits would keep timers from running.
-      if (count % BATCH_MAX === 0) await time.sleep(0)
+      if (count % BATCH_MAX === 0) await sleep(time.clock, 0)
       if (this.#loop.isStopped) return
       const { done, value } = await this.#messages.next()
       if (done || this.#loop.isStopped) return
       this.#waitingSinceMs = time.now()
       const changes = await this.#handlers.invalidationsFor(() => changesIn(value))
-      while (!this.#loop.isStopped && !(await this.#inTurn(() => this.#send(changes)))) await time.sleep(RETRY_MS)
+      while (!this.#loop.isStopped && !(await this.#enqueue(() => this.#send(changes))))
+        await sleep(time.clock, RETRY_MS)
       if (changes.length > 0) this.#recent.push(changes)
       this.#waitingSinceMs = undefined
     }
@@ -56,7 +58,7 @@ export class StreamFollower {
 
   async close(): Promise<void> {
     await this.#loop.stop()
-    await this.#inTurn(() => this.#send([...this.#toRepeat, ...this.#recent].flat()))
+    await this.#enqueue(() => this.#send([...this.#toRepeat, ...this.#recent].flat()))
     // A generator that waits for its next message returns only when that has come.
     Promise.resolve(this.#messages.return?.()).catch(() => {})
   }
@@ -84,12 +86,12 @@ export class StreamFollower {
   }
 
   /** Runs `work` after all earlier work. Returns false if the store failed, which the event `store-down` reports. */
-  #inTurn(work: () => Promise<void>): Promise<boolean> {
-    const turn = this.#lastTurn.then(work).then(
+  #enqueue(work: () => Promise<void>): Promise<boolean> {
+    const turn = this.#queue.then(work).then(
       () => true,
       () => false,
     )
-    this.#lastTurn = turn
+    this.#queue = turn
     return turn
   }
 }

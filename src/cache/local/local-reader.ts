@@ -39,7 +39,7 @@ export class LocalReader<Key extends CacheKey, Value> {
     if (copy === undefined) return undefined
     const nowMs = this.#context.time.roughNow()
     if (copy.epoch !== this.#epoch.known(nowMs)?.epoch) return undefined
-    if (nowMs >= copy.expiresAtMs || nowMs >= this.#context.messages.trustedUntilMs) return undefined
+    if (nowMs >= copy.expiresAtMs || nowMs >= this.#context.subscriber.trustedUntilMs) return undefined
     copy.item.wasRead = true
     this.#source.stats.memoryHits++
     if (typeof copy.content !== 'string') return copy.content
@@ -49,10 +49,10 @@ export class LocalReader<Key extends CacheKey, Value> {
   }
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const { copies, messages, time } = this.#context
+    const { copies, subscriber, time } = this.#context
     // After an idle time, the answer makes the copies usable again.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
-    if (status !== undefined) messages.listen()
+    if (status !== undefined) subscriber.listen()
     const local = targets.map(({ key }) => this.get(key))
     const missing = targets.filter((_, i) => local[i] === undefined)
     const since = copies.generation

@@ -44,10 +44,10 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const { messages, time } = this.#context
+    const { subscriber, time } = this.#context
     // The store has no values of this namespace, but it carries the invalidations of other processes.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
-    if (status !== undefined) messages.listen()
+    if (status !== undefined) subscriber.listen()
     const payloads = new Map(targets.map((target) => [target.name, this.#cached(target, status?.epoch)]))
     const misses = targets.filter(({ name }) => payloads.get(name) === undefined)
     this.#source.stats.memoryHits += targets.length - misses.length
@@ -88,7 +88,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const lease = this.#owners.leaseOf(idOf(key))
     const copy = this.#copies.get(name)
     if (copy === undefined || copy.lease !== lease || copy.epoch !== epoch) return undefined
-    if (this.#context.time.now() >= Math.min(copy.expiresAtMs, this.#context.messages.trustedUntilMs)) return undefined
+    if (this.#context.time.now() >= Math.min(copy.expiresAtMs, this.#context.subscriber.trustedUntilMs))
+      return undefined
     copy.item.wasRead = true
     return copy.payload
   }

@@ -1,13 +1,12 @@
 // The epoch of a namespace, as this process knows it. An entry is valid only in the epoch in which its load began, and
 // `clear` begins a new one. A process trusts an answer for a limited time, and `clear` waits for longer than that, so
 // most reads need no command for the epoch. Only reads cause requests: an idle cache sends nothing.
-import type { Context } from '../context.js'
-import { CACHE_EPOCH } from '../names.js'
 
-/** How long an answer is trusted. It counts from the request, because the process may have been paused since. */
-export const TRUST_MS = 800
-export const REFRESH_MS = TRUST_MS / 2
-export const CLEAR_MS = 1_000
+import type { Connection } from '../backend/connection.js'
+import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
+import { CACHE_EPOCH } from '../names.js'
+import { REFRESH_MS, type Time, TRUST_MS } from '../time.js'
+import type { LoadLimit } from './load-limit.js'
 
 export interface Status {
   readonly epoch: string
@@ -17,14 +16,21 @@ export interface Status {
   readonly answeredMs: number
 }
 
+interface EpochContext {
+  readonly time: Time
+  readonly connection: Connection
+  readonly subscriber: InvalidationSubscriber
+  readonly loadLimit: LoadLimit
+}
+
 export class Epoch {
-  readonly #context: Context
+  readonly #context: EpochContext
   readonly #name: string
   #status: Status | undefined
   #request: { readonly askedMs: number; readonly answer: Promise<Status> } | undefined
   #cacheEpoch: string | undefined
 
-  constructor(context: Context, name: string) {
+  constructor(context: EpochContext, name: string) {
     this.#context = context
     this.#name = name
   }
@@ -59,10 +65,10 @@ export class Epoch {
   }
 
   async #read(askedMs: number): Promise<Status> {
-    const { connection, messages, loadLimit, time } = this.#context
-    const receivedBefore = messages.received
+    const { connection, subscriber, loadLimit, time } = this.#context
+    const receivedBefore = subscriber.received
     const { epochs, sequence, nowMs } = await connection.call((store) => store.status([CACHE_EPOCH, this.#name]))
-    messages.compare({ sequence, askedMs }, receivedBefore)
+    subscriber.compare({ sequence, askedMs }, receivedBefore)
     if (this.#cacheEpoch !== undefined && this.#cacheEpoch !== epochs[0]) loadLimit.warmUp()
     this.#cacheEpoch = epochs[0]
     return { epoch: epochs.join(''), storeMs: nowMs, askedMs, answeredMs: time.now() }

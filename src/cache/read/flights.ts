@@ -4,26 +4,20 @@
 // A read that joins a flight may have begun after a write that the flight's value does not contain. Each outcome says
 // which reads may use it: those that began before the load, or before the command that proved the value valid.
 
+import { sleep } from '../../core/sleep.js'
 import { type ClaimAnswer, ticketOf } from '../backend/contract.js'
-import { type Entry, startOf } from '../backend/entry.js'
+import { startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import type { CacheKey } from '../types.js'
 import type { Status } from './epoch.js'
 import { type Loaded, storeLoaded } from './fill.js'
 import type { Lookup } from './lookup.js'
+import type { Outcome } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
 const POLL_MS = 20
 /** After waiting in vain for this many loads of other processes, a flight loads without a ticket. */
 const OTHER_LOADS_MAX = 2
-
-export interface Outcome {
-  readonly payload: string
-  /** The number of the last read that began before the load. 0 if another process has loaded the value. */
-  readonly loadedAfter: number
-  /** The stored entry, and the number of the last read that began before the store confirmed it. */
-  readonly stored?: { readonly entry: Entry; readonly confirmedAfter: number }
-}
 
 export interface Miss<Key> extends Target<Key> {
   /** The start of the stored text that could not be used, if there is one. */
@@ -89,7 +83,7 @@ export class Flights<Key extends CacheKey, Value> {
         break
       }
       if (waiting.length === 0) return
-      await time.sleep(POLL_MS)
+      await sleep(time.clock, POLL_MS)
     }
     this.#startLoads(waiting, group, 0)
   }

@@ -5,8 +5,9 @@ import type { Context } from '../context.js'
 import { chunks } from '../lists.js'
 import type { CacheKey } from '../types.js'
 import type { Status } from './epoch.js'
-import { Flights, type Miss, type Outcome } from './flights.js'
+import { Flights, type Miss } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
+import type { Outcome } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */

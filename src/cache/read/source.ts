@@ -2,13 +2,13 @@
 // checked and counted.
 
 import { Buffer } from 'node:buffer'
-import { checkFunction } from '../../core/checks.js'
+import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { decode, encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
 import { LoadTimeoutError, NotCacheableError } from '../errors.js'
 import { entryNames, tagText } from '../names.js'
-import { checkDuration } from '../options.js'
+import { DURATION_RANGE } from '../options.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
 
 const NOT_FOUND_TTL_MS = 10_000
@@ -119,7 +119,10 @@ export class Source<Key extends CacheKey, Value> {
     const longestMs = isFound ? Number.POSITIVE_INFINITY : NOT_FOUND_TTL_MS
     return {
       payload: this.#encode(key, value),
-      ttlMs: typeof ttl === 'number' ? Math.min(ttl, longestMs) : checkDuration('the result of ttlMs', ttl(value, key)),
+      ttlMs:
+        typeof ttl === 'number'
+          ? Math.min(ttl, longestMs)
+          : checkDuration('the result of ttlMs', ttl(value, key), DURATION_RANGE),
       tags: isFound && tags !== undefined ? tagTexts(tags(value, key)) : [],
       version: isFound && version !== undefined ? versionText(version(value)) : '',
     }

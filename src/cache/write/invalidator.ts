@@ -1,12 +1,15 @@
 // Carries out invalidations: in the store first, then in this process. They never fail, because the write that caused
 // them has already happened. If the store is down, the connection delivers them later.
+
 import type { Timer } from '../../core/clock.js'
-import { BATCH_MAX } from '../backend/connection.js'
+import type { Events } from '../../core/events.js'
+import { sleep } from '../../core/sleep.js'
+import { BATCH_MAX, type Connection } from '../backend/connection.js'
 import type { CheckpointMove, Invalidation } from '../backend/contract.js'
-import type { Context } from '../context.js'
 import { chunks, groupBy } from '../lists.js'
-import { CLEAR_MS } from '../read/epoch.js'
-import type { CacheKey } from '../types.js'
+import type { Copies } from '../local/copies.js'
+import { CLEAR_MS, type Time } from '../time.js'
+import type { CacheEvent, CacheKey } from '../types.js'
 
 /** A commit whose connection broke can still land, so the invalidations of a failed write are repeated after this. */
 const REPEAT_MS = 10_000
@@ -23,12 +26,22 @@ export interface Change {
   wasCached?: boolean
 }
 
+interface InvalidatorContext {
+  readonly time: Time
+  readonly events: Events<CacheEvent>
+  readonly isShared: boolean
+  readonly connection: Connection
+  readonly copies: Copies
+  readonly flights: Map<string, unknown>
+  forgetEpochs(): void
+}
+
 export class Invalidator {
-  readonly #context: Context
+  readonly #context: InvalidatorContext
   readonly #sending = new Set<Promise<unknown>>()
   readonly #repeats = new Map<Timer, readonly Change[]>()
 
-  constructor(context: Context) {
+  constructor(context: InvalidatorContext) {
     this.#context = context
   }
 
@@ -39,19 +52,19 @@ export class Invalidator {
     const isDelivered = await sending
     this.#sending.delete(sending)
     const clears = changes.some(({ invalidation }) => invalidation.kind === 'epoch')
-    if (clears && isDelivered && this.#context.isShared) await this.#context.time.sleep(CLEAR_MS)
+    if (clears && isDelivered && this.#context.isShared) await sleep(this.#context.time.clock, CLEAR_MS)
   }
 
   /** Sends a follower's invalidations with its checkpoint. Rejects if the store fails: the follower tries again. */
   async advance(changes: readonly Change[], move: CheckpointMove): Promise<void> {
     const invalidations = changes.map(({ invalidation }) => invalidation)
-    await this.noteCached(changes)
+    await this.markCached(changes)
     await this.#context.connection.call((store) => store.advance(invalidations, move))
     this.#applyLocally(invalidations)
   }
 
   /** Notes which of the keys that are to be reloaded have an entry. It has to run before they are deleted. */
-  async noteCached(changes: readonly Change[]): Promise<void> {
+  async markCached(changes: readonly Change[]): Promise<void> {
     const unknown = changes.filter(({ reload, wasCached }) => reload !== undefined && !wasCached)
     for (const part of chunks(unknown, BATCH_MAX)) {
       const names = part.map(({ invalidation }) => invalidation.name)
@@ -86,7 +99,7 @@ export class Invalidator {
   async #deliver(changes: readonly Change[]): Promise<boolean> {
     const { connection, events } = this.#context
     const invalidations = changes.map(({ invalidation }) => invalidation)
-    if (changes.some(({ reload }) => reload !== undefined)) await this.noteCached(changes)
+    if (changes.some(({ reload }) => reload !== undefined)) await this.markCached(changes)
     try {
       await connection.invalidate(invalidations)
       return true

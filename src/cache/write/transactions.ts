@@ -3,12 +3,11 @@
 // a scope. An inner scope may be a savepoint or a transaction of its own, so its invalidations are sent when it ends,
 // and again when the scope around it ends.
 import { AsyncSlot } from '../async-slot.js'
-import type { Context } from '../context.js'
-import type { Change } from './invalidator.js'
-import type { Hold } from './write-locks.js'
+import type { Change, Invalidator } from './invalidator.js'
+import type { Hold, WriteLocks } from './write-locks.js'
 
 /** What an outermost scope shares with all scopes inside it. */
-interface Family {
+interface ScopeTree {
   openScopes: number
   /** Whether a write has failed, so that its commit may still land. */
   hasFailed: boolean
@@ -20,20 +19,25 @@ interface Family {
 
 interface Scope {
   readonly parent: Scope | undefined
-  readonly family: Family
+  readonly tree: ScopeTree
   readonly changes: Map<string, Change>
   isOpen: boolean
 }
 
 type Collection = Pick<Scope, 'changes' | 'isOpen'>
 
+interface TransactionsContext {
+  readonly invalidator: Invalidator
+  readonly writeLocks: WriteLocks
+}
+
 export class Transactions {
-  readonly #context: Context
+  readonly #context: TransactionsContext
   readonly #current = new AsyncSlot<Scope>()
   readonly #collection = new AsyncSlot<Collection>()
   #openScopes = 0
 
-  constructor(context: Context) {
+  constructor(context: TransactionsContext) {
     this.#context = context
   }
 
@@ -58,28 +62,28 @@ export class Transactions {
 
   /** Calls back when the outermost scope has ended. Outside of a scope, at once. */
   atEnd(callback: (hasFailed: boolean) => void): void {
-    const family = this.#scope()?.family
-    if (family === undefined) callback(false)
-    else family.atEnd.push(callback)
+    const tree = this.#scope()?.tree
+    if (tree === undefined) callback(false)
+    else tree.atEnd.push(callback)
   }
 
   async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
     const parent = this.#scope()
-    const family: Family = parent?.family ?? {
+    const tree: ScopeTree = parent?.tree ?? {
       openScopes: 0,
       hasFailed: false,
       locks: new Map(),
       markers: new Map(),
       atEnd: [],
     }
-    const scope: Scope = { parent, family, changes: new Map(), isOpen: true }
-    family.openScopes++
+    const scope: Scope = { parent, tree, changes: new Map(), isOpen: true }
+    tree.openScopes++
     this.#openScopes++
     try {
       // Query builders start when they are awaited, and that has to happen inside the scope.
       return await this.#current.run(scope, async () => await work())
     } catch (error) {
-      family.hasFailed = true
+      tree.hasFailed = true
       throw error
     } finally {
       await this.#end(scope)
@@ -97,9 +101,9 @@ export class Transactions {
 
   /** Marks or locks entries until the outermost scope has ended. Does nothing outside of a scope. */
   async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
-    const family = this.#scope()?.family
-    if (family === undefined) return []
-    const held = lock ? family.locks : family.markers
+    const tree = this.#scope()?.tree
+    if (tree === undefined) return []
+    const held = lock ? tree.locks : tree.markers
     const missing = [...new Set(names)].filter((name) => !held.has(name))
     const acquiring = this.#context.writeLocks.acquire(missing, timeoutMs, lock)
     for (const name of missing) held.set(name, acquiring)
@@ -115,22 +119,22 @@ export class Transactions {
 
   async #end(scope: Scope): Promise<void> {
     const { invalidator, writeLocks } = this.#context
-    const { family } = scope
+    const { tree } = scope
     scope.isOpen = false
     this.#openScopes--
     const changes = [...scope.changes.values()]
     const outer = nearestOpen(scope.parent)
     if (outer !== undefined) addTo(outer, changes)
-    else if (family.hasFailed) invalidator.repeatLater(changes)
+    else if (tree.hasFailed) invalidator.repeatLater(changes)
 
     const holds: Hold[] = []
-    if (--family.openScopes === 0) {
-      for (const callback of family.atEnd) callback(family.hasFailed)
-      for (const acquiring of new Set([...family.locks.values(), ...family.markers.values()])) {
+    if (--tree.openScopes === 0) {
+      for (const callback of tree.atEnd) callback(tree.hasFailed)
+      for (const acquiring of new Set([...tree.locks.values(), ...tree.markers.values()])) {
         for (const hold of await acquiring.catch(() => [])) holds.push(hold)
       }
     }
-    await writeLocks.release(holds, changes, family.hasFailed)
+    await writeLocks.release(holds, changes, tree.hasFailed)
     if (outer === undefined) await invalidator.reload(changes)
   }
 }

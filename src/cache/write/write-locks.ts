@@ -1,12 +1,16 @@
 // The markers and locks of strong writes. While a key has a marker, its reads go to the database. A lock is a marker
 // that also excludes other locks. It is taken in two stages: writers queue in their own process, and only the first of
 // each process asks the store.
+import { backoffMs } from '../../core/backoff.js'
 import { StoreError } from '../../core/errors.js'
+import type { Random } from '../../core/random.js'
+import { sleep } from '../../core/sleep.js'
+import type { Connection } from '../backend/connection.js'
 import type { Write } from '../backend/contract.js'
-import type { Context } from '../context.js'
-import type { Change } from './invalidator.js'
+import type { Time } from '../time.js'
+import type { Change, Invalidator } from './invalidator.js'
 
-const POLL_MS_MAX = 20
+const POLL_BACKOFF = { minMs: 2, maxMs: 20 }
 const ATTEMPTS_MAX = 3
 
 /** A marker or a lock that this process has set. */
@@ -18,12 +22,19 @@ export interface Hold extends Write {
   leaveQueue(): void
 }
 
+interface WriteLocksContext {
+  readonly time: Time
+  readonly random: Random
+  readonly connection: Connection
+  readonly invalidator: Invalidator
+}
+
 export class WriteLocks {
-  readonly #context: Context
+  readonly #context: WriteLocksContext
   /** For each key, resolves when the last writer in its queue has left. */
   readonly #queues = new Map<string, Promise<void>>()
 
-  constructor(context: Context) {
+  constructor(context: WriteLocksContext) {
     this.#context = context
   }
 
@@ -58,10 +69,10 @@ export class WriteLocks {
     const leave = lock ? await this.#queue(name) : () => {}
     const wasDown = connection.failure !== undefined
     try {
-      for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, POLL_MS_MAX)) {
+      for (let attempt = 1; ; attempt++) {
         const sinceMs = time.now()
         if (await connection.call((store) => store.beginWrite(write))) return this.#hold(write, sinceMs, leave)
-        await time.sleep(pauseMs)
+        await sleep(time.clock, backoffMs(attempt, POLL_BACKOFF))
       }
     } catch (cause) {
       if (!wasDown) void invalidator.send([endOf(write, false)]) // the store may have set it without answering

@@ -6,8 +6,9 @@ import type { RetryPolicy } from '../../client/retry.js'
 import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
+import { sleep } from '../../core/sleep.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
-import { BackgroundTask, sleep, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 
 /** The function of a leader or of a partition's owner. It runs until `lease.signal` aborts. */
 export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLike<unknown>
@@ -57,7 +58,7 @@ export async function campaign(
       task.reportFailure(failure.cause, task.stopped ? undefined : pauseMs)
       onFailure?.(pauseMs)
     }
-    await sleep(host, pauseMs, task.signal)
+    await sleep(host.context.alarms, pauseMs, { signal: task.signal })
   }
 }
 

@@ -1,10 +1,10 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
 
 import type { LeaseOptions } from '../../client/options.js'
-import { checkDuration, checkFunction } from '../../core/checks.js'
+import { checkDuration, checkFunction, checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import { Note } from '../cas-register.js'
+import { CasRegister } from '../cas-register.js'
 import type { LeaderWork } from '../election/elect.js'
 import { TASK_OPTIONS, type TaskHost } from '../task.js'
 import { PARTITIONS_MAX } from './plan.js'
@@ -21,7 +21,7 @@ export interface Group {
   readonly pollMs: number
   /** Every live process holds this key, side by side with the others. */
   readonly membersKey: string
-  readonly planNote: Note
+  readonly planRegister: CasRegister
   readonly leaseOptions: LeaseOptions
   readonly prepare: PartitionOptions['prepare']
   readonly work: LeaderWork<PartitionLease> | undefined
@@ -34,9 +34,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
   host.checkKey(membersKey)
   checkOptions(options, ['count', 'prepare', 'settleMs', ...TASK_OPTIONS])
   const { count, prepare, settleMs = 10_000, ...leaseOptions } = options
-  if (!Number.isInteger(count) || count < 1 || count > PARTITIONS_MAX) {
-    throw new InvalidArgumentError('count', count, `must be a whole number from 1 to ${PARTITIONS_MAX}`)
-  }
+  checkInteger('count', count, { min: 1, max: PARTITIONS_MAX })
   if (prepare !== undefined) checkFunction('prepare', prepare)
   if (work !== undefined) checkFunction('work', work)
   const { store } = host.context
@@ -52,7 +50,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     settleMs: checkDuration('settleMs', settleMs),
     pollMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
-    planNote: new Note(host, `${name}#plan`, callTimeoutMs),
+    planRegister: new CasRegister(host, `${name}#plan`, callTimeoutMs),
     leaseOptions,
     prepare,
     work,

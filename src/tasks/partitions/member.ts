@@ -1,7 +1,9 @@
 // The loop of one process in a group: join the list of members, follow the plan, and leave.
+
 import type { Lease } from '../../client/lease.js'
+import { sleep } from '../../core/sleep.js'
 import { Backoff, PAUSE_MS_MAX } from '../backoff.js'
-import { type BackgroundTask, sleep } from '../task.js'
+import type { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'
 import type { Partition } from './partition.js'
 import { Planner } from './planner.js'
@@ -39,7 +41,7 @@ export class Member {
           task.reportFailure(cause, pollMs)
         }
       }
-      await sleep(host, pollMs, task.signal)
+      await sleep(host.context.alarms, pollMs, { signal: task.signal })
     }
     await this.#leave()
   }
@@ -66,7 +68,7 @@ export class Member {
       const pauseMs = this.#backoff.next(nowMs - this.#workingSinceMs)
       this.#workingSinceMs = undefined
       await this.#leave()
-      await sleep(host, pauseMs, this.#task.signal)
+      await sleep(host.context.alarms, pauseMs, { signal: this.#task.signal })
     }
   }
 

@@ -1,7 +1,9 @@
 // One partition as this process sees it. While the plan assigns it here, the process runs an election for its lease.
+
 import type { Holder } from '../../client/inspect.js'
+import { sleep } from '../../core/sleep.js'
 import { campaign, lead } from '../election/elect.js'
-import { BackgroundTask, sleep } from '../task.js'
+import { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'
 import type { PartitionLease } from './types.js'
 
@@ -112,7 +114,7 @@ export class Partition {
     while (this.lease !== undefined && timeline.now() < untilMs) {
       const info = await host.client.inspect(election.key).catch(() => undefined)
       if (info?.waiting?.length !== 0) break
-      await sleep(host, Math.min(pollMs / 2, untilMs - timeline.now()), election.signal)
+      await sleep(host.context.alarms, Math.min(pollMs / 2, untilMs - timeline.now()), { signal: election.signal })
     }
     if (this.#isAssigned) return
     election.abort()

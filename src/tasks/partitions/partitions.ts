@@ -43,7 +43,7 @@ export class LocalPartitions implements KeyOwners {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
     const outcome =
-      partition.lease === undefined ? undefined : await this.#inTurn(id, () => callAsOwner(partition, work))
+      partition.lease === undefined ? undefined : await this.#enqueue(id, () => callAsOwner(partition, work))
     if (outcome === undefined) throw new NotOwnerError(this.#task.key, partition.number, await partition.otherOwner())
     if (outcome.is === 'threw') throw outcome.error
     return outcome.value as T
@@ -58,7 +58,7 @@ export class LocalPartitions implements KeyOwners {
   }
 
   /** Calls `start` after all earlier calls for this id. `start` must not reject. */
-  async #inTurn<T>(id: string, start: () => Promise<T>): Promise<T> {
+  async #enqueue<T>(id: string, start: () => Promise<T>): Promise<T> {
     const call = Promise.resolve(this.#lastCalls.get(id)).then(start)
     this.#lastCalls.set(id, call)
     const result = await call

@@ -23,9 +23,9 @@ export class Planner {
 
   /** Returns the current plan, after updating it if needed. It is empty while no process may own a partition. */
   async refresh(): Promise<Plan> {
-    const { host, planNote, membersKey, count } = this.#group
+    const { host, planRegister, membersKey, count } = this.#group
     // In this order, the list of members is at least as new as the one that the plan was made from.
-    const version = await planNote.read()
+    const version = await planRegister.read()
     const { holders } = await host.client.inspect(membersKey)
     const stored = decodePlan(version.value)
     const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
@@ -36,8 +36,8 @@ export class Planner {
 
     const plan = this.#improve(stored)
     if (isSamePlan(plan, stored)) return stored
-    if ((await planNote.write(encodePlan(plan), version, () => false)) !== undefined) return plan
-    const winner = decodePlan((await planNote.read()).value)
+    if ((await planRegister.write(encodePlan(plan), version, () => false)) !== undefined) return plan
+    const winner = decodePlan((await planRegister.read()).value)
     return winner.length === count ? winner : []
   }
 

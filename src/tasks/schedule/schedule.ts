@@ -4,7 +4,7 @@ import type { Lease } from '../../client/lease.js'
 import type { LeaseOptions } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction } from '../../core/checks.js'
 import { checkOptions } from '../../core/options.js'
-import { Note } from '../cas-register.js'
+import { CasRegister } from '../cas-register.js'
 import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 import { type Job, Scheduler, timeOfDay } from './scheduler.js'
 import { nextTimeOf, type Schedule } from './times.js'
@@ -49,7 +49,7 @@ export function schedule(
     upSinceMs: timeOfDay(host),
     leaseOptions,
     ttlMs,
-    note: new Note(host, `${name}#last`, callTimeoutMs),
+    register: new CasRegister(host, `${name}#last`, callTimeoutMs),
     work: (lease, scheduledFor) => work(Object.assign(lease, { scheduledFor })),
   }
   next(job.upSinceMs) // A broken schedule, such as one with an unknown time zone, throws to the caller.

@@ -1,26 +1,28 @@
 // The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's note records
 // each scheduled time before its run starts, so that no process starts that time again.
+
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
 import type { LeaseOptions } from '../../client/options.js'
+import { backoffMs } from '../../core/backoff.js'
 import { StoreError } from '../../core/errors.js'
 import type { SkipReason } from '../../core/events.js'
+import { sleep } from '../../core/sleep.js'
 import { Backoff } from '../backoff.js'
-import type { Note, NoteVersion } from '../cas-register.js'
-import { type BackgroundTask, sleep, type TaskHost } from '../task.js'
+import type { CasRegister, RegisterVersion } from '../cas-register.js'
+import type { BackgroundTask, TaskHost } from '../task.js'
 import { AHEAD_MS_MAX, decide, type Progress, parseProgress, type Rules, type Run } from './progress.js'
 import { latestTime, timesBetween } from './times.js'
 
 export interface Job extends Rules {
   readonly leaseOptions: LeaseOptions
   readonly ttlMs: number
-  readonly note: Note
+  readonly register: CasRegister
   work(lease: Lease, scheduledFor: Date): unknown
 }
 
 /** While another process has the lease and a run is still due, the pause between checks doubles within these limits. */
-const RECHECK_MS_MIN = 250
-const RECHECK_MS_MAX = 5_000
+const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 /** Timers stand still while a machine sleeps, and ignore changes of the clock. So we read the clock this often. */
 const CLOCK_CHECK_MS = 30_000
 const SKIP_EVENTS_MAX = 100
@@ -53,19 +55,16 @@ export class Scheduler {
   async run(): Promise<void> {
     const task = this.#task
     const backoff = new Backoff()
-    let recheckMs = RECHECK_MS_MIN
+    let rechecks = 0
     while (!task.stopped) {
       const nextTime = this.#job.next(this.#now())
       let pauseMs = Number.POSITIVE_INFINITY
       try {
         if (await this.#check()) {
           if (nextTime === Number.POSITIVE_INFINITY) return
-          recheckMs = RECHECK_MS_MIN
+          rechecks = 0
           this.#missedBecause = 'too-late'
-        } else {
-          pauseMs = Math.min(recheckMs, RECHECK_MS_MAX, this.#job.ttlMs / 4)
-          recheckMs = 2 * pauseMs
-        }
+        } else pauseMs = Math.min(backoffMs(++rechecks, RECHECK_BACKOFF), this.#job.ttlMs / 4)
         backoff.reset()
       } catch (cause) {
         if (task.stopped) return
@@ -98,8 +97,8 @@ export class Scheduler {
   }
 
   /** Reads the note, and finds the run that is due. */
-  async #read(): Promise<{ version: NoteVersion; progress: Progress; exists: boolean; run: Run | undefined }> {
-    const version = await this.#job.note.read()
+  async #read(): Promise<{ version: RegisterVersion; progress: Progress; exists: boolean; run: Run | undefined }> {
+    const version = await this.#job.register.read()
     const nowMs = this.#now()
     const stored = parseProgress(version.value, nowMs)
     const progress = stored ?? { last: Math.min(this.#knownLast, nowMs) }
@@ -110,11 +109,11 @@ export class Scheduler {
   }
 
   /** Records the run, runs it, and records its end. Returns the same as `#check`. */
-  async #start(lease: Lease, run: Run, progress: Progress, version: NoteVersion): Promise<boolean> {
+  async #start(lease: Lease, run: Run, progress: Progress, version: RegisterVersion): Promise<boolean> {
     const { restartInterrupted, next, work } = this.#job
     const last = Math.max(progress.last, run.time)
     const reportLostRun = () => restartInterrupted || this.#reportSkipped(progress.last, run.time, 'store-failed')
-    let started: NoteVersion | undefined
+    let started: RegisterVersion | undefined
     try {
       started = await this.#write(lease, restartInterrupted ? { last, unfinished: run } : { last }, version)
     } catch (error) {
@@ -143,10 +142,10 @@ export class Scheduler {
   }
 
   /** Writes the note. Failed requests are repeated for one ttl at most, and only while the lease is held. */
-  async #write(lease: Lease, progress: Progress, previous: NoteVersion): Promise<NoteVersion | undefined> {
+  async #write(lease: Lease, progress: Progress, previous: RegisterVersion): Promise<RegisterVersion | undefined> {
     const { timeline } = this.#host.context
     const untilMs = timeline.now() + this.#job.ttlMs
-    const written = await this.#job.note.write(
+    const written = await this.#job.register.write(
       progress,
       previous,
       () => !lease.signal.aborted && timeline.now() < untilMs,
@@ -172,7 +171,7 @@ export class Scheduler {
   async #sleepUntil(time: number): Promise<void> {
     const earliestMs = this.#now() - AHEAD_MS_MAX
     for (let nowMs = this.#now(); nowMs < time && nowMs > earliestMs && !this.#task.stopped; nowMs = this.#now()) {
-      await sleep(this.#host, Math.min(time - nowMs, CLOCK_CHECK_MS), this.#task.signal)
+      await sleep(this.#host.context.alarms, Math.min(time - nowMs, CLOCK_CHECK_MS), { signal: this.#task.signal })
     }
   }
 

@@ -123,7 +123,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'clear waits until no process trusts the old epoch',
     scenario: 'clear',
     seed: 2,
-    patch: ['write/invalidator.ts', 'sleep(CLEAR_MS)', 'sleep(0)'],
+    patch: ['write/invalidator.ts', 'clock, CLEAR_MS)', 'clock, 0)'],
   },
   {
     guard: 'an epoch is trusted for a limited time',
@@ -175,7 +175,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'a copy is used only shortly after a complete count of messages',
     scenario: 'eventual',
     seed: 16,
-    patch: ['local/local-reader.ts', 'nowMs >= this.#context.messages.trustedUntilMs', 'false'],
+    patch: ['local/local-reader.ts', 'nowMs >= this.#context.subscriber.trustedUntilMs', 'false'],
   },
   {
     guard: 'a copy compares its epoch',
@@ -193,25 +193,25 @@ export const mutations: readonly Mutation[] = [
     guard: 'a message drops copies',
     scenario: 'eventual',
     seed: 6,
-    patch: ['local/messages.ts', 'this.#copies.drop(name)', '{}'],
+    patch: ['local/invalidation-subscriber.ts', 'this.#copies.drop(name)', '{}'],
   },
   {
     guard: 'a gap between two messages drops all copies',
     scenario: 'messages',
     seed: 1,
-    patch: ['local/messages.ts', 'sequence > this.received + 1', 'false'],
+    patch: ['local/invalidation-subscriber.ts', 'sequence > this.received + 1', 'false'],
   },
   {
     guard: 'a missing last message ends the trust in copies',
     scenario: 'eventual',
     seed: 16,
-    patch: ['local/messages.ts', 'this.#awaited.sequence > this.received', 'false'],
+    patch: ['local/invalidation-subscriber.ts', 'this.#awaited.sequence > this.received', 'false'],
   },
   {
     guard: 'a message number that the store has lost drops all copies',
     scenario: 'messages',
     seed: 4,
-    patch: ['local/messages.ts', 'storeLostData || isOverdue', 'isOverdue'],
+    patch: ['local/invalidation-subscriber.ts', 'storeLostData || isOverdue', 'isOverdue'],
   },
   {
     guard: 'a read that an invalidation overtakes leaves no copy',
@@ -253,7 +253,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'the marker of a failed write stays',
     scenario: 'strong',
     seed: 4,
-    patch: ['write/transactions.ts', 'family.hasFailed = true', ''],
+    patch: ['write/transactions.ts', 'tree.hasFailed = true', ''],
   },
   {
     guard: 'invalidate inside a transaction sets a marker',
@@ -265,7 +265,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'markers stay until the outermost transaction ends',
     scenario: 'strong',
     seed: 18,
-    patch: ['write/transactions.ts', '--family.openScopes === 0', 'true'],
+    patch: ['write/transactions.ts', '--tree.openScopes === 0', 'true'],
   },
   {
     guard: 'a write does not begin when its lock has nearly expired',

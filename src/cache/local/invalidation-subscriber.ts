@@ -2,18 +2,19 @@
 // the process regularly asks the store for the last number. Copies are used only for a short time after a request whose
 // answer showed that no message was missing.
 import { type Backend, isSameCounter } from '../backend/contract.js'
-import { REFRESH_MS, TRUST_MS } from '../read/epoch.js'
+import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
 /** After this many gaps without any message between them, the subscription counts as broken and is replaced. */
 const SILENT_GAPS_MAX = 3
 
-interface Answer {
+/** The number of the last message, and when the store was asked for it. */
+interface LastMessage {
   readonly sequence: number
   readonly askedMs: number
 }
 
-export class Messages {
+export class InvalidationSubscriber {
   /** Until when copies may be used. */
   trustedUntilMs = Number.NEGATIVE_INFINITY
   /** The copies reflect all messages up to this number. */
@@ -21,7 +22,7 @@ export class Messages {
   readonly #store: Backend
   readonly #copies: Copies
   /** An answer that has overtaken its messages, which come over another connection. */
-  #awaited: Answer | undefined
+  #awaited: LastMessage | undefined
   #unsubscribe: (() => void) | undefined
   #silentGaps = 0
   #closed = false
@@ -42,7 +43,7 @@ export class Messages {
   }
 
   /** Takes the store's last number. `receivedBefore` is the value that `received` had when the request was sent. */
-  compare(answer: Answer, receivedBefore: number): void {
+  compare(answer: LastMessage, receivedBefore: number): void {
     const storeLostData = answer.sequence < receivedBefore || !isSameCounter(answer.sequence, this.received)
     const isOverdue = this.#awaited !== undefined && answer.askedMs - this.#awaited.askedMs >= REFRESH_MS / 2
     if (storeLostData || isOverdue) {
