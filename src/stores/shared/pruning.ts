@@ -1,63 +1,111 @@
-// Deletes the rows of unused keys in the background, page by page in the order of the keys, while the store is being
-// used. In Postgres a page costs the server about as much as a hundred acquires. If the application uses the same keys
-// again and again, there is nothing to delete, and pages become rare.
+// Deletes expired rows in the background, a bounded number at a time, while a store is in use.
+// The first write of a process starts a small pass, so that processes with one call each keep a table small too.
+// Later passes are frequent while they find rows to delete, and rare otherwise.
+import type { Clock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
+import { warn } from '../../core/warnings.js'
 
+/** The size of the first pass. Every process pays for this pass, however short its life. */
+const FIRST_PASS_ROWS = 100
 /** The longest interval, in multiples of the shortest. */
 const INTERVAL_FACTOR_MAX = 16
-/** If a page had fewer unused keys than this share, the interval is doubled. */
+/** The interval doubles after a pass that deleted less than this share of its rows. */
 const WORTHWHILE_SHARE = 0.05
+/** A single failure is usually an outage or a shutdown, which callers report. */
+const FAILURES_TO_WARN = 3
+/** A silent server delays `close` by this time at most. */
+const CLOSE_WAIT_MS = 1_000
 
-/** `forgotten`: how many keys were deleted. `last`: the last key of the page; undefined at the end of all keys. */
+/** The result of one pass. */
 export interface Pass<Place> {
+  /** The number of deleted rows. */
   readonly forgotten: number
+  /** The position for the next pass of `pruneAll`. Undefined if the pass reached the end. */
   readonly last: Place | undefined
 }
 
-export interface PruningOptions<Place> {
-  /** A position before the first key. */
+/** How one table is pruned. */
+export interface Prunable<Place> {
+  /** The position before the first row. */
   readonly start: Place
+  /** The size of a pass, and the shortest interval in writes. So pruning keeps up if each write adds a row. */
+  readonly rowsPerPass: number
   /**
-   * The size of a page, and the shortest interval between two, in operations: enough even if each operation creates a
-   * key.
+   * Examines at most `limit` rows through an index, and deletes the expired ones. Skips locked rows.
+   *
+   * Only `pruneAll` gives `after`. A background pass must not rely on the memory of its process: it uses an index on
+   * the expiry, or a position that is stored in the database.
    */
-  readonly keysPerPass: number
-  /** Prunes the page after `after`. */
-  pass(after: Place): Promise<Pass<Place>>
+  pass(limit: number, after?: Place): Promise<Pass<Place>>
 }
 
+/** Decides when the passes of one table run. No call waits for a pass, and one pass runs at a time. */
 export class Pruning<Place> {
-  readonly #options: PruningOptions<Place>
-  #after: Place
-  #operations = 0
+  readonly #table: Prunable<Place>
+  readonly #clock: Clock
+  readonly #name: string
+  #limit: number
   #interval: number
+  #writesLeft = 1
+  #failures = 0
+  #running: Promise<void> | undefined
 
-  constructor(options: PruningOptions<Place>) {
-    this.#options = options
-    this.#after = options.start
-    this.#interval = options.keysPerPass
+  /** `name` appears in a warning: "the leases in MySQL". */
+  constructor(table: Prunable<Place>, { clock, name }: { clock: Clock; name: string }) {
+    this.#table = table
+    this.#clock = clock
+    this.#name = name
+    this.#limit = Math.min(FIRST_PASS_ROWS, table.rowsPerPass)
+    this.#interval = table.rowsPerPass
   }
 
-  /** To be called after each operation that may have created a key. */
-  wrote(): void {
-    if (++this.#operations < this.#interval) return
-    this.#operations = 0
-    const { keysPerPass, start, pass } = this.#options
-    pass(this.#after).then(
-      ({ forgotten, last }) => {
-        this.#after = last ?? start
-        const wasWorthwhile = forgotten >= WORTHWHILE_SHARE * keysPerPass
-        this.#interval = wasWorthwhile ? keysPerPass : Math.min(2 * this.#interval, INTERVAL_FACTOR_MAX * keysPerPass)
-      },
-      () => {}, // the next page tries again
-    )
+  /** Call this after each successful operation that may have added a row. */
+  countWrite(): void {
+    if (--this.#writesLeft > 0 || this.#running !== undefined) return
+    this.#writesLeft = this.#interval
+    this.#running = this.#pass().finally(() => {
+      this.#running = undefined
+    })
+  }
+
+  /** Lets a running pass finish, since the application usually ends its pool next. Starts no further pass. */
+  async close(): Promise<void> {
+    this.#writesLeft = Number.POSITIVE_INFINITY
+    if (this.#running === undefined) return
+    const finished = new AbortController()
+    void this.#running.then(() => finished.abort())
+    await sleep(this.#clock, CLOSE_WAIT_MS, { signal: finished.signal })
+  }
+
+  async #pass(): Promise<void> {
+    const { rowsPerPass } = this.#table
+    const limit = this.#limit
+    this.#limit = rowsPerPass
+    try {
+      const { forgotten } = await this.#table.pass(limit)
+      const wasWorthwhile = forgotten >= WORTHWHILE_SHARE * limit
+      const interval = wasWorthwhile ? rowsPerPass : Math.min(2 * this.#interval, INTERVAL_FACTOR_MAX * rowsPerPass)
+      this.#writesLeft += interval - this.#interval
+      this.#interval = interval
+      this.#failures = 0
+    } catch (cause) {
+      if (++this.#failures < FAILURES_TO_WARN) return
+      warn(this.#clock, {
+        code: 'HOLDFAST_PRUNING_FAILED',
+        key: this.#name,
+        summary: `expired rows of ${this.#name} cannot be deleted, so the table grows`,
+        cause,
+        nextStep: 'Remove the cause, and pruning resumes',
+      })
+    }
   }
 }
 
-/** Prunes all pages. Returns the number of deleted keys. */
-export async function pruneAll<Place>({ start, pass }: Pick<PruningOptions<Place>, 'start' | 'pass'>): Promise<number> {
+/** Prunes the whole table. Returns the number of deleted rows. */
+export async function pruneAll<Place>(table: Prunable<Place>): Promise<number> {
   let count = 0
-  for (let after: Place | undefined = start; after !== undefined; ) {
-    const { forgotten, last }: Pass<Place> = await pass(after)
+  for (let after: Place | undefined = table.start; after !== undefined; ) {
+    const { forgotten, last }: Pass<Place> = await table.pass(table.rowsPerPass, after)
     count += forgotten
     after = last
   }

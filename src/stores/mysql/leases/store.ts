@@ -124,7 +124,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
   const server = new Server({ pool, names, migrate, clock, random })
   const fastPath = new FastPath(server, names, clock)
-  const pruning = new Pruning(pruningOf(server, retentionMs))
+  const pruning = new Pruning(pruningOf(server, names, retentionMs), { clock, name: 'the leases in MySQL' })
   // MySQL has no notifications, so one query without locks polls for all waiters of this process.
   const watches = new PolledWatches({
     clock,
@@ -236,7 +236,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
       const callProcedure = (own: CallOptions | undefined) => acquires.run(request, own)
       const read = (reply: Reply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
-        pruning.wrote()
+        pruning.countWrite()
         return readAcquire(reply, key, ttlMs)
       }
       if ((request.limit ?? 1) > 1) return schema.withLimit(call, callProcedure).then(read)
@@ -246,7 +246,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         if (typeof applied !== 'number') {
           return afterFastPath(applied, startMonoMs, undefined, callProcedure, call).then(read)
         }
-        pruning.wrote()
+        pruning.countWrite()
         return { is: 'granted', token: exactToken(applied, key), ttlMs }
       })
     },
@@ -342,12 +342,13 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       check()
-      return pruneAll(pruningOf(server, checkInteger('olderThanMs', olderThanMs), call))
+      return pruneAll(pruningOf(server, names, checkInteger('olderThanMs', olderThanMs), call))
     },
 
     async close() {
       closed = true
       watches.close()
+      await pruning.close()
     },
   })
 }

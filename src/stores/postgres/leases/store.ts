@@ -125,7 +125,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
       return server.run('a probe', { text, values: [names.channel, message] }, 2_000)
     },
   })
-  const pruning = new Pruning(pruningOf(server, retentionMs))
+  const pruning = new Pruning(pruningOf(server, retentionMs), { clock, name: 'the leases in Postgres' })
   const schema = server.schemaVersion
   let closed = false
 
@@ -148,7 +148,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     return acquires.run(request, call, (reply) => {
       const answer = readAcquire(reply, request.key, request.ttlMs)
       watches.answered(request, answer, generation)
-      pruning.wrote()
+      pruning.countWrite()
       server.closeTablesOnce()
       return answer
     })
@@ -240,6 +240,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     async close() {
       closed = true
       watches.close()
+      await pruning.close()
     },
   }
   if (!listens) delete store.watch

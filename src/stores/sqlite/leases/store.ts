@@ -116,7 +116,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
 
   const { path, connections, writes } = openFile(options, { synchronous, clock })
   const watches = watchesOf(connections, clock)
-  const pruning = new Pruning(pruningOf(writes, retentionMs))
+  const pruning = new Pruning(pruningOf(writes, retentionMs), { clock, name: 'the leases in SQLite' })
 
   /** One step on one key, which may share a transaction with others. */
   async function step<Answer>(
@@ -129,7 +129,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     if (fastPath !== undefined) work.fastPath = fastPath
     const { answer, wake } = await writes.write(work, call)
     for (const claim of wake ?? []) watches.wake(key, claim)
-    pruning.wrote()
+    pruning.countWrite()
     return answer
   }
 
@@ -208,6 +208,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
 
     async close() {
       watches.close()
+      await pruning.close()
       writes.close()
       connections.discard()
     },
