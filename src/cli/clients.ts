@@ -1,10 +1,12 @@
 // Finds the user's database clients: first in the project of the working directory, then beside the command.
+
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire, isBuiltin } from 'node:module'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import { messageOf } from '../core/causes.js'
 import type { SqliteDatabaseClass } from '../stores/sqlite/index.js'
-import { CliError, EXIT, messageOf } from './exit.js'
+import { CliError, EXIT } from './exit.js'
 import type { KubernetesClient } from './stores/kubernetes/client.js'
 
 /** The packages that the command can use. */

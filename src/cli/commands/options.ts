@@ -1,9 +1,11 @@
 // Code that several commands share: the `--store` option, and the conversion of errors to exit codes.
+
 import type { Command } from 'commander'
+import { messageOf } from '../../core/causes.js'
 import type { LeaseStore } from '../../index.js'
 import { HoldfastError, InvalidArgumentError } from '../../index.js'
 import { connectAs } from '../connect.js'
-import { CliError, EXIT, messageOf } from '../exit.js'
+import { CliError, EXIT } from '../exit.js'
 
 /** Options of every command that works on one store. */
 export interface StoreOptions {

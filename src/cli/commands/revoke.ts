@@ -1,6 +1,8 @@
 // `holdfast revoke KEY`: asks the holders to stop, or with --force frees the key at once.
-import { setTimeout } from 'node:timers/promises'
+
 import { type Command, Option } from 'commander'
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
 import { log, quote, roughDuration, shownName } from '../text.js'
@@ -48,7 +50,8 @@ export function addRevoke(program: Command): void {
 /** Waits for the revoked leases to end. The key itself may never be free, since a waiting client takes it at once. */
 async function untilEnded(store: LeaseStore, revoked: LeaseRecord): Promise<void> {
   const claims = new Set(holdersOf(revoked).map(({ claim }) => claim))
-  while (holdersOf(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim))) await setTimeout(POLL_MS)
+  while (holdersOf(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim)))
+    await sleep(systemClock, POLL_MS)
 }
 
 function asText(before: LeaseRecord, force: boolean): string {

@@ -1,9 +1,11 @@
 // `holdfast run KEY -- COMMAND…`: acquires a lease, runs the command once, and releases the lease.
+
 import type { Command } from 'commander'
+import { messageOf } from '../../core/causes.js'
 import { createLeases, type Lease, type LeaseEvent, LeaseHeldError } from '../../index.js'
 import { LIMIT_MAX } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
-import { CliError, EXIT, messageOf, usageError } from '../exit.js'
+import { CliError, EXIT, usageError } from '../exit.js'
 import { type Job, type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { CLOSE_MS, Runner } from '../run/runner.js'
 import { exitCodeOf } from '../run/signals.js'

@@ -1,7 +1,9 @@
 // `holdfast schedule KEY "CRON" -- COMMAND…`: runs a command at each scheduled time, on one machine.
+
 import { type Command, Option } from 'commander'
+import { messageOf } from '../../core/causes.js'
 import type { Schedule, ScheduledRun } from '../../index.js'
-import { EXIT, messageOf, usageError } from '../exit.js'
+import { EXIT, usageError } from '../exit.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { type RunCommand, serve } from '../run/service.js'
 import { log, parseDuration, quote } from '../text.js'

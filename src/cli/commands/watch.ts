@@ -1,6 +1,8 @@
 // `holdfast watch KEY`: a line at each change, until Ctrl-C.
-import { setTimeout } from 'node:timers/promises'
+
 import type { Command } from 'commander'
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord } from '../../index.js'
 import { EXIT } from '../exit.js'
 import { roughDuration, shownName } from '../text.js'
@@ -37,7 +39,7 @@ export function addWatch(program: Command): void {
             options.json ? `${JSON.stringify(record && recordAsJson(record))}\n` : `${asLine(key, record)}\n`,
           )
         before = seen
-        await setTimeout(POLL_MS, undefined, { signal: stop.signal }).catch(() => {})
+        await sleep(systemClock, POLL_MS, { signal: stop.signal })
       }
     })
     process.exitCode = EXIT.ok

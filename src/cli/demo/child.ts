@@ -1,7 +1,10 @@
 // A child process of the demo, as the main process sees it: sends it instructions, freezes, resumes and kills it.
+
 import { type ChildProcess, fork } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import { scriptsBeside } from '../clients.js'
 import { CliError, EXIT } from '../exit.js'
 import type { DatabaseInstruction, Instruction, Reply, Setup } from './messages.js'
@@ -76,7 +79,7 @@ export class Child {
   async freeze(): Promise<void> {
     this.#process.kill('SIGSTOP')
     while (process.platform === 'linux' && !/\) T /.test(readFileSync(`/proc/${this.pid}/stat`, 'latin1'))) {
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS))
+      await sleep(systemClock, POLL_MS)
     }
   }
 

@@ -1,8 +1,8 @@
 // The client processes `a` and `b` of the demo. They use the library as any program would, one instruction at a time.
+import { messageOf } from '../../core/causes.js'
 import { createLeases, type Lease, LeaseHeldError, type Leases, type StoreCapabilities } from '../../index.js'
 import { lookBeside } from '../clients.js'
 import { connect } from '../connect.js'
-import { messageOf } from '../exit.js'
 import type { Instruction, Reply, Setup, Written } from './messages.js'
 import { type Call, dial, remoteStore } from './remote-store.js'
 

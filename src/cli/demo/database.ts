@@ -1,12 +1,13 @@
 // The process `db` of the demo. It has the two registers, and a lease store with a simulated clock, which makes every
 // run the same. If the main process dies, it kills the clients, since a frozen process cannot exit by itself.
+
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { dirname } from 'node:path'
+import { messageOf } from '../../core/causes.js'
 import type { Grant } from '../../index.js'
 import { memoryStore } from '../../stores/memory/index.js'
 import { lookBeside } from '../clients.js'
-import { messageOf } from '../exit.js'
 import { openUrl } from '../stores/index.js'
 import type { DatabaseInstruction, Register, Reply } from './messages.js'
 import { memoryRegisters, type Registers } from './registers.js'

@@ -1,8 +1,9 @@
 // Remote calls between the demo's processes: one JSON object per line, over a socket.
+
 import type { Socket } from 'node:net'
 import { createInterface } from 'node:readline'
+import { messageOf } from '../../core/causes.js'
 import { StoreError } from '../../index.js'
-import { messageOf } from '../exit.js'
 
 interface Request {
   readonly id: number

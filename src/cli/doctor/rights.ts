@@ -1,6 +1,6 @@
 // Checks this user's permissions by trying the store's operations on a temporary key.
+import { messageOf } from '../../core/causes.js'
 import { type LeaseStore, StoreError } from '../../index.js'
-import { messageOf } from '../exit.js'
 import { type Finding, finding, problem } from './finding.js'
 
 const HOLDER = 'holdfast doctor'

@@ -1,6 +1,9 @@
 // The holder's side of the watchdog: starts it, sends it deadlines, and stops the command if the watchdog is killed.
+
 import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import { CliError, EXIT } from '../exit.js'
 import { stdioWith } from './files.js'
 import { isGroupGone, signalGroup } from './group.js'
@@ -130,7 +133,7 @@ export class Guard {
     signalGroup(pgid, 'SIGCONT')
     while (!isGroupGone(pgid)) {
       if (untilMs(killAt, now()) <= 0) signalGroup(pgid, 'SIGKILL')
-      await new Promise((resolve) => setTimeout(resolve, POLL_MS))
+      await sleep(systemClock, POLL_MS)
     }
     return { code: null, signal: null, endedBy: 'watchdog' }
   }

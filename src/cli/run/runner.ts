@@ -1,6 +1,7 @@
 // Runs a job's command under a lease: connects the lease, the watchdog and the signals of this process.
+import { messageOf } from '../../core/causes.js'
 import type { Lease, LeaseEvent } from '../../index.js'
-import { CliError, EXIT, messageOf } from '../exit.js'
+import { CliError, EXIT } from '../exit.js'
 import { log, quote, roughDuration } from '../text.js'
 import { inheritedFiles } from './files.js'
 import { type CommandExit, Guard, type Started } from './guard.js'

@@ -1,9 +1,10 @@
 // The common part of `elect` and `schedule`: runs a job each time a task of the library calls for it, until a signal.
+
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
+import { messageOf } from '../../core/causes.js'
 import { createLeases, type Lease, type LeaseClient, type LeaseEvent, type Task } from '../../index.js'
 import { connectAs } from '../connect.js'
-import { messageOf } from '../exit.js'
 import { log, roughDuration } from '../text.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, Runner, startError } from './runner.js'

@@ -1,5 +1,6 @@
 // The line on a terminal that says which holder this process is waiting for, and how long it has waited.
-import { setTimeout } from 'node:timers/promises'
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import type { LeaseEvent, LeaseStore } from '../../index.js'
 import { holderNames } from '../commands/records.js'
 import { exactDuration, log, quote, roughDuration, shownName, showStatus } from '../text.js'
@@ -41,12 +42,13 @@ export class WaitingLine {
       const seconds = Math.floor((performance.now() - startedMs) / 1_000)
       const waited = seconds === 0 ? '0 s' : roughDuration(seconds * 1_000)
       if (isInForeground()) showStatus(`waiting ${waited} (${this.#limit}) for ${quote(key)}, held by ${holders}`)
+      await sleep(systemClock, REFRESH_MS, { signal })
+      if (signal.aborted) return
       try {
-        await setTimeout(REFRESH_MS, undefined, { signal })
         const record = await this.#store.inspect(key)
         if (record?.state === 'held') holders = holderNames(record)
       } catch {
-        // The line was cleared, or the store failed, which the acquire itself reports.
+        // The acquire reports a failure of the store.
       }
     }
   }

@@ -3,8 +3,9 @@
 //
 // It sends SIGTERM, then SIGKILL after `graceMs`, and at the latest `graceMs` after the deadline, which is before the
 // lease expires. The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
+
 import { type ChildProcess, spawn } from 'node:child_process'
-import { messageOf } from '../exit.js'
+import { messageOf } from '../../core/causes.js'
 import { log } from '../text.js'
 import { stdioWith } from './files.js'
 import { isGroupGone, signalGroup } from './group.js'

@@ -1,4 +1,5 @@
 // Turns a connection error into one line that says what to do.
+import { messageOf } from '../../core/causes.js'
 import { CliError, EXIT } from '../exit.js'
 
 /** How long a server may take for the first answer. */
@@ -26,11 +27,9 @@ export function unreachable(shown: string, cause: unknown, advice: readonly Advi
   return new CliError(EXIT.unavailable, `cannot reach ${shown}: ${why}`, { cause })
 }
 
-/** Some errors have their reason only in the cause, the code, or a list with one error for each address of the host. */
+/** `fetch` gives its reason only in the cause, and some drivers only in the code. */
 function reasonOf(error: unknown): string {
-  if (!(error instanceof Error)) return String(error)
-  const { code, cause, errors } = error as { code?: unknown; cause?: unknown; errors?: unknown[] }
-  if (error.message === 'fetch failed' && cause !== undefined) return reasonOf(cause)
-  if (error.message === '' && errors?.[0] !== undefined) return reasonOf(errors[0])
-  return error.message === '' ? String(code ?? error.name) : error.message
+  const { message, code, cause, errors } = Object(error) as Partial<AggregateError & { code: unknown }>
+  if (message === 'fetch failed' && cause !== undefined) return reasonOf(cause)
+  return message === '' && errors === undefined && code !== undefined ? String(code) : messageOf(error)
 }

@@ -5,9 +5,9 @@
  * client, so that all copies of this library in a process share it: a development server loads a new copy at each
  * change. The name has to change with the object's interface.
  */
-export function beside<Kept extends object>(client: object, name: string, make: () => Kept): Kept {
+export function memoizeOnClient<Value extends object>(client: object, name: string, make: () => Value): Value {
   const key = Symbol.for(`holdfast.${name}`)
-  const known = (client as Record<symbol, Kept | undefined>)[key]
+  const known = (client as Record<symbol, Value | undefined>)[key]
   if (known !== undefined) return known
   const made = make()
   Object.defineProperty(client, key, { value: made })

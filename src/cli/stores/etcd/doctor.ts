@@ -59,7 +59,7 @@ async function tryWrite(connection: EtcdConnection, prefix: string): Promise<voi
   const success = [get(wanted), ...[held, record, last, ended('')].map((key) => put(key, ''))]
   const never = isModifiedAt(held, String(Number.MAX_SAFE_INTEGER))
   try {
-    await run(gateway, 'a write', { compare: [never], success }, gateway.limits(undefined))
+    await run(gateway, 'a write', { compare: [never], success }, gateway.deadline(undefined))
   } finally {
     gateway.close()
   }

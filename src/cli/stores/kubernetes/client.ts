@@ -1,10 +1,12 @@
 // Connects to a Kubernetes API server, with the service account of a pod or with a kubeconfig.
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
+import { messageOf } from '../../../core/causes.js'
 import { inClusterLeases } from '../../../stores/kubernetes/in-cluster.js'
 import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernetes/index.js'
 import { importClient } from '../../clients.js'
-import { messageOf, usageError } from '../../exit.js'
+import { usageError } from '../../exit.js'
 import { quote } from '../../text.js'
 
 export interface Cluster {

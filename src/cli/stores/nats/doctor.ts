@@ -1,16 +1,14 @@
 // `doctor` on NATS: checks the version, the bucket's settings and this user's permissions.
+
 import type { KV, Kvm, KvStatus } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/transport-node'
+import { messageOf } from '../../../core/causes.js'
 import type { LeaseStore } from '../../../index.js'
-import { mayReplicate } from '../../../stores/nats/driver/bucket.js'
-import { failure, isConflict } from '../../../stores/nats/driver/failure.js'
+import { mayReplicate, RECORD_BYTES } from '../../../stores/nats/driver/bucket.js'
+import { failure, isBucketMissing, isConflict } from '../../../stores/nats/driver/failure.js'
+import { DAY_MS } from '../../../stores/shared/common.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding } from '../../doctor/rights.js'
-import { messageOf } from '../../exit.js'
-import { isMissing } from './open.js'
-
-const DAY_MS = 86_400_000
-const RECORD_BYTES = 16_384
 
 type Config = KvStatus['streamInfo']['config']
 
@@ -28,7 +26,7 @@ export async function doctorOfNats(
     kv = await kvm.open(bucket)
     status = await kv.status()
   } catch (error) {
-    if (!isMissing(error))
+    if (!isBucketMissing(error))
       return [...first, finding('bucket', 'unknown', [], problem(`cannot read its status: ${messageOf(error)}`))]
     const advice = 'the first acquire creates it, with one replica and file storage'
     return [...first, finding('bucket', 'not there yet', [], note(advice))]

@@ -1,6 +1,8 @@
 // `nats:`: leases in a JetStream key-value bucket. The first write creates a missing bucket.
+
 import type { KV, Kvm, KvOptions } from '@nats-io/kv'
 import type { ConnectionOptions, NatsConnection } from '@nats-io/transport-node'
+import { isBucketMissing } from '../../../stores/nats/driver/failure.js'
 import { type NatsKv, type NatsStatus, natsStore } from '../../../stores/nats/index.js'
 import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
@@ -45,11 +47,8 @@ const ADVICE: readonly Advice[] = [
   [/certificate|self-signed/i, 'give the certificate of its authority with ?ca=FILE'],
 ]
 
-/** Whether the server says that there is no such stream. */
-export const isMissing = (error: unknown): boolean => Number((error as { code?: unknown } | null)?.code) === 10_059
-
 /** The settings of a new bucket. `status` also reports them for a bucket that does not exist yet. */
-const NEW = { replicas: 1, storage: 'file', history: 1 }
+const NEW_BUCKET = { replicas: 1, storage: 'file', history: 1 }
 
 /** A bucket that is opened by the first operation and created by the first write. */
 class LazyBucket implements NatsKv {
@@ -86,11 +85,11 @@ class LazyBucket implements NatsKv {
   }
 
   async put(...args: Parameters<NatsKv['put']>) {
-    return (await this.#make()).put(...args)
+    return (await this.#openOrCreate()).put(...args)
   }
 
   async delete(...args: Parameters<NatsKv['delete']>) {
-    return (await this.#make()).delete(...args)
+    return (await this.#openOrCreate()).delete(...args)
   }
 
   async keys() {
@@ -98,11 +97,11 @@ class LazyBucket implements NatsKv {
   }
 
   async watch(...args: Parameters<NatsKv['watch']>) {
-    return (await this.#make()).watch(...args)
+    return (await this.#openOrCreate()).watch(...args)
   }
 
   async status(): Promise<NatsStatus> {
-    const config = { num_replicas: NEW.replicas, storage: NEW.storage }
+    const config = { num_replicas: NEW_BUCKET.replicas, storage: NEW_BUCKET.storage }
     return (await this.#open())?.status() ?? { bucket: this.#name, streamInfo: { config } }
   }
 
@@ -113,17 +112,17 @@ class LazyBucket implements NatsKv {
     try {
       await bucket.status()
     } catch (error) {
-      if (isMissing(error)) return undefined
+      if (isBucketMissing(error)) return undefined
       throw error
     }
     this.#bucket = bucket
     return bucket
   }
 
-  async #make(): Promise<KV> {
+  async #openOrCreate(): Promise<KV> {
     const found = await this.#open()
     if (found !== undefined) return found
-    this.#bucket = await (await this.kvm()).create(this.#name, NEW as Partial<KvOptions>)
+    this.#bucket = await (await this.kvm()).create(this.#name, NEW_BUCKET as Partial<KvOptions>)
     return this.#bucket
   }
 }

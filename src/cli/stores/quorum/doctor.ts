@@ -1,8 +1,8 @@
 // `doctor` on a quorum: checks each node, then how the nodes fit together.
+import { messageOf } from '../../../core/causes.js'
 import type { QuorumStoreOptions } from '../../../stores/quorum/index.js'
 import type { ClockReading } from '../../doctor/clock.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
-import { messageOf } from '../../exit.js'
 import type { Connection } from '../scheme.js'
 
 /** If the clocks differ by more than this, every grant needs a second round. */

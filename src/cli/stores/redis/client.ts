@@ -1,53 +1,15 @@
 // A common interface for ioredis and node-redis, on one server, with Sentinel and in a Cluster. Both clients retry for
 // ever, so this file adds a timeout for the first connection, and turns its error into one line.
-import { type Command, wireOf } from '../../../stores/redis/driver/client.js'
+
+import { driverOf } from '../../../stores/redis/driver/client.js'
+import type { Command } from '../../../stores/redis/driver/driver.js'
 import type { RedisClient } from '../../../stores/redis/index.js'
 import { importClient } from '../../clients.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
-import type { Host, TlsOptions } from '../url.js'
-import { ioredisClient } from './ioredis.js'
-import { nodeRedisClient } from './node-redis.js'
-
-/** A parsed Redis URL. */
-export interface RedisTarget {
-  readonly user: string | undefined
-  readonly password: string | undefined
-  readonly db: number
-  readonly tls: TlsOptions | undefined
-  readonly at:
-    | { readonly is: 'server'; readonly host: Host }
-    | { readonly is: 'socket'; readonly path: string }
-    | {
-        readonly is: 'sentinel'
-        readonly hosts: readonly Host[]
-        readonly name: string
-        readonly user: string | undefined
-        readonly password: string | undefined
-      }
-    | { readonly is: 'cluster'; readonly hosts: readonly Host[] }
-}
-
-export interface ConnectEvents {
-  /** Commands can be sent. */
-  onReady(): void
-  /** An attempt has failed. */
-  onError(error: Error): void
-  /** One of several servers has failed; others may still answer. */
-  onDetail(error: Error): void
-}
-
-/** The operations that differ between the two clients. */
-export interface Driver {
-  readonly client: RedisClient
-  /** Starts to connect, and retries until `close`. */
-  connect(events: ConnectEvents): void
-  /** Makes commands fail at once until the client is connected. In a quorum, a queued command would arrive late. */
-  failFast(): void
-  /** The addresses of a Cluster's masters, in the same order as the store lists them. */
-  masters(): readonly Host[]
-  /** Ends the connection, at once. */
-  close(): void
-}
+import type { Host } from '../url.js'
+import type { Connector, RedisTarget } from './connector.js'
+import { ioredisConnector } from './ioredis.js'
+import { nodeRedisConnector } from './node-redis.js'
 
 /** Sends a command to one server. */
 export type Send = (...command: Command) => Promise<unknown>
@@ -65,20 +27,21 @@ export interface RedisConnection {
 
 export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
   const found = await importClient('a redis: URL', ['ioredis', 'redis'])
-  const driver = found.name === 'ioredis' ? ioredisClient(found.module, target) : nodeRedisClient(found.module, target)
-  const wire = wireOf(driver.client)
+  const connector =
+    found.name === 'ioredis' ? ioredisConnector(found.module, target) : nodeRedisConnector(found.module, target)
+  const driver = driverOf(connector.client)
   return {
-    client: driver.client,
-    ready: (shown) => connected(driver, target, shown),
-    send: (key, ...command) => wire.send(key, command),
+    client: connector.client,
+    ready: (shown) => waitForConnection(connector, target, shown),
+    send: (key, ...command) => driver.send(key, command),
     async servers() {
-      const addresses = driver.masters()
-      return (await wire.masters()).map((send, place) => ({
+      const addresses = connector.masters()
+      return (await driver.masters()).map((send, place) => ({
         where: addresses[place],
         send: (...command) => send(command),
       }))
     },
-    close: () => driver.close(),
+    close: () => connector.close(),
   }
 }
 
@@ -86,42 +49,42 @@ export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
  * Waits for the first connection. A single server fails at its first error. Several servers may be in a failover, so
  * they get the whole timeout.
  */
-function connected(driver: Driver, { at, tls }: RedisTarget, shown: string): Promise<void> {
+function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown: string): Promise<void> {
   const isSingle = at.is === 'server' || at.is === 'socket'
   return new Promise((resolve, reject) => {
     let last = new Error('ETIMEDOUT')
-    let isOver = false
+    let isSettled = false
     const onDetail = (error: Error) => {
       // Keep a specific error: a generic "connection closed" usually follows it.
-      if (last.message === 'ETIMEDOUT' || !NAMES_NO_CAUSE.test(error.message)) last = error
+      if (last.message === 'ETIMEDOUT' || !GENERIC_ERROR.test(error.message)) last = error
     }
     const fail = () => {
-      if (isOver) return
-      isOver = true
+      if (isSettled) return
+      isSettled = true
       clearTimeout(timer)
-      driver.failFast()
+      connector.failFast()
       reject(unreachable(shown, last, tls === undefined ? ADVICE : [...TLS_ADVICE, ...ADVICE]))
     }
     const timer = setTimeout(fail, CONNECT_MS)
-    driver.connect({
+    connector.connect({
       onReady() {
-        isOver = true
+        isSettled = true
         clearTimeout(timer)
         resolve()
       },
       onError(error) {
         onDetail(error)
-        if (isSingle || REFUSAL.test(last.message)) fail()
+        if (isSingle || PERMANENT_ERROR.test(last.message)) fail()
       },
       onDetail,
     })
   })
 }
 
-const NAMES_NO_CAUSE = /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/
+const GENERIC_ERROR = /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/
 
 /** Errors that a retry cannot fix. */
-const REFUSAL = /^(WRONGPASS|NOAUTH|NOPERM|ERR|DENIED) /
+const PERMANENT_ERROR = /^(WRONGPASS|NOAUTH|NOPERM|ERR|DENIED) /
 
 const ADVICE: readonly Advice[] = [
   [

@@ -4,7 +4,7 @@ import { type Registers, written } from '../../demo/registers.js'
 import type { RedisConnection } from './client.js'
 
 /** The registers expire if the demo is killed before it can delete them. */
-const KEPT_MS = 3_600_000
+const REGISTER_TTL_MS = 3_600_000
 
 export async function redisRegisters(connection: RedisConnection, name: string): Promise<Registers> {
   const prefix = `${name}-fence:`
@@ -18,8 +18,8 @@ export async function redisRegisters(connection: RedisConnection, name: string):
     write: (register, text, grant) =>
       written(() =>
         register === 'fenced'
-          ? fence.set(grant, keyOf(register), text, { ttlMs: KEPT_MS })
-          : connection.send(keyOf(register), 'set', keyOf(register), text, 'PX', String(KEPT_MS)),
+          ? fence.set(grant, keyOf(register), text, { ttlMs: REGISTER_TTL_MS })
+          : connection.send(keyOf(register), 'set', keyOf(register), text, 'PX', String(REGISTER_TTL_MS)),
       ),
     read: async (register) => String((await connection.send(keyOf(register), 'get', keyOf(register))) ?? ''),
     async close() {

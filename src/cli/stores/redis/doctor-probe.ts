@@ -1,9 +1,10 @@
 // Checks a Redis user's permissions by running the store's operations on temporary keys. The keys are deleted
 // afterwards, and expire within seconds if this process is killed first.
+
 import { randomBytes } from 'node:crypto'
+import { messageOf } from '../../../core/causes.js'
 import type { AcquireRequest, LeaseStore } from '../../../index.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'
-import { messageOf } from '../../exit.js'
 import type { Send } from './client.js'
 
 const TTL_MS = 1_000

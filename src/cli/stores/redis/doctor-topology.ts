@@ -1,7 +1,8 @@
 // Checks the failover setup of Redis: the sentinels, or the Cluster.
 
+import { messageOf } from '../../../core/causes.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
-import { CliError, messageOf } from '../../exit.js'
+import { CliError } from '../../exit.js'
 import { roughDuration } from '../../text.js'
 import type { Send } from './client.js'
 import { FORBIDDEN, fieldsOf, ifAllowed, linesOf, type ServerReading } from './doctor-read.js'

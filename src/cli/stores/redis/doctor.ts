@@ -1,17 +1,19 @@
 // `doctor` on Redis: checks every server that stores leases, Sentinel or the Cluster, and this user's permissions.
+
 import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import type { Finding } from '../../doctor/finding.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import { shownHosts } from '../url.js'
-import { openRedis, type RedisConnection, type RedisTarget, type Send } from './client.js'
+import { openRedis, type RedisConnection, type Send } from './client.js'
+import type { RedisTarget } from './connector.js'
 import { rightsFinding } from './doctor-probe.js'
 import { ifAllowed, readServer, type ServerReading } from './doctor-read.js'
 import { findingsOfServer } from './doctor-server.js'
 import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topology.js'
 
 /** How long the keys of the permission check live if they are not deleted. */
-const PROBE_KEPT_MS = 1_000
+const PROBE_RETENTION_MS = 1_000
 
 export async function doctorOfRedis(
   connection: RedisConnection,
@@ -36,7 +38,11 @@ export async function doctorOfRedis(
   if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
-  const store = redisStore(connection.client, { prefix, retentionMs: PROBE_KEPT_MS, endedRetentionMs: PROBE_KEPT_MS })
+  const store = redisStore(connection.client, {
+    prefix,
+    retentionMs: PROBE_RETENTION_MS,
+    endedRetentionMs: PROBE_RETENTION_MS,
+  })
   try {
     const remove = (names: readonly string[]) => Promise.all(names.map((name) => connection.send(name, 'del', name)))
     findings.push(await rightsFinding({ store, prefix, send: any.send, replicas, remove }))

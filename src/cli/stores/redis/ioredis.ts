@@ -2,19 +2,12 @@
 import type { Cluster, Redis, RedisOptions } from 'ioredis'
 import { CONNECT_MS } from '../unreachable.js'
 import { defined } from '../url.js'
-import type { Driver, RedisTarget } from './client.js'
-
-/** How long a command may take. */
-export const COMMAND_MS = 5_000
+import { COMMAND_MS, type Connector, type RedisTarget, reconnectMs } from './connector.js'
 
 /** How long a connection that does not close may delay the exit of this process. */
 const CLOSE_MS = 100
 
-/** Exponential backoff with jitter, so that the clients of a restarted server do not all reconnect at once. */
-export const reconnectMs = (attempt: number): number =>
-  Math.min(100 * 2 ** Math.min(attempt, 5), 2_000) * (0.5 + Math.random() / 2)
-
-export function ioredisClient(module: typeof import('ioredis'), target: RedisTarget): Driver {
+export function ioredisConnector(module: typeof import('ioredis'), target: RedisTarget): Connector {
   const client = clientOf(module, target)
   return {
     client,

@@ -2,14 +2,13 @@
 
 import { CONNECT_MS } from '../unreachable.js'
 import { defined } from '../url.js'
-import type { Driver, RedisTarget } from './client.js'
-import { COMMAND_MS, reconnectMs } from './ioredis.js'
+import { COMMAND_MS, type Connector, type RedisTarget, reconnectMs } from './connector.js'
 
-export function nodeRedisClient(module: typeof import('redis'), target: RedisTarget): Driver {
+export function nodeRedisConnector(module: typeof import('redis'), target: RedisTarget): Connector {
   const client = clientOf(module, target)
   let isClosed = false
   return {
-    client: client as Driver['client'],
+    client: client as Connector['client'],
     connect({ onReady, onError, onDetail }) {
       client.on('error', onError).on('client-error', ({ error }: { error: Error }) => onDetail(error))
       // The client retries a single server itself, but gives up once all sentinels or Cluster nodes have failed.

@@ -1,9 +1,11 @@
 // `redis:` and `rediss:` (TLS), each also with `+sentinel` or `+cluster`: leases in Redis.
+
 import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
 import { usageError } from '../../exit.js'
 import { type Open, owning } from '../scheme.js'
 import { defined, readServerUrl, type ServerUrl, shownHosts, tlsParameters, wholeParameter } from '../url.js'
-import { openRedis, type RedisTarget } from './client.js'
+import { openRedis } from './client.js'
+import type { RedisTarget } from './connector.js'
 import { redisRegisters } from './demo.js'
 import { clockOfRedis, doctorOfRedis } from './doctor.js'
 
@@ -57,11 +59,11 @@ const readServer: Reader = (url, scheme, parameters) => {
       throw usageError(`a ${scheme}: URL names either a host or a socket: write ${scheme}://?socket=/path`)
     if (!socket.startsWith('/')) throw usageError(`the parameter socket of the ${scheme}: URL must be an absolute path`)
     if (scheme === 'rediss') throw usageError('a socket of this machine has no TLS: write redis://?socket=/path')
-    return asRead(given, db, { is: 'socket', path: socket }, `${scheme}:///${db}?socket=${socket}`)
+    return toResult(given, db, { is: 'socket', path: socket }, `${scheme}:///${db}?socket=${socket}`)
   }
   if (host === undefined)
     throw usageError(`the host is missing; a ${scheme}: URL looks like ${scheme}://user:password@host:${PORT}/0`)
-  return asRead(given, db, { is: 'server', host }, `${scheme}://${shownHosts([host])}/${db}`)
+  return toResult(given, db, { is: 'server', host }, `${scheme}://${shownHosts([host])}/${db}`)
 }
 
 const readSentinel: Reader = (url, scheme, parameters) => {
@@ -83,7 +85,7 @@ const readSentinel: Reader = (url, scheme, parameters) => {
   if (at.user !== undefined && at.password === undefined)
     throw usageError(`the parameter sentinelUser of the ${given.scheme}: URL needs sentinelPassword beside it`)
   const db = databaseOf(rest, given)
-  return asRead(given, db, at, `${given.scheme}://${shownHosts(hosts)}/${encodeURIComponent(name)}/${db}`)
+  return toResult(given, db, at, `${given.scheme}://${shownHosts(hosts)}/${encodeURIComponent(name)}/${db}`)
 }
 
 const readCluster: Reader = (url, scheme, parameters) => {
@@ -95,10 +97,10 @@ const readCluster: Reader = (url, scheme, parameters) => {
   })
   if (given.path.length > 0 && given.path.join('/') !== '0')
     throw usageError(`a Cluster has one database: leave out what follows the hosts in the ${given.scheme}: URL`)
-  return asRead(given, 0, { is: 'cluster', hosts: given.hosts }, `${given.scheme}://${shownHosts(given.hosts)}`)
+  return toResult(given, 0, { is: 'cluster', hosts: given.hosts }, `${given.scheme}://${shownHosts(given.hosts)}`)
 }
 
-function asRead(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): ReturnType<typeof readRedisUrl> {
+function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): ReturnType<typeof readRedisUrl> {
   const { user, password, scheme } = given
   if (user !== undefined && password === undefined)
     throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)

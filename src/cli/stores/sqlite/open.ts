@@ -1,11 +1,13 @@
 // `sqlite:PATH`: a SQLite file on this machine.
+
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { messageOf } from '../../../core/causes.js'
 import type { LeaseStore } from '../../../index.js'
 import { memoryStore } from '../../../stores/memory/index.js'
 import { type SqliteDatabaseClass, type SqliteStore, sqliteStore } from '../../../stores/sqlite/index.js'
 import { importClient } from '../../clients.js'
-import { CliError, EXIT, messageOf } from '../../exit.js'
+import { CliError, EXIT } from '../../exit.js'
 import { printable } from '../../text.js'
 import type { Open } from '../scheme.js'
 import { sqliteRegisters } from './demo.js'

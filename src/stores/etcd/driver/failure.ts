@@ -1,8 +1,11 @@
 // Turns a failed request into a StoreError that says whether anything may have been done, and what to do.
+
+import { causesOf, messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { wasNeverSent } from '../../../core/socket-errors.js'
 
 interface Advice {
-  readonly said: RegExp
+  readonly serverMessage: RegExp
   /** `none`: etcd says this before it proposes anything to the cluster. */
   readonly outcome: 'none' | 'unknown'
   readonly advice: string
@@ -12,71 +15,75 @@ interface Advice {
 
 /** The error messages of etcd, each with advice for the user. */
 const ADVICE: readonly Advice[] = [
-  { said: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has run out' },
+  { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has run out' },
   {
-    said: /database space exceeded/,
+    serverMessage: /database space exceeded/,
     outcome: 'none',
     advice:
       'etcd is out of space (alarm NOSPACE) and refuses writes: compact, defragment, then disarm the alarm, or raise --quota-backend-bytes',
   },
   {
-    said: /too many requests/,
+    serverMessage: /too many requests/,
     outcome: 'none',
     advice: 'etcd has more proposals than it can apply: send fewer requests at once',
   },
   {
-    said: /no leader/,
+    serverMessage: /no leader/,
     outcome: 'none',
     advice: 'the cluster has no leader: fewer than half of its members are up, or an election is under way',
   },
-  { said: /leader changed/, outcome: 'unknown', advice: 'the cluster has elected another leader: try again' },
+  { serverMessage: /leader changed/, outcome: 'unknown', advice: 'the cluster has elected another leader: try again' },
   {
-    said: /request timed out/,
+    serverMessage: /request timed out/,
     outcome: 'unknown',
     advice: 'the cluster did not agree in time: look at its leader, its disks and its network',
   },
   {
-    said: /request is too large|larger than max|too many operations/,
+    serverMessage: /request is too large|larger than max|too many operations/,
     outcome: 'none',
     advice: 'the request is beyond --max-request-bytes or --max-txn-ops',
     permanent: true,
   },
   {
-    said: /corrupt/,
+    serverMessage: /corrupt/,
     outcome: 'none',
     advice: 'etcd reports corrupt data (alarm CORRUPT) and refuses: see its documentation on disaster recovery',
   },
   {
-    said: /permission denied/,
+    serverMessage: /permission denied/,
     outcome: 'none',
     advice: 'the user lacks rights: its role needs readwrite on the prefix of the store',
     permanent: true,
   },
   {
-    said: /CommonName of client/,
+    serverMessage: /CommonName of client/,
     outcome: 'none',
     advice:
       'with authentication enabled, the JSON gateway refuses client certificates that have a Common Name: use one without, and give `user` and `password`',
     permanent: true,
   },
   {
-    said: /authentication failed|user name is empty|user name not found/,
+    serverMessage: /authentication failed|user name is empty|user name not found/,
     outcome: 'none',
     advice:
       'user name or password are missing or wrong: give `user` and `password`, also beside a client certificate, which names no user to the JSON gateway',
     permanent: true,
   },
   {
-    said: /invalid auth token|revision of auth store is old/,
+    serverMessage: /invalid auth token|revision of auth store is old/,
     outcome: 'none',
     advice: 'the token of the session is no longer valid',
   },
   {
-    said: /learner/,
+    serverMessage: /learner/,
     outcome: 'none',
     advice: 'this member is a learner, which answers no such request: name the voting members as endpoints',
   },
-  { said: /required revision has been compacted/, outcome: 'none', advice: 'etcd no longer has that revision' },
+  {
+    serverMessage: /required revision has been compacted/,
+    outcome: 'none',
+    advice: 'etcd no longer has that revision',
+  },
 ]
 
 /** The gRPC code with which the gateway reports a failure of its own connection to etcd. */
@@ -85,20 +92,17 @@ const UNAVAILABLE = 14
 const NOT_CONNECTED =
   /"(transport: (Error while dialing|authentication handshake failed|failed to write client preface)|error reading server preface)/
 
-/** The request was not sent, unless `syscall` says that there was a connection. */
-const NO_CONNECTION =
-  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|EADDRNOTAVAIL|UND_ERR_CONNECT_TIMEOUT)$/
 /** The request was not sent because of a certificate, a port without TLS, or a URL that `fetch` refuses. */
 const NO_TLS =
   /^(ERR_TLS.*|ERR_SSL.*|CERT_.*|DEPTH_ZERO.*|SELF_SIGNED.*|UNABLE_TO_.*): |before secure TLS connection|bad port|Invalid URL/
 
 /** An error that etcd returned, with its original message. */
 export class EtcdError extends StoreError {
-  readonly said: string
+  readonly serverMessage: string
 
-  constructor(message: string, said: string, outcome: 'none' | 'unknown', permanent = false) {
+  constructor(message: string, serverMessage: string, outcome: 'none' | 'unknown', permanent = false) {
     super(message, { outcome, permanent })
-    this.said = said
+    this.serverMessage = serverMessage
   }
 }
 
@@ -107,19 +111,19 @@ export class SetupError extends StoreError {}
 
 /** The error for an unsuccessful HTTP response. */
 export function refused(text: string, status: number, what: string, endpoint: string): StoreError {
-  const { said, code } = errorIn(text)
-  const known = ADVICE.find((one) => one.said.test(said))
+  const { serverMessage, code } = errorIn(text)
+  const known = ADVICE.find((one) => one.serverMessage.test(serverMessage))
   if (known !== undefined) {
     const { outcome, advice, permanent } = known
-    return new EtcdError(`etcd refused ${what}: ${advice} (${said})`, said, outcome, permanent)
+    return new EtcdError(`etcd refused ${what}: ${advice} (${serverMessage})`, serverMessage, outcome, permanent)
   }
-  const isFromEtcd = said.startsWith('etcdserver')
+  const isFromEtcd = serverMessage.startsWith('etcdserver')
   const setup = (advice: string, outcome: 'none' | 'unknown' = 'none') =>
-    new SetupError(`${endpoint} cannot serve ${what}: ${advice} (HTTP ${status}: ${said.trim()})`, { outcome })
+    new SetupError(`${endpoint} cannot serve ${what}: ${advice} (HTTP ${status}: ${serverMessage.trim()})`, { outcome })
   if (code === UNAVAILABLE && !isFromEtcd) {
     const advice =
       'its JSON gateway has no connection to etcd itself; with --client-cert-auth the certificate of the server must also be valid for clients (extendedKeyUsage clientAuth)'
-    return setup(advice, NOT_CONNECTED.test(said) ? 'none' : 'unknown')
+    return setup(advice, NOT_CONNECTED.test(serverMessage) ? 'none' : 'unknown')
   }
   if ([404, 405, 501].includes(status) && !isFromEtcd)
     return setup(
@@ -127,19 +131,19 @@ export function refused(text: string, status: number, what: string, endpoint: st
     )
   if (status === 421) return setup('it does not serve this host name: add it to --host-whitelist, or use TLS')
   const outcome = status === 401 || status === 403 ? 'none' : 'unknown'
-  return new EtcdError(`etcd failed to answer ${what}: ${said} (HTTP ${status})`, said, outcome)
+  return new EtcdError(`etcd failed to answer ${what}: ${serverMessage} (HTTP ${status})`, serverMessage, outcome)
 }
 
 /** The error for a connection that failed. */
-export function broken(error: unknown, what: string, endpoint: string): HoldfastError {
+export function connectionError(error: unknown, what: string, endpoint: string): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const code = fieldOf(error, 'code')
-  const text = code === '' ? messageOf(error) : `${code}: ${messageOf(error)}`
+  // `fetch` reports every failure as "fetch failed", with the socket's error as its cause.
+  const causes = causesOf(error)
+  const code: unknown = causes.map((cause) => Object(cause).code).find((one) => typeof one === 'string')
+  const text = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
   const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text})`
   if (NO_TLS.test(text)) return new SetupError(unsent, { outcome: 'none', cause: error })
-  // An unreachable host can also be noticed on an open connection. Then the request may have arrived.
-  const wasConnected = /^(read|write)/.test(fieldOf(error, 'syscall'))
-  if (NO_CONNECTION.test(code) && !wasConnected) return new StoreError(unsent, { outcome: 'none', cause: error })
+  if (wasNeverSent(error)) return new StoreError(unsent, { outcome: 'none', cause: error })
   return new StoreError(`the connection to etcd at ${endpoint} broke during ${what} (${text})`, {
     outcome: 'unknown',
     cause: error,
@@ -147,41 +151,26 @@ export function broken(error: unknown, what: string, endpoint: string): Holdfast
 }
 
 export const isLeaseGone = (error: unknown): boolean =>
-  error instanceof EtcdError && error.said.includes('requested lease not found')
+  error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
 
 /** Sets the outcome `none` for the failure of a preparatory step, such as a login. */
-export function nothingDone(error: unknown): unknown {
+export function asNotApplied(error: unknown): unknown {
   if (!(error instanceof StoreError) || error.outcome === 'none') return error
   return new StoreError(error.message, { outcome: 'none', permanent: error.permanent, cause: error })
 }
 
 /** Sets the outcome `unknown` for a failure after a part of the operation was applied. */
-export function inDoubt(error: unknown): unknown {
+export function asUnknown(error: unknown): unknown {
   if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
   return new StoreError(error.message, { outcome: 'unknown', permanent: error.permanent, cause: error })
 }
 
 /** Parses an error of the gateway. Its fields differ between etcd 3.4 and 3.6. */
-function errorIn(text: string): { readonly said: string; readonly code?: unknown } {
+function errorIn(text: string): { readonly serverMessage: string; readonly code?: unknown } {
   try {
     const { error, message, code } = JSON.parse(text) as { error?: unknown; message?: unknown; code?: unknown }
-    if (typeof message === 'string') return { said: message, code }
-    if (typeof error === 'string') return { said: error, code }
+    if (typeof message === 'string') return { serverMessage: message, code }
+    if (typeof error === 'string') return { serverMessage: error, code }
   } catch {}
-  return { said: text.slice(0, 200) }
-}
-
-/** Finds a field of a network error in the chain of causes. */
-function fieldOf(error: unknown, field: 'code' | 'syscall'): string {
-  for (let cause: unknown = error, depth = 0; typeof cause === 'object' && cause !== null && depth < 4; depth++) {
-    const { [field]: value, errors } = cause as { code?: unknown; syscall?: unknown; errors?: unknown }
-    if (typeof value === 'string') return value
-    cause = Array.isArray(errors) ? errors[0] : (cause as { cause?: unknown }).cause
-  }
-  return ''
-}
-
-function messageOf(error: unknown): string {
-  if (!(error instanceof Error)) return String(error)
-  return error.cause instanceof Error && error.cause.message !== '' ? error.cause.message : error.message
+  return { serverMessage: text.slice(0, 200) }
 }

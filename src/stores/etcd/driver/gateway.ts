@@ -5,16 +5,11 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { closedError } from '../../shared/common.js'
-import { SharedCall } from '../leases/shared-call.js'
 import { type Connection, checkConnection, type EtcdConnection } from './client.js'
-import { broken, EtcdError, nothingDone, refused, SetupError } from './failure.js'
+import type { Deadline } from './deadline.js'
+import { asNotApplied, connectionError, EtcdError, refused, SetupError } from './failure.js'
+import { SharedCall } from './shared-call.js'
 import { type Header, parsed } from './wire.js'
-
-/** The deadline and the abort signal of an operation. */
-export interface Limits {
-  readonly untilMonoMs: number
-  readonly signal: AbortSignal | undefined
-}
 
 /** The default timeout. */
 const TIMEOUT_MS = 5_000
@@ -41,26 +36,26 @@ export class Gateway {
     this.#clock = clock
   }
 
-  limits(call: CallOptions | undefined): Limits {
+  deadline(call: CallOptions | undefined): Deadline {
     // The client creates signals lazily in a getter. Only a plain property is read, to avoid that cost.
     const signal = call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
     return { untilMonoMs: this.#clock.monoMs() + (call?.timeoutMs ?? TIMEOUT_MS), signal }
   }
 
   /** Starts a call that other operations may join. It gets at least the default timeout. */
-  sharedCall<Value>(limits: Limits, work: (limits: Limits) => Promise<Value>): SharedCall<Value> {
-    const untilMonoMs = Math.max(limits.untilMonoMs, this.#clock.monoMs() + TIMEOUT_MS)
+  sharedCall<Value>(deadline: Deadline, work: (deadline: Deadline) => Promise<Value>): SharedCall<Value> {
+    const untilMonoMs = Math.max(deadline.untilMonoMs, this.#clock.monoMs() + TIMEOUT_MS)
     return new SharedCall(work({ untilMonoMs, signal: undefined }))
   }
 
   /** Waits for a shared call. It only prepares the caller's operation, so a failure has the outcome `none`. */
-  async outcomeOf<Value>(what: string, sharedCall: SharedCall<Value>, limits: Limits): Promise<Value> {
+  async join<Value>(what: string, sharedCall: SharedCall<Value>, deadline: Deadline): Promise<Value> {
     const { endpoint } = this
-    const late = () => (limits.signal?.aborted === true ? givenUp(what) : this.late(endpoint, what))
+    const timeoutError = () => (deadline.signal?.aborted === true ? abortedError(what) : this.timedOut(endpoint, what))
     try {
-      return await sharedCall.within(limits, this.#clock, late)
+      return await sharedCall.within(deadline, this.#clock, timeoutError)
     } catch (error) {
-      throw nothingDone(error)
+      throw asNotApplied(error)
     }
   }
 
@@ -89,17 +84,17 @@ export class Gateway {
   }
 
   /** Sends a request and parses the response. Throws StoreError. */
-  async ask<Answer>(what: string, path: string, message: unknown, limits: Limits): Promise<Answer> {
-    return this.parse(await this.text(what, path, JSON.stringify(message), limits), what)
+  async ask<Answer>(what: string, path: string, message: unknown, deadline: Deadline): Promise<Answer> {
+    return this.parse(await this.post(what, path, JSON.stringify(message), deadline), what)
   }
 
   /** Like `ask`, for a read-only request. It is retried once if the response is lost. */
-  async read<Answer>(what: string, path: string, message: unknown, limits: Limits): Promise<Answer> {
+  async read<Answer>(what: string, path: string, message: unknown, deadline: Deadline): Promise<Answer> {
     try {
-      return await this.ask(what, path, message, limits)
+      return await this.ask(what, path, message, deadline)
     } catch (error) {
-      if (!(error instanceof StoreError) || error.outcome === 'none' || !this.#hasTime(limits)) throw error
-      return await this.ask(what, path, message, limits)
+      if (!(error instanceof StoreError) || error.outcome === 'none' || !this.#hasTime(deadline)) throw error
+      return await this.ask(what, path, message, deadline)
     }
   }
 
@@ -111,37 +106,37 @@ export class Gateway {
   }
 
   /** Returns the body of the response. Tries each endpoint until one accepts the request. */
-  async text(what: string, path: string, body: string, limits: Limits): Promise<string> {
+  async post(what: string, path: string, body: string, deadline: Deadline): Promise<string> {
     for (let left = this.#connection.urls.length - 1; ; left--) {
       try {
-        return await this.once(what, path, body, limits)
+        return await this.postOnce(what, path, body, deadline)
       } catch (error) {
         const isUnsent = error instanceof StoreError && error.outcome === 'none' && !(error instanceof EtcdError)
-        if (!isUnsent || left === 0 || !this.#hasTime(limits)) throw error
+        if (!isUnsent || left === 0 || !this.#hasTime(deadline)) throw error
       }
     }
   }
 
   /** Like `text`, with one endpoint. If the auth token is refused, logs in and resends the request. */
-  async once(what: string, path: string, body: string, limits: Limits): Promise<string> {
-    const token = await this.#login(limits)
+  async postOnce(what: string, path: string, body: string, deadline: Deadline): Promise<string> {
+    const token = await this.#login(deadline)
     try {
-      return await this.#send(what, path, body, limits, token)
+      return await this.#send(what, path, body, deadline, token)
     } catch (error) {
       if (token === undefined || !isTokenRefused(error)) throw error
-      return await this.#send(what, path, body, limits, await this.#login(limits))
+      return await this.#send(what, path, body, deadline, await this.#login(deadline))
     }
   }
 
   /** Switches to the next endpoint and returns the error for a timeout. */
-  late(endpoint: string, what: string, cause?: unknown): StoreError {
+  timedOut(endpoint: string, what: string, cause?: unknown): StoreError {
     this.#failOver(endpoint)
     return new StoreError(`etcd at ${endpoint} did not answer ${what} in time`, { outcome: 'unknown', cause })
   }
 
   /** A stream of JSON answers, one a line, until it ends or `signal` aborts. Throws StoreError. */
   async *stream(what: string, path: string, body: string, signal: AbortSignal): AsyncGenerator<unknown> {
-    const token = await this.#login(this.limits(undefined))
+    const token = await this.#login(this.deadline(undefined))
     const { endpoint } = this
     const headers = { ...headersFor(token), 'grpc-metadata-hasleader': 'true' }
     const ending = new AbortController()
@@ -164,8 +159,8 @@ export class Gateway {
     } catch (error) {
       if (ending.signal.aborted) return
       this.#failOver(endpoint)
-      const failure = broken(error, what, endpoint)
-      this.#forget(token, failure)
+      const failure = connectionError(error, what, endpoint)
+      this.#dropToken(token, failure)
       throw failure
     } finally {
       signal.removeEventListener('abort', end)
@@ -173,13 +168,19 @@ export class Gateway {
     }
   }
 
-  async #send(what: string, path: string, body: string, limits: Limits, token: string | undefined): Promise<string> {
+  async #send(
+    what: string,
+    path: string,
+    body: string,
+    deadline: Deadline,
+    token: string | undefined,
+  ): Promise<string> {
     if (this.closed) throw closedError('etcd')
-    if (!this.#hasTime(limits)) throw givenUp(what)
+    if (!this.#hasTime(deadline)) throw abortedError(what)
     const ending = new AbortController()
     const end = () => ending.abort()
-    const timer = this.#clock.setTimer(limits.untilMonoMs - this.#clock.monoMs(), end)
-    limits.signal?.addEventListener('abort', end, { once: true })
+    const timer = this.#clock.setTimer(deadline.untilMonoMs - this.#clock.monoMs(), end)
+    deadline.signal?.addEventListener('abort', end, { once: true })
     this.#open.add(end)
     const { endpoint } = this
     try {
@@ -191,14 +192,14 @@ export class Gateway {
       return text
     } catch (error) {
       const isAnswer = error instanceof EtcdError
-      if (ending.signal.aborted && !isAnswer) throw this.late(endpoint, what, error)
-      if (!isAnswer || /leader|timed out|learner|stopped/.test(error.said)) this.#failOver(endpoint)
-      const failure = broken(error, what, endpoint)
-      this.#forget(token, failure)
+      if (ending.signal.aborted && !isAnswer) throw this.timedOut(endpoint, what, error)
+      if (!isAnswer || /leader|timed out|learner|stopped/.test(error.serverMessage)) this.#failOver(endpoint)
+      const failure = connectionError(error, what, endpoint)
+      this.#dropToken(token, failure)
       throw this.#escalate(endpoint, failure)
     } finally {
       timer.cancel()
-      limits.signal?.removeEventListener('abort', end)
+      deadline.signal?.removeEventListener('abort', end)
       this.#open.delete(end)
     }
   }
@@ -208,7 +209,7 @@ export class Gateway {
     if (failed === this.endpoint) this.#current++
   }
 
-  #hasTime({ untilMonoMs, signal }: Limits): boolean {
+  #hasTime({ untilMonoMs, signal }: Deadline): boolean {
     return !this.closed && this.#clock.monoMs() < untilMonoMs && signal?.aborted !== true
   }
 
@@ -232,23 +233,23 @@ export class Gateway {
   }
 
   /** The token of the user, which all requests share; undefined without a user. */
-  async #login(limits: Limits): Promise<string | undefined> {
+  async #login(deadline: Deadline): Promise<string | undefined> {
     if (!this.hasUser) return undefined
-    if (this.#token === undefined || this.#token.isOver)
-      this.#token = this.sharedCall(limits, (all) => this.#authenticate(all))
+    if (this.#token === undefined || this.#token.hasFailed)
+      this.#token = this.sharedCall(deadline, (all) => this.#authenticate(all))
     const token = this.#token
-    return token.value ?? (await this.outcomeOf('the authentication', token, limits))
+    return token.value ?? (await this.join('the authentication', token, deadline))
   }
 
   /** Returns an empty token if authentication is disabled, since etcd then refuses every token. */
-  async #authenticate(limits: Limits): Promise<string> {
+  async #authenticate(deadline: Deadline): Promise<string> {
     const what = 'the authentication'
     const body = JSON.stringify(this.#connection.login)
     try {
-      const text = await this.#send(what, '/auth/authenticate', body, limits, undefined)
+      const text = await this.#send(what, '/auth/authenticate', body, deadline, undefined)
       return parsed<{ token: string }>(text, what).token
     } catch (error) {
-      if (error instanceof EtcdError && /authentication is not enabled/.test(error.said)) return ''
+      if (error instanceof EtcdError && /authentication is not enabled/.test(error.serverMessage)) return ''
       throw error
     }
   }
@@ -257,7 +258,7 @@ export class Gateway {
    * Drops the auth token if it may have caused the failure, unless another request has already replaced it. A broken
    * connection counts: some builds of etcd, such as 3.4.23, close the connection when the token has expired.
    */
-  #forget(token: string | undefined, error: unknown): void {
+  #dropToken(token: string | undefined, error: unknown): void {
     const isBroken = error instanceof StoreError && !(error instanceof EtcdError) && error.outcome === 'unknown'
     if (token !== undefined && this.#token?.value === token && (isBroken || isTokenRefused(error)))
       this.#token = undefined
@@ -266,7 +267,8 @@ export class Gateway {
 
 /** etcd returns these errors before it applies anything. Every change of a user or role invalidates older JWTs. */
 const isTokenRefused = (error: unknown): boolean =>
-  error instanceof EtcdError && /invalid auth token|user name is empty|revision of auth store is old/.test(error.said)
+  error instanceof EtcdError &&
+  /invalid auth token|user name is empty|revision of auth store is old/.test(error.serverMessage)
 
 /** Without `accept`, which not every `fetch` sends, etcd would take the name in its own certificate for the user. */
 const headersFor = (token: string | undefined): Record<string, string> => ({
@@ -274,4 +276,5 @@ const headersFor = (token: string | undefined): Record<string, string> => ({
   ...(token === undefined || token === '' ? {} : { authorization: token }),
 })
 
-const givenUp = (what: string) => new EtcdError(`${what} was not sent: the caller gave up before`, 'given up', 'none')
+const abortedError = (what: string) =>
+  new EtcdError(`${what} was not sent: the caller gave up before`, 'given up', 'none')

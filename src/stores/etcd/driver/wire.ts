@@ -36,11 +36,11 @@ export function parsed<Answer>(text: string, what: string): Answer {
 
 /** Parses a stored value. Throws StoreError if Holdfast did not write it. */
 export function valueIn<Value extends object>({ key, value }: KeyValue): Value {
-  let said: unknown
+  let parsedValue: unknown
   try {
-    said = JSON.parse(decode(value))
+    parsedValue = JSON.parse(decode(value))
   } catch {}
-  if (typeof said === 'object' && said !== null) return said as Value
+  if (typeof parsedValue === 'object' && parsedValue !== null) return parsedValue as Value
   throw new StoreError(
     `"${decode(key)}" in etcd has a value that Holdfast did not write, and leaves alone: give the store a prefix of its own, or remove it`,
     { outcome: 'none', permanent: true },

@@ -143,8 +143,8 @@ export function etcdFence(options: EtcdFenceOptions): EtcdFence {
 
   async function transaction(grant: Grant, txn: EtcdTransaction, admit?: AdmitOptions): Promise<EtcdTransactionAnswer> {
     const body = statement(grant, txn, admit)
-    const limits = gateway.limits(undefined)
-    return verify(grant, await run(gateway, 'a fenced write', body as Parameters<typeof run>[2], limits), admit)
+    const deadline = gateway.deadline(undefined)
+    return verify(grant, await run(gateway, 'a fenced write', body as Parameters<typeof run>[2], deadline), admit)
   }
 
   return {

@@ -3,10 +3,11 @@
 //
 // A refusal needs a second request to read its reason. If the key was refused before, the transaction includes that
 // read.
+
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
-import { inDoubt, isLeaseGone } from '../driver/failure.js'
-import type { Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
+import { asUnknown, isLeaseGone } from '../driver/failure.js'
 import {
   type Compare,
   del,
@@ -33,13 +34,17 @@ import { leave, retire } from './shared-leases.js'
 /** How often an acquire is tried while other clients change the key. */
 const TRIES = 20
 
-export async function acquire(context: Context, request: AcquireRequest, limits: Limits): Promise<Granted | Refused> {
-  const acquisition = new Acquisition(context, request, limits)
+export async function acquire(
+  context: Context,
+  request: AcquireRequest,
+  deadline: Deadline,
+): Promise<Granted | Refused> {
+  const acquisition = new Acquisition(context, request, deadline)
   try {
     return await acquisition.ask()
   } catch (error) {
-    acquisition.done()
-    throw acquisition.hasWritten ? inDoubt(error) : error
+    acquisition.recycleLease()
+    throw acquisition.hasWritten ? asUnknown(error) : error
   }
 }
 
@@ -48,15 +53,15 @@ class Acquisition {
   hasWritten = false
   readonly #context: Context
   readonly #request: AcquireRequest
-  readonly #limits: Limits
+  readonly #deadline: Deadline
   readonly #names: Names
   #replaced: { replaced?: boolean } = {}
   #etcdLease: EtcdLease | undefined
 
-  constructor(context: Context, request: AcquireRequest, limits: Limits) {
+  constructor(context: Context, request: AcquireRequest, deadline: Deadline) {
     this.#context = context
     this.#request = request
-    this.#limits = limits
+    this.#deadline = deadline
     this.#names = namesOf(context.prefix, request.key)
   }
 
@@ -65,13 +70,13 @@ class Acquisition {
     let snapshot: Snapshot
     if (replaces !== undefined) {
       const { pool } = this.#context
-      const retained = await pool.retain(retentionOf(this.#context, this.#request.ttlMs), this.#limits)
-      const answer = await this.#send(this.#handover(replaces, retained.id))
+      const retained = await pool.retain(retentionOf(this.#context, this.#request.ttlMs), this.#deadline)
+      const answer = await this.#send(this.#handoverTxn(replaces, retained.id))
       if (answer.succeeded === true) {
         this.#replaced = { replaced: true }
         forgetClaim(this.#context, this.#request.key, replaces)
         const unused = answer.responses?.[0]?.response_range?.kvs?.[0]?.lease
-        if (unused !== undefined) await pool.discard(unused, this.#limits)
+        if (unused !== undefined) await pool.discard(unused, this.#deadline)
         return await this.#granted(answer)
       }
       snapshot = await this.#snapshotAfter(answer)
@@ -80,7 +85,7 @@ class Acquisition {
     }
     let place = this.#context.places.get(this.#request.key, claim)
     for (let attempt = 1; attempt <= TRIES; attempt++) {
-      const answer = await this.#send(place === undefined ? this.#first() : this.#inTurn(place))
+      const answer = await this.#send(place === undefined ? this.#unqueuedTxn() : this.#queuedTxn(place))
       const inner = place === undefined && answer.succeeded === true ? answer.responses?.[0]?.response_txn : undefined
       if (place === undefined ? inner !== undefined && inner.succeeded !== true : answer.succeeded === true) {
         return await this.#granted(answer)
@@ -100,21 +105,21 @@ class Acquisition {
   async #snapshotAfter({ responses = [], header }: TxnAnswer): Promise<Snapshot> {
     const { claim } = this.#request
     if (responses.length > 0) return snapshotOf(responses, header?.revision ?? '0', claim)
-    return await read(this.#context.gateway, this.#names, claim, this.#limits, 1)
+    return await read(this.#context.gateway, this.#names, claim, this.#deadline, 1)
   }
 
   /** Sends a transaction that attaches the key to an etcd lease. If that has expired, retries with a new one. */
   async #send(txnOf: (lease: string) => { compare: Compare[]; success: Op[]; failure: Op[] }): Promise<TxnAnswer> {
     const { key, replaces } = this.#request
     for (let attempt = 1; ; attempt++) {
-      const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#limits))
+      const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#deadline))
       this.#etcdLease = undefined // It cannot be reused while the outcome is unknown.
       try {
         const answer = await this.#context.batcher.ask(
           'an acquire',
           this.#names.held,
           txnOf(etcdLease.id),
-          this.#limits,
+          this.#deadline,
         )
         this.#etcdLease = etcdLease
         return answer
@@ -140,7 +145,7 @@ class Acquisition {
    * The transaction for a key without waiters. A comparison of values always fails for a missing key, so "this claim
    * did not release the key last" is written as the failure branch of the opposite test.
    */
-  readonly #first = () => (lease: string) => {
+  readonly #unqueuedTxn = () => (lease: string) => {
     const { last, wanted, ended } = this.#names
     const { key, claim } = this.#request
     const compare = [isAbsent(wanted), isAbsent({ key: ended(claim) })]
@@ -150,7 +155,7 @@ class Acquisition {
   }
 
   /** The transaction for a queued claim. It succeeds if no waiter is ahead. */
-  readonly #inTurn = (place: string) => (lease: string) => {
+  readonly #queuedTxn = (place: string) => (lease: string) => {
     const { held, queue, waiting, ended } = this.#names
     const { claim } = this.#request
     const compare = [
@@ -164,7 +169,7 @@ class Acquisition {
   }
 
   /** The transaction that replaces one claim by the next without freeing the key. It fails if there are waiters. */
-  readonly #handover = (replaces: string, retained: string) => (lease: string) => {
+  readonly #handoverTxn = (replaces: string, retained: string) => (lease: string) => {
     const { held, last, queue, ended } = this.#names
     const { claim } = this.#request
     const compare = [hasValue(held, asHeld(replaces)), isAbsent(queue), isAbsent({ key: ended(claim) })]
@@ -184,7 +189,7 @@ class Acquisition {
     }
     const retentionMs = retentionOf(this.#context, this.#request.ttlMs)
     const { key } = this.#request
-    const ending = releaseIfHeld(this.#context, this.#names, replaces, retentionMs, this.#limits, true)
+    const ending = releaseIfHeld(this.#context, this.#names, replaces, retentionMs, this.#deadline, true)
     const other = await ending.catch((error) => {
       retireLeaseOf(this.#context, key, replaces)
       throw error
@@ -207,7 +212,7 @@ class Acquisition {
     if (etcdLease === undefined || isConfirmed(etcdLease, answer.header)) return granted
     this.#etcdLease = undefined
     this.hasWritten = true
-    const outcome = await renewOne(this.#context, this.#request, this.#limits)
+    const outcome = await renewOne(this.#context, this.#request, this.#deadline)
     if (outcome.is === 'renewed') return { ...granted, ttlMs: outcome.ttlMs }
     throw new StoreError(`"${key}" was lost as soon as it was granted`, { outcome: 'unknown' })
   }
@@ -218,8 +223,8 @@ class Acquisition {
     if (snapshot.ended !== '' || snapshot.last === claim) return await this.#refused(snapshot, 'ended')
     if (snapshot.held?.claim === claim) {
       if (snapshot.held.revoked) return await this.#refused(snapshot, 'revoked')
-      this.done()
-      const outcome = await renewOne(this.#context, this.#request, this.#limits)
+      this.recycleLease()
+      const outcome = await renewOne(this.#context, this.#request, this.#deadline)
       if (outcome.is !== 'renewed') return undefined
       return { is: 'granted', token: snapshot.grant?.token ?? 0, ttlMs: outcome.ttlMs, ...this.#replaced }
     }
@@ -236,15 +241,15 @@ class Acquisition {
         this.#request,
         queue.pollMs,
         snapshot.own,
-        this.#limits,
+        this.#deadline,
       )
       this.hasWritten = true
       if (joined === 'again') return undefined
     }
     if (snapshot.held !== undefined) return await this.#refused(snapshot, 'held')
-    const reservedMs = await reserve(this.#context, this.#names, head, this.#limits)
+    const reservedMs = await reserve(this.#context, this.#names, head, this.#deadline)
     if (reservedMs === undefined) return undefined
-    this.done()
+    this.recycleLease()
     return {
       is: 'held',
       because: 'reserved',
@@ -256,20 +261,20 @@ class Acquisition {
   }
 
   async #refused(snapshot: Snapshot, because: Refused['because']): Promise<Refused> {
-    this.done()
+    this.recycleLease()
     const lease = snapshot.held?.kv.lease
     return {
       is: 'held',
       because,
       holder: snapshot.held === undefined ? '' : (snapshot.grant?.value.holder ?? ''),
       token: snapshot.grant?.token ?? 0,
-      remainingMs: lease === undefined ? 0 : await this.#context.pool.left(lease, this.#limits),
+      remainingMs: lease === undefined ? 0 : await this.#context.pool.left(lease, this.#deadline),
       ...this.#replaced,
     }
   }
 
   /** Returns the unused etcd lease to the pool. */
-  done(): void {
+  recycleLease(): void {
     const { key, claim, ttlMs } = this.#request
     if (this.#etcdLease !== undefined) {
       leave(this.#etcdLease, key, claim)

@@ -3,10 +3,12 @@
 // is safe because tokens are compared per key.
 //
 // While a request is in flight, a batch is collected until the end of the event loop's turn; otherwise for a microtask.
+
 import type { Clock, Timer } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import type { Deadline } from '../driver/deadline.js'
 import { EtcdError } from '../driver/failure.js'
-import type { Gateway, Limits } from '../driver/gateway.js'
+import type { Gateway } from '../driver/gateway.js'
 import { del, encode, nested, type Op, type Txn, type TxnAnswer } from '../driver/wire.js'
 import { run, TXN } from './key.js'
 
@@ -15,13 +17,13 @@ const BATCH_MAX = 32
 
 /** The server's --max-txn-ops limits the size of the batch plus the operations of its largest member. */
 const TOO_MANY = /too many operations/
-const TOO_MUCH = /too many operations|too large|larger than max/
+const TOO_LARGE = /too many operations|too large|larger than max/
 
 interface Member {
   readonly what: string
   readonly key: string
   readonly txn: Txn
-  readonly limits: Limits
+  readonly deadline: Deadline
   resolve(answer: TxnAnswer): void
   reject(error: unknown): void
 }
@@ -29,7 +31,7 @@ interface Member {
 export class TxnBatcher {
   readonly #gateway: Gateway
   readonly #clock: Clock
-  readonly #rights: readonly Op[]
+  readonly #permissionCheck: readonly Op[]
   #inFlight = 0
   #waiting: Member[] = []
   #sizeMax = BATCH_MAX
@@ -39,14 +41,14 @@ export class TxnBatcher {
     this.#clock = clock
     // Many versions of etcd skip permission checks in nested transactions (GHSA-rfx7-8w68-q57q). Deleting a nonexistent
     // key in the outer transaction forces a check.
-    this.#rights = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
+    this.#permissionCheck = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
   }
 
   /** Runs a transaction that touches only `key`. It succeeds or fails as if it had been sent alone. */
-  ask(what: string, key: string, txn: Txn, limits: Limits): Promise<TxnAnswer> {
-    if (limits.signal !== undefined) return this.#counted(run(this.#gateway, what, txn, limits))
+  ask(what: string, key: string, txn: Txn, deadline: Deadline): Promise<TxnAnswer> {
+    if (deadline.signal !== undefined) return this.#counted(run(this.#gateway, what, txn, deadline))
     return new Promise((resolve, reject) => {
-      if (this.#waiting.push({ what, key, txn, limits, resolve, reject }) > 1) return
+      if (this.#waiting.push({ what, key, txn, deadline, resolve, reject }) > 1) return
       if (this.#inFlight === 0) queueMicrotask(this.#flush)
       else atEndOfTurn(this.#flush)
     })
@@ -61,7 +63,7 @@ export class TxnBatcher {
       const left: Member[] = []
       const keys = new Set<string>()
       for (const member of waiting) {
-        if (member.limits.untilMonoMs <= nowMonoMs) void this.#sendAlone(member)
+        if (member.deadline.untilMonoMs <= nowMonoMs) void this.#sendAlone(member)
         else if (batch.length === this.#sizeMax || keys.has(member.key)) left.push(member)
         else batch.push(member)
         keys.add(member.key)
@@ -77,11 +79,11 @@ export class TxnBatcher {
     if (batch.length === 1) return await this.#sendAlone(first)
     const what = batch.every((member) => member.what === first.what) ? first.what : 'a transaction'
     const open = new Set(batch)
-    const untilMonoMs = batch.reduce((latest, { limits }) => Math.max(latest, limits.untilMonoMs), 0)
+    const untilMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.untilMonoMs), 0)
     const done = this.#timeOutMembers(open, untilMonoMs)
     try {
-      const body = JSON.stringify({ success: [...batch.map(({ txn }) => nested(txn)), ...this.#rights] })
-      const text = await this.#gateway.once(what, TXN, body, { untilMonoMs, signal: undefined })
+      const body = JSON.stringify({ success: [...batch.map(({ txn }) => nested(txn)), ...this.#permissionCheck] })
+      const text = await this.#gateway.postOnce(what, TXN, body, { untilMonoMs, signal: undefined })
       const { header, responses = [] } = this.#gateway.parse<TxnAnswer>(text, what)
       for (const [i, { resolve, reject }] of batch.entries()) {
         const answer = responses[i]?.response_txn
@@ -100,13 +102,13 @@ export class TxnBatcher {
 
   /** Resends a batch that was not applied: in halves if it was too large, otherwise one by one to isolate the error. */
   async #resend(batch: readonly Member[], error: StoreError): Promise<void> {
-    const said = error instanceof EtcdError ? error.said : ''
-    if (!TOO_MUCH.test(said)) {
+    const serverMessage = error instanceof EtcdError ? error.serverMessage : ''
+    if (!TOO_LARGE.test(serverMessage)) {
       await Promise.all(batch.map((member) => this.#sendAlone(member)))
       return
     }
     const half = Math.ceil(batch.length / 2)
-    if (TOO_MANY.test(said)) this.#sizeMax = Math.min(this.#sizeMax, half)
+    if (TOO_MANY.test(serverMessage)) this.#sizeMax = Math.min(this.#sizeMax, half)
     await Promise.all([this.#send(batch.slice(0, half)), this.#send(batch.slice(half))])
   }
 
@@ -115,15 +117,17 @@ export class TxnBatcher {
     const endpoint = this.#gateway.endpoint
     let timer: Timer | undefined
     const arm = () => {
-      const ends = [...open].map(({ limits }) => limits.untilMonoMs).filter((untilMonoMs) => untilMonoMs < latestMonoMs)
+      const ends = [...open]
+        .map(({ deadline }) => deadline.untilMonoMs)
+        .filter((untilMonoMs) => untilMonoMs < latestMonoMs)
       timer = ends.length === 0 ? undefined : this.#clock.setTimer(Math.min(...ends) - this.#clock.monoMs(), end)
     }
     const end = () => {
       const nowMonoMs = this.#clock.monoMs()
       for (const member of open) {
-        if (member.limits.untilMonoMs > nowMonoMs) continue
+        if (member.deadline.untilMonoMs > nowMonoMs) continue
         open.delete(member)
-        member.reject(this.#gateway.late(endpoint, member.what))
+        member.reject(this.#gateway.timedOut(endpoint, member.what))
       }
       arm()
     }
@@ -131,8 +135,8 @@ export class TxnBatcher {
     return () => timer?.cancel()
   }
 
-  async #sendAlone({ what, txn, limits, resolve, reject }: Member): Promise<void> {
-    await run(this.#gateway, what, txn, limits).then(resolve, reject)
+  async #sendAlone({ what, txn, deadline, resolve, reject }: Member): Promise<void> {
+    await run(this.#gateway, what, txn, deadline).then(resolve, reject)
   }
 
   async #counted<Value>(work: Promise<Value>): Promise<Value> {

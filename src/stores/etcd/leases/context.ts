@@ -5,7 +5,8 @@ import type { Clock } from '../../../core/clock.js'
 import type { Timeline } from '../../../core/timeline.js'
 import type { RenewRequest } from '../../../protocol/contract.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
-import type { Gateway, Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
+import type { Gateway } from '../driver/gateway.js'
 import type { TxnBatcher } from './batches.js'
 import { type EtcdLease, type LeasePool, LONG_TTL_MS } from './lease-pool.js'
 import { leave, retire, type SharedLeases } from './shared-leases.js'
@@ -34,11 +35,11 @@ export interface Context {
 export function etcdLeaseFor(
   context: Context,
   { key, claim, ttlMs, shares }: RenewRequest,
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<EtcdLease> {
   return shares === true && ttlMs <= LONG_TTL_MS
-    ? context.sharedLeases.take(ttlMs, key, claim, limits)
-    : context.pool.take(ttlMs, limits)
+    ? context.sharedLeases.take(ttlMs, key, claim, deadline)
+    : context.pool.take(ttlMs, deadline)
 }
 
 /** Forgets a claim that has certainly ended. Returns its etcd lease, if known. */

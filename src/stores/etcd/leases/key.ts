@@ -1,6 +1,8 @@
 // Reads the state of one key in a single transaction, and interprets it.
+
 import type { LeaseRecord, StoreLostReason } from '../../../protocol/contract.js'
-import type { Gateway, Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
+import type { Gateway } from '../driver/gateway.js'
 import {
   decode,
   get,
@@ -89,22 +91,22 @@ export const queueEntriesIn = (answer: OpAnswer | undefined): QueueEntry[] =>
 
 export const TXN = '/kv/txn'
 
-export const run = (gateway: Gateway, what: string, txn: Txn, limits: Limits): Promise<TxnAnswer> =>
-  gateway.ask<TxnAnswer>(what, TXN, txn, limits)
+export const run = (gateway: Gateway, what: string, txn: Txn, deadline: Deadline): Promise<TxnAnswer> =>
+  gateway.ask<TxnAnswer>(what, TXN, txn, deadline)
 
 /** Several reads at one revision. */
-export const query = (gateway: Gateway, what: string, reads: readonly Op[], limits: Limits): Promise<TxnAnswer> =>
-  gateway.read<TxnAnswer>(what, TXN, { success: reads }, limits)
+export const query = (gateway: Gateway, what: string, reads: readonly Op[], deadline: Deadline): Promise<TxnAnswer> =>
+  gateway.read<TxnAnswer>(what, TXN, { success: reads }, deadline)
 
 /** Reads the current state of the key. */
 export async function read(
   gateway: Gateway,
   names: Names,
   claim: string,
-  limits: Limits,
+  deadline: Deadline,
   waiters = 1_000,
 ): Promise<Snapshot> {
-  const answer = await query(gateway, 'a read', snapshotReads(names, claim, waiters), limits)
+  const answer = await query(gateway, 'a read', snapshotReads(names, claim, waiters), deadline)
   return snapshotOf(answer.responses ?? [], answer.header?.revision ?? '0', claim)
 }
 

@@ -6,11 +6,11 @@
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
 import { DAY_MS } from '../../shared/common.js'
-import { nothingDone, refused } from '../driver/failure.js'
-import type { Gateway, Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
+import { asNotApplied, refused } from '../driver/failure.js'
+import type { Gateway } from '../driver/gateway.js'
+import type { SharedCall } from '../driver/shared-call.js'
 import { type Header, parsed } from '../driver/wire.js'
-import type { SharedCall } from './shared-call.js'
-import type { Usage } from './shared-leases.js'
 
 /** An etcd lease, as this process knows it. */
 export interface EtcdLease {
@@ -25,6 +25,14 @@ export interface EtcdLease {
   answeredMs: number
   /** Set if several keys share it. */
   readonly usage?: Usage
+}
+
+/** The claims that use a shared etcd lease. */
+export interface Usage {
+  /** The time of the last acquire or renewal of each claim that may be attached. */
+  readonly renewedMs: Map<string, number>
+  /** A retired etcd lease gets no more keep-alives and no new keys. */
+  retired: boolean
 }
 
 /** The time of an etcd lease. */
@@ -62,7 +70,7 @@ export class LeasePool {
   }
 
   /** Returns an etcd lease without keys that lasts for at least `ttlMs` from now. */
-  async take(ttlMs: number, limits: Limits): Promise<EtcdLease> {
+  async take(ttlMs: number, deadline: Deadline): Promise<EtcdLease> {
     const seconds = secondsOf(ttlMs)
     const idle = this.#idle.get(seconds) ?? []
     for (let etcdLease = idle.pop(); etcdLease !== undefined; etcdLease = idle.pop()) {
@@ -74,15 +82,15 @@ export class LeasePool {
         idle.length = 0 // The remaining ones are older, so they have expired or soon will.
         break
       }
-      if (this.isOfThisLeader(etcdLease) && (await this.keepOne(etcdLease, limits))) return etcdLease
+      if (this.isOfCurrentLeader(etcdLease) && (await this.keepOneAlive(etcdLease, deadline))) return etcdLease
     }
-    return await this.grant(seconds + spareSeconds(seconds), limits)
+    return await this.grant(seconds + spareSeconds(seconds), deadline)
   }
 
   /** Returns an etcd lease to the pool. It must have no key, and no request in flight may attach one. */
   recycle(etcdLease: EtcdLease, ttlMs: number): void {
     if (etcdLease.usage !== undefined) return
-    if (ttlMs > LONG_TTL_MS) return void this.discard(etcdLease.id, this.#gateway.limits(undefined))
+    if (ttlMs > LONG_TTL_MS) return void this.discard(etcdLease.id, this.#gateway.deadline(undefined))
     const seconds = secondsOf(ttlMs)
     const idle = this.#idle.get(seconds)
     if (idle === undefined) this.#idle.set(seconds, [etcdLease])
@@ -93,26 +101,31 @@ export class LeasePool {
    * Revokes an etcd lease that was created for a ttl above LONG_TTL_MS, if it has no keys. Such an etcd lease is neither
    * shared nor pooled, so no process attaches a key to it later. Never rejects: a failure only leaves it to expire.
    */
-  async discard(ID: string, limits: Limits): Promise<void> {
+  async discard(ID: string, deadline: Deadline): Promise<void> {
     type Answer = { grantedTTL?: string; keys?: string[] }
     const what = 'the removal of an etcd lease'
     const seconds = secondsOf(LONG_TTL_MS)
     try {
-      const found = await this.#gateway.read<Answer>(what, '/lease/timetolive', { ID, keys: true }, limits)
+      const found = await this.#gateway.read<Answer>(what, '/lease/timetolive', { ID, keys: true }, deadline)
       const isLong = Number(found.grantedTTL) > seconds + spareSeconds(seconds)
-      if (isLong && (found.keys ?? []).length === 0) await this.#gateway.ask(what, '/lease/revoke', { ID }, limits)
+      if (isLong && (found.keys ?? []).length === 0) await this.#gateway.ask(what, '/lease/revoke', { ID }, deadline)
     } catch {}
   }
 
   /** Creates an etcd lease. A failure has the outcome `none`, since an etcd lease without keys is harmless. */
-  async grant(seconds: number, limits: Limits): Promise<EtcdLease> {
+  async grant(seconds: number, deadline: Deadline): Promise<EtcdLease> {
     const sentMs = this.#timeline.now()
     const { raftTerm } = this.#gateway
     const ask = { TTL: String(seconds) }
     const answer = await this.#gateway
-      .ask<{ ID?: string; TTL?: string; error?: string; header?: Header }>('an etcd lease', '/lease/grant', ask, limits)
+      .ask<{ ID?: string; TTL?: string; error?: string; header?: Header }>(
+        'an etcd lease',
+        '/lease/grant',
+        ask,
+        deadline,
+      )
       .catch((error) => {
-        throw nothingDone(error)
+        throw asNotApplied(error)
       })
     const granted = Number(answer.TTL ?? 0)
     if (answer.ID === undefined || !(granted >= seconds)) {
@@ -133,7 +146,7 @@ export class LeasePool {
   }
 
   /** Whether the etcd lease was created under the latest known leader. Only then does a keep-alive count. */
-  isOfThisLeader(etcdLease: EtcdLease): boolean {
+  isOfCurrentLeader(etcdLease: EtcdLease): boolean {
     return etcdLease.raftTerm === this.#gateway.raftTerm
   }
 
@@ -144,16 +157,16 @@ export class LeasePool {
   }
 
   /** Returns the etcd lease for the markers of ended claims. It lasts at least `ms`; a new one lasts twice that. */
-  async retain(ms: number, limits: Limits): Promise<EtcdLease> {
+  async retain(ms: number, deadline: Deadline): Promise<EtcdLease> {
     const known = this.#retained
-    if (known !== undefined && !known.isOver) {
-      const etcdLease = known.value ?? (await this.#gateway.outcomeOf('an etcd lease', known, limits))
+    if (known !== undefined && !known.hasFailed) {
+      const etcdLease = known.value ?? (await this.#gateway.join('an etcd lease', known, deadline))
       if (endOf(etcdLease) >= this.#timeline.now() + ms) return etcdLease
-      if (this.#retained !== known) return await this.retain(ms, limits)
+      if (this.#retained !== known) return await this.retain(ms, deadline)
     }
-    const made = this.#gateway.sharedCall(limits, (all) => this.grant(2 * secondsOf(ms), all))
+    const made = this.#gateway.sharedCall(deadline, (all) => this.grant(2 * secondsOf(ms), all))
     this.#retained = made
-    return await this.#gateway.outcomeOf('an etcd lease', made, limits)
+    return await this.#gateway.join('an etcd lease', made, deadline)
   }
 
   /** Makes `retain` create a new etcd lease, after the current one turned out to be gone. */
@@ -165,13 +178,13 @@ export class LeasePool {
    * Sends keep-alives, many per request, and returns the new ttl of each id in seconds (0 if expired). Go's HTTP server
    * may stop reading a body once it begins to respond, so unanswered ids are sent again.
    */
-  async keepAlive(ids: readonly string[], limits: Limits): Promise<Map<string, number>> {
+  async keepAlive(ids: readonly string[], deadline: Deadline): Promise<Map<string, number>> {
     const alive = new Map<string, number>()
     let open = [...ids]
     for (let idle = 0; open.length > 0; ) {
       const some = open.slice(0, ALIVE_AT_ONCE)
       const body = some.map((ID) => JSON.stringify({ ID })).join('\n')
-      const text = await this.#gateway.text('a keep-alive', '/lease/keepalive', body, limits)
+      const text = await this.#gateway.post('a keep-alive', '/lease/keepalive', body, deadline)
       for (const line of text.split('\n')) {
         if (line === '') continue
         const { result, error } = parsed<{ result?: { ID?: string; TTL?: string }; error?: unknown }>(
@@ -190,16 +203,16 @@ export class LeasePool {
   }
 
   /** An upper bound of the remaining ms of an etcd lease, or 0 if it has expired. etcd rounds down to seconds. */
-  async left(id: string, limits: Limits): Promise<number> {
-    return (await this.timeToLive(id, limits)).leftMs
+  async left(id: string, deadline: Deadline): Promise<number> {
+    return (await this.timeToLive(id, deadline)).leftMs
   }
 
-  async timeToLive(id: string, limits: Limits): Promise<TimeLeft> {
+  async timeToLive(id: string, deadline: Deadline): Promise<TimeLeft> {
     const answer = await this.#gateway.read<{ TTL?: string; grantedTTL?: string }>(
       'a read of the remaining ttl',
       '/lease/timetolive',
       { ID: id },
-      limits,
+      deadline,
     )
     const ttl = Number(answer.TTL ?? 0)
     const granted = Number(answer.grantedTTL ?? ttl + 1)
@@ -207,19 +220,19 @@ export class LeasePool {
   }
 
   /** Keeps an etcd lease alive before the caller attaches a key. Returns false if it has expired. */
-  async keepOne(etcdLease: EtcdLease, limits: Limits): Promise<boolean> {
-    const gone = await this.keep([etcdLease], limits).catch((error) => {
-      throw nothingDone(error)
+  async keepOneAlive(etcdLease: EtcdLease, deadline: Deadline): Promise<boolean> {
+    const gone = await this.keep([etcdLease], deadline).catch((error) => {
+      throw asNotApplied(error)
     })
     return gone.length === 0
   }
 
   /** Keeps the etcd leases alive and updates their times. Returns those that have expired. */
-  async keep<One extends EtcdLease>(etcdLeases: readonly One[], limits: Limits): Promise<One[]> {
+  async keep<One extends EtcdLease>(etcdLeases: readonly One[], deadline: Deadline): Promise<One[]> {
     const sentMs = this.#timeline.now()
     const alive = await this.keepAlive(
       etcdLeases.map(({ id }) => id),
-      limits,
+      deadline,
     )
     const answeredMs = this.#timeline.now()
     for (const etcdLease of etcdLeases) {

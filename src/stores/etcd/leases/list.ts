@@ -23,7 +23,7 @@ async function* pages(context: Context, prefix: string): AsyncGenerator<Listed[]
   const range = beginningWith(name + prefix)
   for (let key: string | undefined = range.key; key !== undefined; ) {
     const ask = { ...range, key, limit: String(PAGE), sort_order: 'ASCEND', sort_target: 'KEY' }
-    const page: RangeAnswer = await gateway.read('a list', '/kv/range', ask, gateway.limits(undefined))
+    const page: RangeAnswer = await gateway.read('a list', '/kv/range', ask, gateway.deadline(undefined))
     const kvs = page.kvs ?? []
     const keys = kvs.map((kv) => decode(kv.key).slice(name.length))
     const success = keys.flatMap((one) => {
@@ -31,7 +31,7 @@ async function* pages(context: Context, prefix: string): AsyncGenerator<Listed[]
       return [get({ key: names.held }), get({ key: names.last }), get(names.queue, OLDEST_FIRST)]
     })
     if (kvs.length > 0) {
-      const answer = await query(gateway, 'a list', success, gateway.limits(undefined))
+      const answer = await query(gateway, 'a list', success, gateway.deadline(undefined))
       const responses = answer.responses ?? []
       yield kvs.map((record, i) => ({
         key: keys[i] ?? '',
@@ -58,7 +58,7 @@ export async function* list(context: Context, { prefix = '', free = false }: Lis
     const records = await inParallel(wanted, ASKED_AT_ONCE, async ({ key, snapshot }) => {
       const lease = snapshot.held?.kv.lease
       const left =
-        lease === undefined ? undefined : await context.pool.timeToLive(lease, context.gateway.limits(undefined))
+        lease === undefined ? undefined : await context.pool.timeToLive(lease, context.gateway.deadline(undefined))
       return recordOf(key, snapshot, left, context.clock.wallMs())
     })
     for (const record of records) if (record !== null) yield record
@@ -83,7 +83,7 @@ export async function prune(context: Context, olderThanMs: number): Promise<numb
           compare: [isModifiedAt(names.record, record.mod_revision ?? '0'), isAbsent(names.wanted)],
           success: [del({ key: names.record })],
         },
-        gateway.limits(undefined),
+        gateway.deadline(undefined),
       )
       if (answer.succeeded === true) count++
     }

@@ -1,8 +1,9 @@
 // The queue of waiters for a key, ordered by create revision. Each entry has an etcd lease of two poll intervals, which
 // the waiter keeps alive by polling. When the key is free, the first entry is moved to an etcd lease of one interval.
 // That reserves the key, and etcd removes the entry if the waiter does not return.
+
 import type { AcquireRequest } from '../../../protocol/contract.js'
-import type { Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
 import { get, isAbsent, isCreatedAt, isModifiedAt, put } from '../driver/wire.js'
 import type { Context } from './context.js'
 import { type QueueEntry, run } from './key.js'
@@ -16,18 +17,18 @@ export async function joinQueue(
   request: AcquireRequest,
   pollMs: number,
   own: QueueEntry | undefined,
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<'waiting' | 'again'> {
   const { key, claim, holder } = request
   const name = names.waiting(claim)
   if (own !== undefined) {
     const lease = own.kv.lease ?? '0'
     const longEnough = own.value.pollMs >= pollMs || own.value.reserved === true
-    const isOfThisLeader = own.value.raftTerm === context.gateway.raftTerm
-    if (longEnough && isOfThisLeader && ((await context.pool.keepAlive([lease], limits)).get(lease) ?? 0) > 0)
+    const isOfCurrentLeader = own.value.raftTerm === context.gateway.raftTerm
+    if (longEnough && isOfCurrentLeader && ((await context.pool.keepAlive([lease], deadline)).get(lease) ?? 0) > 0)
       return 'waiting'
   }
-  const etcdLease = await context.pool.grant(secondsOf(2 * pollMs), limits)
+  const etcdLease = await context.pool.grant(secondsOf(2 * pollMs), deadline)
   const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
   const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
@@ -38,7 +39,7 @@ export async function joinQueue(
       compare: [there, isAbsent({ key: names.ended(claim) })],
       success: [put(name, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
     },
-    limits,
+    deadline,
   )
   if (answer.succeeded !== true) return 'again'
   context.places.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
@@ -50,14 +51,14 @@ export async function reserve(
   context: Context,
   names: Names,
   head: QueueEntry | undefined,
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<number | undefined> {
   if (head === undefined) return undefined
   if (head.value.reserved === true) {
-    const leftMs = await context.pool.left(head.kv.lease ?? '0', limits)
+    const leftMs = await context.pool.left(head.kv.lease ?? '0', deadline)
     return leftMs === 0 ? undefined : leftMs
   }
-  const etcdLease = await context.pool.grant(secondsOf(head.value.pollMs), limits)
+  const etcdLease = await context.pool.grant(secondsOf(head.value.pollMs), deadline)
   const value: WaiterValue = { ...head.value, reserved: true }
   const answer = await run(
     context.gateway,
@@ -66,7 +67,7 @@ export async function reserve(
       compare: [isModifiedAt(head.kv.key, head.kv.mod_revision ?? '0'), isAbsent({ key: names.held })],
       success: [put(head.kv.key, JSON.stringify(value), etcdLease.id)],
     },
-    limits,
+    deadline,
   )
   return answer.succeeded === true ? context.pool.remainingMs(etcdLease) : undefined
 }

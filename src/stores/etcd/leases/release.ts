@@ -1,26 +1,26 @@
 // Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. The key of a
 // revoked holder has another value, so both values are compared; a release tries the usual value first.
 
+import type { Deadline } from '../driver/deadline.js'
 import { isLeaseGone } from '../driver/failure.js'
-import type { Limits } from '../driver/gateway.js'
 import { del, hasValue, nested, type Op, put } from '../driver/wire.js'
 import type { Context } from './context.js'
 import { asHeld, asRevoked, type Snapshot, snapshotOf, snapshotReads } from './key.js'
 import type { Names } from './names.js'
 
 /** Calls `send` with the etcd lease for ended claims. If an operator has revoked it, retries with a new one. */
-async function retained<Answer>(
+async function withMarkerLease<Answer>(
   { pool }: Context,
   retentionMs: number,
-  limits: Limits,
+  deadline: Deadline,
   send: (lease: string) => Promise<Answer>,
 ): Promise<Answer> {
   try {
-    return await send((await pool.retain(retentionMs, limits)).id)
+    return await send((await pool.retain(retentionMs, deadline)).id)
   } catch (error) {
     if (!isLeaseGone(error)) throw error
     pool.forgetRetained()
-    return await send((await pool.retain(retentionMs, limits)).id)
+    return await send((await pool.retain(retentionMs, deadline)).id)
   }
 }
 
@@ -30,15 +30,15 @@ export async function releaseIfHeld(
   names: Names,
   claim: string,
   retentionMs: number,
-  limits: Limits,
+  deadline: Deadline,
   leaveQueue: boolean,
 ): Promise<Snapshot | undefined> {
   const leave: Op[] = leaveQueue ? [del({ key: names.waiting(claim) })] : []
   const send = (otherwise: (success: Op[]) => Op[]) =>
-    retained(context, retentionMs, limits, (lease) => {
+    withMarkerLease(context, retentionMs, deadline, (lease) => {
       const success = [del({ key: names.held }), put(names.last, claim, lease), ...leave]
       const txn = { compare: [hasValue(names.held, asHeld(claim))], success, failure: otherwise(success) }
-      return context.batcher.ask('a release', names.held, txn, limits)
+      return context.batcher.ask('a release', names.held, txn, deadline)
     })
   if ((await send(() => [])).succeeded === true) return undefined
   const failure = [...leave, ...snapshotReads(names, claim, 1)]
@@ -57,13 +57,13 @@ export async function withdraw(
   names: Names,
   claim: string,
   retentionMs: number,
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<void> {
-  await retained(context, retentionMs, limits, (lease) => {
+  await withMarkerLease(context, retentionMs, deadline, (lease) => {
     const forget = [put(names.ended(claim), 'withdrawn', lease), del({ key: names.waiting(claim) })]
     const success = [del({ key: names.held }), put(names.last, claim, lease), ...forget]
     const revoked = { compare: [hasValue(names.held, asRevoked(claim))], success, failure: forget }
     const txn = { compare: [hasValue(names.held, asHeld(claim))], success, failure: [nested(revoked)] }
-    return context.batcher.ask('a withdrawal', names.held, txn, limits)
+    return context.batcher.ask('a withdrawal', names.held, txn, deadline)
   })
 }

@@ -1,9 +1,10 @@
 // Renews leases in batches: it keeps their etcd leases alive, then reads which keys are still attached to them. The
 // read must come second, to notice a key that was withdrawn or revoked in between.
+
 import { StoreError } from '../../../core/errors.js'
 import type { RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import { inParallel } from '../../shared/versioned/parallel.js'
-import type { Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
 import { get, type Header, hasValue, isOnLease, type KeyValue, nested, put, type TxnAnswer } from '../driver/wire.js'
 import { type Context, etcdLeaseFor, forgetClaim } from './context.js'
 import { asHeld, heldBy, query, read, run, whyLost } from './key.js'
@@ -47,7 +48,7 @@ type Settle = (renewal: Pending, result: RenewOutcome | Again) => void
 export async function renew(
   context: Context,
   leases: readonly RenewRequest[],
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<RenewOutcome[]> {
   const cause = new StoreError(`the key was moved ${TRIES} times meanwhile`, { outcome: 'unknown' })
   const outcomes: RenewOutcome[] = leases.map(() => ({ is: 'unknown', cause }))
@@ -64,7 +65,7 @@ export async function renew(
   for (let attempt = 1; pending.length > 0 && attempt <= TRIES; attempt++) {
     const used = new Set(pending.map(({ etcdLease }) => etcdLease))
     const isUsable = (etcdLease: EtcdLease) =>
-      isShared(etcdLease) ? context.sharedLeases.isUsable(etcdLease) : context.pool.isOfThisLeader(etcdLease)
+      isShared(etcdLease) ? context.sharedLeases.isUsable(etcdLease) : context.pool.isOfCurrentLeader(etcdLease)
     const usable = new Set([...used].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)))
     const staying: Staying[] = []
     const going: Pending[] = []
@@ -85,7 +86,7 @@ export async function renew(
       else
         again.push(renewal.etcdLease?.id === result.id ? renewal : { ...renewal, etcdLease: undefined, id: result.id })
     }
-    await Promise.all([keepAlive(context, staying, limits, settle), move(context, going, limits, settle)])
+    await Promise.all([keepAlive(context, staying, deadline, settle), move(context, going, deadline, settle)])
     pending = again
   }
   for (const [index, { key, claim }] of leases.entries()) {
@@ -95,22 +96,27 @@ export async function renew(
 }
 
 /** Keeps the etcd leases alive, then checks that the keys are still attached to them. */
-async function keepAlive(context: Context, staying: readonly Staying[], limits: Limits, settle: Settle): Promise<void> {
+async function keepAlive(
+  context: Context,
+  staying: readonly Staying[],
+  deadline: Deadline,
+  settle: Settle,
+): Promise<void> {
   if (staying.length === 0) return
   const sentMs = context.timeline.now()
   const isDue = ({ lease, etcdLease }: Staying) =>
     etcdLease.usage === undefined || endOf(etcdLease) < sentMs + lease.ttlMs
   try {
     const due = [...new Set(staying.filter(isDue).map(({ etcdLease }) => etcdLease))]
-    const gone = new Set(await context.pool.keep(due, limits))
-    const now = await readHolders(context, staying, limits)
+    const gone = new Set(await context.pool.keep(due, deadline))
+    const now = await readHolders(context, staying, deadline)
     await inParallel([...staying.entries()], REQUESTS_AT_ONCE, async ([i, renewal]) => {
       const { lease, etcdLease } = renewal
-      const snapshot = etcdLeaseIdOf(now[i]?.kv, lease.claim)
-      if (snapshot === undefined) settle(renewal, await lost(context, lease, limits))
+      const attachedId = etcdLeaseIdOf(now[i]?.kv, lease.claim)
+      if (attachedId === undefined) settle(renewal, await lost(context, lease, deadline))
       // If the key exists although its etcd lease was reported as expired, the report came from a deposed leader.
-      else if (snapshot !== etcdLease.id || gone.has(etcdLease) || !isConfirmed(etcdLease, now[i]?.header))
-        settle(renewal, { is: 'again', id: snapshot })
+      else if (attachedId !== etcdLease.id || gone.has(etcdLease) || !isConfirmed(etcdLease, now[i]?.header))
+        settle(renewal, { is: 'again', id: attachedId })
       else settle(renewal, renewed(lease, etcdLease, sentMs))
     })
   } catch (cause) {
@@ -122,25 +128,25 @@ async function keepAlive(context: Context, staying: readonly Staying[], limits: 
  * Moves keys to other etcd leases. A key moves if its etcd lease is too short, is retired, dates from a former leader,
  * or is unknown to this process (another process acquired the key, or the response was lost).
  */
-async function move(context: Context, going: readonly Pending[], limits: Limits, settle: Settle): Promise<void> {
+async function move(context: Context, going: readonly Pending[], deadline: Deadline, settle: Settle): Promise<void> {
   await inParallel(chunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
     try {
-      await movePart(context, part, limits, settle)
+      await movePart(context, part, deadline, settle)
     } catch (cause) {
       for (const renewal of part) settle(renewal, { is: 'unknown', cause })
     }
   })
 }
 
-async function movePart(context: Context, part: readonly Pending[], limits: Limits, settle: Settle): Promise<void> {
+async function movePart(context: Context, part: readonly Pending[], deadline: Deadline, settle: Settle): Promise<void> {
   const sentMs = context.timeline.now()
   const unknown = part.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
-  const found = await readHolders(context, unknown, limits)
+  const found = await readHolders(context, unknown, deadline)
   const known = new Map(unknown.map((renewal, i) => [renewal, etcdLeaseIdOf(found[i]?.kv, renewal.lease.claim)]))
   const moving = new Map<string, Moving>()
   for (const renewal of part) {
     const from = renewal.etcdLease?.id ?? renewal.id ?? known.get(renewal)
-    if (from === undefined) settle(renewal, await lost(context, renewal.lease, limits))
+    if (from === undefined) settle(renewal, await lost(context, renewal.lease, deadline))
     // etcd refuses a transaction that writes a key twice.
     else if (moving.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
     else moving.set(renewal.lease.key, { renewal, from })
@@ -151,15 +157,15 @@ async function movePart(context: Context, part: readonly Pending[], limits: Limi
   const ttls = await Promise.all(
     moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
       etcdLease === undefined && lease.last !== true
-        ? Math.max(lease.ttlMs, await context.pool.left(from, limits))
+        ? Math.max(lease.ttlMs, await context.pool.left(from, deadline))
         : lease.ttlMs,
     ),
   )
   const targets = await Promise.all(
     moves.map(({ renewal: { lease } }, i) =>
       lease.last === true
-        ? context.pool.grant(secondsOf(lease.ttlMs), limits)
-        : etcdLeaseFor(context, { ...lease, ttlMs: ttls[i] as number }, limits),
+        ? context.pool.grant(secondsOf(lease.ttlMs), deadline)
+        : etcdLeaseFor(context, { ...lease, ttlMs: ttls[i] as number }, deadline),
     ),
   )
   const success = moves.map(({ renewal: { lease }, from }, i) => {
@@ -170,7 +176,7 @@ async function movePart(context: Context, part: readonly Pending[], limits: Limi
   })
   let answer: TxnAnswer
   try {
-    answer = await run(context.gateway, 'a renewal', { success }, limits)
+    answer = await run(context.gateway, 'a renewal', { success }, deadline)
   } catch (error) {
     for (const target of targets) retire(target)
     throw error
@@ -189,8 +195,11 @@ async function movePart(context: Context, part: readonly Pending[], limits: Limi
     }
     leave(target, key, claim)
     context.pool.recycle(target, ttlMs)
-    const snapshot = etcdLeaseIdOf(inner?.responses?.[0]?.response_range?.kvs?.[0], claim)
-    settle(renewal, snapshot === undefined ? await lost(context, renewal.lease, limits) : { is: 'again', id: snapshot })
+    const attachedId = etcdLeaseIdOf(inner?.responses?.[0]?.response_range?.kvs?.[0], claim)
+    settle(
+      renewal,
+      attachedId === undefined ? await lost(context, renewal.lease, deadline) : { is: 'again', id: attachedId },
+    )
   }
 }
 
@@ -202,8 +211,8 @@ const renewed = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentMs: number):
 
 const isShared = (etcdLease: EtcdLease | undefined): etcdLease is SharedLease => etcdLease?.usage !== undefined
 
-export async function renewOne(context: Context, lease: RenewRequest, limits: Limits): Promise<RenewOutcome> {
-  const [outcome] = await renew(context, [lease], limits)
+export async function renewOne(context: Context, lease: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
+  const [outcome] = await renew(context, [lease], deadline)
   if (outcome?.is === 'unknown') throw outcome.cause
   return outcome as RenewOutcome
 }
@@ -218,20 +227,20 @@ function etcdLeaseIdOf(kv: KeyValue | undefined, claim: string): string | undefi
 async function readHolders(
   context: Context,
   pending: readonly Pending[],
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<{ readonly kv: KeyValue | undefined; readonly header: Header | undefined }[]> {
   const keys = pending.map(({ lease }) => lease.key)
   const found: Awaited<ReturnType<typeof readHolders>> = []
   for (const part of chunks(keys, READ_AT_ONCE)) {
     const success = part.map((key) => get({ key: namesOf(context.prefix, key).held }))
-    const { header, responses = [] } = await query(context.gateway, 'a renewal', success, limits)
+    const { header, responses = [] } = await query(context.gateway, 'a renewal', success, deadline)
     for (const i of part.keys()) found.push({ kv: responses[i]?.response_range?.kvs?.[0], header })
   }
   return found
 }
 
-async function lost(context: Context, { key, claim }: RenewRequest, limits: Limits): Promise<RenewOutcome> {
-  const snapshot = await read(context.gateway, namesOf(context.prefix, key), claim, limits, 1)
+async function lost(context: Context, { key, claim }: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
+  const snapshot = await read(context.gateway, namesOf(context.prefix, key), claim, deadline, 1)
   return { is: 'lost', reason: whyLost(snapshot, claim) }
 }
 

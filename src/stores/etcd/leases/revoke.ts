@@ -1,8 +1,9 @@
 // Revokes a lease. The key is moved to a new etcd lease that lasts for the remaining time, so the holder's keep-alives
 // cannot extend it and it does not expire early (G1). With `force` the key is deleted at once.
+
 import { StoreError } from '../../../core/errors.js'
 import type { LeaseRecord } from '../../../protocol/contract.js'
-import type { Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
 import { del, isModifiedAt, put } from '../driver/wire.js'
 import { type Context, retentionOf } from './context.js'
 import { asRevoked, read, recordOf, run } from './key.js'
@@ -16,28 +17,28 @@ export async function revoke(
   context: Context,
   key: string,
   force: boolean,
-  limits: Limits,
+  deadline: Deadline,
 ): Promise<LeaseRecord | null> {
   const { gateway, pool, clock, prefix } = context
   const names = namesOf(prefix, key)
   for (let attempt = 1; attempt <= TRIES; attempt++) {
-    const snapshot = await read(gateway, names, '', limits)
+    const snapshot = await read(gateway, names, '', deadline)
     if (snapshot.held === undefined) return null
     const { claim, kv } = snapshot.held
-    const left = await pool.timeToLive(kv.lease ?? '0', limits)
+    const left = await pool.timeToLive(kv.lease ?? '0', deadline)
     const { leftMs } = left
     if (leftMs === 0) continue // The lease is about to expire.
     const record = recordOf(key, snapshot, left, clock.wallMs())
     if (snapshot.held.revoked && !force) return record
     const success = force
       ? await forced()
-      : [put(names.held, asRevoked(claim), (await pool.grant(secondsOf(leftMs), limits)).id)]
+      : [put(names.held, asRevoked(claim), (await pool.grant(secondsOf(leftMs), deadline)).id)]
     const compare = [isModifiedAt(names.held, kv.mod_revision ?? '0')]
-    const answer = await run(gateway, 'a revocation', { compare, success }, limits)
+    const answer = await run(gateway, 'a revocation', { compare, success }, deadline)
     if (answer.succeeded === true) return record
 
     async function forced() {
-      const retained = await pool.retain(retentionOf(context, snapshot.grant?.value.ttlMs), limits)
+      const retained = await pool.retain(retentionOf(context, snapshot.grant?.value.ttlMs), deadline)
       return [
         del({ key: names.held }),
         put(names.last, claim, retained.id),

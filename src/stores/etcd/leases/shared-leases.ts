@@ -2,18 +2,12 @@
 //
 // A keep-alive also extends keys whose holders have stopped renewing. If such a key may be attached, the etcd lease is
 // therefore retired: it is left to expire, and the next renewal moves the other keys to a new one.
-import type { Timeline } from '../../../core/timeline.js'
-import type { Gateway, Limits } from '../driver/gateway.js'
-import { AGE_MS_MAX, type EtcdLease, endOf, type LeasePool, secondsOf, spareSeconds } from './lease-pool.js'
-import type { SharedCall } from './shared-call.js'
 
-/** The claims that use a shared etcd lease. */
-export interface Usage {
-  /** The time of the last acquire or renewal of each claim that may be attached. */
-  readonly renewedMs: Map<string, number>
-  /** A retired etcd lease gets no more keep-alives and no new keys. */
-  retired: boolean
-}
+import type { Timeline } from '../../../core/timeline.js'
+import type { Deadline } from '../driver/deadline.js'
+import type { Gateway } from '../driver/gateway.js'
+import type { SharedCall } from '../driver/shared-call.js'
+import { AGE_MS_MAX, type EtcdLease, endOf, type LeasePool, secondsOf, spareSeconds, type Usage } from './lease-pool.js'
 
 export interface SharedLease extends EtcdLease {
   readonly usage: Usage
@@ -37,17 +31,17 @@ export class SharedLeases {
   }
 
   /** Returns an etcd lease that lasts for at least `ttlMs` from now, and registers the claim with it. */
-  async take(ttlMs: number, key: string, claim: string, limits: Limits): Promise<SharedLease> {
+  async take(ttlMs: number, key: string, claim: string, deadline: Deadline): Promise<SharedLease> {
     const seconds = secondsOf(ttlMs)
     for (;;) {
       const known = this.#current.get(seconds)
-      const made = known === undefined || known.isOver ? this.#make(seconds, limits) : known
-      const etcdLease = made.value ?? (await this.#gateway.outcomeOf('an etcd lease', made, limits))
+      const made = known === undefined || known.hasFailed ? this.#make(seconds, deadline) : known
+      const etcdLease = made.value ?? (await this.#gateway.join('an etcd lease', made, deadline))
       const isUsable =
         this.isUsable(etcdLease) &&
         etcdLease.usage.renewedMs.size < CLAIMS_MAX &&
         endOf(etcdLease) > this.#timeline.now()
-      if (isUsable && (endOf(etcdLease) >= this.#timeline.now() + ttlMs || (await this.#keep(etcdLease, limits)))) {
+      if (isUsable && (endOf(etcdLease) >= this.#timeline.now() + ttlMs || (await this.#keep(etcdLease, deadline)))) {
         this.touch(etcdLease, key, claim)
         return etcdLease
       }
@@ -60,7 +54,7 @@ export class SharedLeases {
     const { usage, seconds, madeMs } = etcdLease
     const nowMs = this.#timeline.now()
     if (nowMs - madeMs > Math.max(AGE_MS_MAX, 10_000 * seconds)) usage.retired = true
-    if (usage.retired || !this.#pool.isOfThisLeader(etcdLease)) return false
+    if (usage.retired || !this.#pool.isOfCurrentLeader(etcdLease)) return false
     // A claim without a renewal for a whole ttl was abandoned, or its release was never confirmed.
     for (const renewedMs of usage.renewedMs.values()) {
       if (nowMs - renewedMs > seconds * 1_000) usage.retired = true
@@ -74,22 +68,22 @@ export class SharedLeases {
   }
 
   /** Concurrent callers share one keep-alive. */
-  #keep(etcdLease: SharedLease, limits: Limits): Promise<boolean> {
+  #keep(etcdLease: SharedLease, deadline: Deadline): Promise<boolean> {
     let keeping = this.#keeping.get(etcdLease)
-    if (keeping === undefined || keeping.isOver) {
-      const begun = this.#gateway.sharedCall(limits, (all) =>
-        this.#pool.keepOne(etcdLease, all).finally(() => {
+    if (keeping === undefined || keeping.hasFailed) {
+      const begun = this.#gateway.sharedCall(deadline, (all) =>
+        this.#pool.keepOneAlive(etcdLease, all).finally(() => {
           if (this.#keeping.get(etcdLease) === begun) this.#keeping.delete(etcdLease)
         }),
       )
       this.#keeping.set(etcdLease, begun)
       keeping = begun
     }
-    return this.#gateway.outcomeOf('a keep-alive', keeping, limits)
+    return this.#gateway.join('a keep-alive', keeping, deadline)
   }
 
-  #make(seconds: number, limits: Limits): SharedCall<SharedLease> {
-    const made = this.#gateway.sharedCall(limits, async (all): Promise<SharedLease> => {
+  #make(seconds: number, deadline: Deadline): SharedCall<SharedLease> {
+    const made = this.#gateway.sharedCall(deadline, async (all): Promise<SharedLease> => {
       const etcdLease = await this.#pool.grant(seconds + spareSeconds(seconds), all)
       return { ...etcdLease, usage: { renewedMs: new Map(), retired: false } }
     })

@@ -12,7 +12,8 @@ import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
 import { Watcher } from '../../shared/watches/watcher.js'
 import type { EtcdConnection } from '../driver/client.js'
-import { Gateway, type Limits } from '../driver/gateway.js'
+import type { Deadline } from '../driver/deadline.js'
+import { Gateway } from '../driver/gateway.js'
 import { encode } from '../driver/wire.js'
 import { acquire } from './acquire.js'
 import { TxnBatcher } from './batches.js'
@@ -112,13 +113,13 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     if (gateway.closed) throw closedError('etcd')
   }
 
-  async function inspect(key: string, limits: Limits): Promise<LeaseRecord | null> {
-    const snapshot = await read(gateway, namesOf(prefix, key), '', limits)
+  async function inspect(key: string, deadline: Deadline): Promise<LeaseRecord | null> {
+    const snapshot = await read(gateway, namesOf(prefix, key), '', deadline)
     const lease = snapshot.held?.kv.lease
     return recordOf(
       key,
       snapshot,
-      lease === undefined ? undefined : await pool.timeToLive(lease, limits),
+      lease === undefined ? undefined : await pool.timeToLive(lease, deadline),
       clock.wallMs(),
     )
   }
@@ -132,12 +133,12 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     async acquire(request, call) {
       check()
       context.longestTtlMs = Math.max(context.longestTtlMs, request.ttlMs)
-      return await acquire(context, request, gateway.limits(call))
+      return await acquire(context, request, gateway.deadline(call))
     },
 
     async renew(leases, call) {
       check()
-      const outcomes = await renew(context, leases, gateway.limits(call))
+      const outcomes = await renew(context, leases, gateway.deadline(call))
       const [only] = outcomes
       if (outcomes.length === 1 && only?.is === 'unknown') throw only.cause
       return outcomes
@@ -150,7 +151,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
         namesOf(prefix, key),
         claim,
         retentionOf(context),
-        gateway.limits(call),
+        gateway.deadline(call),
         false,
       )
       const snapshot = await ending.catch((error) => {
@@ -168,7 +169,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     async withdraw(key, claim, call) {
       check()
       context.places.delete(key, claim)
-      const ending = withdraw(context, namesOf(prefix, key), claim, retentionOf(context), gateway.limits(call))
+      const ending = withdraw(context, namesOf(prefix, key), claim, retentionOf(context), gateway.deadline(call))
       await ending.catch((error) => {
         retireLeaseOf(context, key, claim)
         throw error
@@ -178,7 +179,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async inspect(key, call) {
       check()
-      return await inspect(key, gateway.limits(call))
+      return await inspect(key, gateway.deadline(call))
     },
 
     async *list(listOptions = {}) {
@@ -188,7 +189,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async revoke(key, { force = false } = {}, call) {
       check()
-      return await revoke(context, key, force, gateway.limits(call))
+      return await revoke(context, key, force, gateway.deadline(call))
     },
 
     watch(key, { claim, signal }) {
@@ -210,12 +211,12 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async serverId() {
       check()
-      const limits = gateway.limits(undefined)
+      const deadline = gateway.deadline(undefined)
       const { header } = await gateway.read<{ header?: { cluster_id?: string } }>(
         'the id of the cluster',
         '/kv/range',
         { key: encode(prefix), keys_only: true, limit: '1' },
-        limits,
+        deadline,
       )
       return `etcd ${header?.cluster_id}`
     },

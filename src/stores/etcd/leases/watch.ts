@@ -3,9 +3,12 @@
 //
 // Whenever the stream ends, the key is read again to catch missed events (G8). Streams that keep ending at once, as
 // behind a proxy without streaming, are reopened with backoff.
+
+import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import type { Gateway } from '../driver/gateway.js'
 import { after, before, get } from '../driver/wire.js'
 import { heldBy, query, queueEntriesIn, readWaiterBefore } from './key.js'
@@ -23,8 +26,7 @@ export interface WatchParts {
 
 /** A stream that is silent for this long may be half-open, and is reopened. */
 const SILENCE_MS = 30_000
-const BACKOFF_MS_MIN = 50
-const BACKOFF_MS_MAX = 2_000
+const BACKOFF: Backoff = { minMs: 50, maxMs: 2_000 }
 
 interface StreamAnswer {
   readonly result?: {
@@ -46,14 +48,13 @@ export async function follow(parts: WatchParts): Promise<void> {
       if (position.mayBeFree) parts.wake()
       const sinceMs = clock.monoMs()
       const isChanged = await untilChanged(parts, position)
-      if (isChanged || clock.monoMs() - sinceMs > BACKOFF_MS_MAX) failures = 0
+      if (isChanged || clock.monoMs() - sinceMs > BACKOFF.maxMs) failures = 0
       if (isChanged) continue
     } catch (error) {
       if (signal.aborted || parts.gateway.closed) return
       if (error instanceof StoreError && error.permanent) throw error
     }
-    const delayMs = Math.min(BACKOFF_MS_MAX, BACKOFF_MS_MIN * 2 ** Math.min(failures++, 10)) * (0.5 + random.unit() / 2)
-    await pause(clock, delayMs, signal)
+    await sleep(clock, backoffMs(++failures, BACKOFF, random.unit()), { signal, keepAlive: false })
   }
 }
 
@@ -65,15 +66,15 @@ interface Position {
 }
 
 async function readPosition({ gateway, names, claim }: WatchParts): Promise<Position> {
-  const limits = gateway.limits(undefined)
+  const deadline = gateway.deadline(undefined)
   const reads = [get({ key: names.held }), get({ key: names.waiting(claim) }), readWaiterBefore(names, undefined)]
-  const first = await query(gateway, 'a read', reads, limits)
+  const first = await query(gateway, 'a read', reads, deadline)
   const own = first.responses?.[1]?.response_range?.kvs?.[0]
   let answer = first
   let [newest] = queueEntriesIn(first.responses?.[2])
   if (own !== undefined) {
     const place = before(own.create_revision ?? '1')
-    answer = await query(gateway, 'a read', [get({ key: names.held }), readWaiterBefore(names, place)], limits)
+    answer = await query(gateway, 'a read', [get({ key: names.held }), readWaiterBefore(names, place)], deadline)
     newest = queueEntriesIn(answer.responses?.[1])[0]
   }
   const held = heldBy(answer.responses?.[0]?.response_range?.kvs?.[0])
@@ -125,17 +126,3 @@ async function untilChanged(
     ending.abort()
   }
 }
-
-const pause = (clock: Clock, ms: number, signal: AbortSignal): Promise<void> =>
-  new Promise((resolve) => {
-    const timer = clock.setTimer(ms, () => {
-      signal.removeEventListener('abort', stop)
-      resolve()
-    })
-    timer.keepAlive(false)
-    const stop = () => {
-      timer.cancel()
-      resolve()
-    }
-    signal.addEventListener('abort', stop, { once: true })
-  })

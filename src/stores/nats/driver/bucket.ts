@@ -1,12 +1,13 @@
 // Checks the settings of a bucket at its first use, and refuses those that would break a guarantee.
 
 import { StoreError } from '../../../core/errors.js'
+import { singleFlight } from '../../../core/single-flight.js'
 import { DAY_MS } from '../../shared/common.js'
 import type { NatsStatus } from './client.js'
 
 const MS_PER_NS = 1e-6
 /** The largest record: 4 KiB of meta, plus names and withdrawn claims. */
-const RECORD_BYTES = 16_384
+export const RECORD_BYTES = 16_384
 
 /**
  * Whether exactly one of several writes over the same revision succeeds in a replicated bucket. Before 2.9.21 only the
@@ -43,7 +44,7 @@ export class BucketCheck {
   #passed = false
   #maxAgeMs = 0
   #replicas = 1
-  #running: Promise<void> | undefined
+  readonly #checkOnce = singleFlight(() => this.#check())
 
   constructor(status: () => Promise<NatsStatus>) {
     this.#status = status
@@ -51,11 +52,7 @@ export class BucketCheck {
 
   /** Returns the pending check, or undefined once the bucket has passed. */
   ready(): Promise<void> | undefined {
-    if (this.#passed) return undefined
-    this.#running ??= this.#check().finally(() => {
-      this.#running = undefined
-    })
-    return this.#running
+    return this.#passed ? undefined : this.#checkOnce()
   }
 
   /** The number of replicas; 1 until the bucket has been checked. */

@@ -1,8 +1,9 @@
 // Turns an error of the NATS client into a StoreError that says whether the command may have been applied.
+import { causesOf, messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
 
 /** Errors of the client, by name, that are thrown before anything was sent, or by a server that did nothing. */
-const NOT_DONE = new Set([
+const NOT_APPLIED = new Set([
   'NoResponders',
   'InvalidArgumentError',
   'InvalidOperationError',
@@ -35,23 +36,22 @@ const ADVICE: Record<string, string> = {
   DrainingConnectionError: CLOSE_FIRST,
 }
 
-/** Whether another client has written the key since it was read. */
-export function isConflict(error: unknown): boolean {
-  return CONFLICTS.has(Number((error as { code?: unknown } | null)?.code))
-}
+const codeOf = (error: unknown): number => Number((error as { code?: unknown } | null)?.code)
 
-/** Whether the key is not there. */
-export const isNotFound = (error: unknown): boolean => Number((error as { code?: unknown } | null)?.code) === 10_037
+/** Whether another client has written the key since it was read. */
+export const isConflict = (error: unknown): boolean => CONFLICTS.has(codeOf(error))
+
+export const isKeyMissing = (error: unknown): boolean => codeOf(error) === 10_037
+export const isBucketMissing = (error: unknown): boolean => codeOf(error) === 10_059
 
 /** A full stream replaces existing entries, but accepts no new keys. */
 const FULL = /maximum (bytes|messages) exceeded/
 
 export function failure(error: unknown, what: string): StoreError {
   if (error instanceof StoreError) return error
-  const { name, message, cause } =
-    error instanceof Error ? error : { name: '', message: String(error), cause: undefined }
-  const inner = cause instanceof Error ? cause.name : ''
-  const outcome = NOT_DONE.has(name) || (name === 'RequestError' && NOT_DONE.has(inner)) ? 'none' : 'unknown'
+  const message = messageOf(error)
+  const [name = '', inner = ''] = causesOf(error).map((cause) => (cause instanceof Error ? cause.name : ''))
+  const outcome = NOT_APPLIED.has(name) || (name === 'RequestError' && NOT_APPLIED.has(inner)) ? 'none' : 'unknown'
   const full = FULL.exec(message)?.[1]
   const limit = full === 'bytes' ? 'max_bytes' : 'max_msgs'
   const advice =

@@ -7,7 +7,7 @@ import type { ObservedRecord, Versioned, VersionedRecords } from '../../shared/v
 import { EMPTY_RECORD } from '../../shared/versioned/entries.js'
 import type { BucketCheck } from '../driver/bucket.js'
 import type { NatsEntry, NatsKv } from '../driver/client.js'
-import { failure, isConflict, isNotFound } from '../driver/failure.js'
+import { failure, isConflict, isKeyMissing } from '../driver/failure.js'
 import { fromBucketKey, toBucketKey } from './names.js'
 
 /** Marks a value as Holdfast's, and gives the version of its format. */
@@ -27,7 +27,7 @@ export function natsRecords(kv: NatsKv, bucket: BucketCheck): VersionedRecords {
       const entry = await kv.get(toBucketKey(key))
       return entry === null ? null : readEntry(entry, key)
     } catch (error) {
-      if (isNotFound(error)) return null
+      if (isKeyMissing(error)) return null
       throw failure(error, 'a read')
     }
   }

@@ -1,7 +1,7 @@
 // The lease store for a JetStream key-value bucket. The protocol, including expiry, is in store/versioned.
 
+import { checkMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
-import { InvalidArgumentError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
@@ -76,13 +76,7 @@ const METHODS = ['get', 'put', 'delete', 'keys', 'watch', 'status'] as const
  */
 export function natsStore(kv: NatsKv, options: NatsStoreOptions = {}): NatsStore {
   checkOptions(options, ['clock', 'random'])
-  const given = kv as Partial<NatsKv> | null | undefined
-  if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
-    throw new InvalidArgumentError(
-      'kv',
-      kv,
-      "must be a bucket of @nats-io/kv: await new Kvm(connection).create('leases')",
-    )
+  checkMethods('kv', kv, METHODS, "must be a bucket of @nats-io/kv: await new Kvm(connection).create('leases')")
   const { clock, random } = options
   const bucket = new BucketCheck(() => kv.status())
   const records = natsRecords(kv, bucket)

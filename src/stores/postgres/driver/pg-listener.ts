@@ -1,7 +1,7 @@
 // The connection of pg that listens for wake-ups. All stores on a pool share one, opened outside the pool; each has its
 // own channel.
 import type { Clock } from '../../../core/clock.js'
-import { beside } from '../../shared/memoize-on-client.js'
+import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ListenEvents, Subscription } from './client.js'
 import { failure } from './failure.js'
 import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
@@ -20,7 +20,7 @@ interface Subscriber {
  * methods of SharedConnection.
  */
 const connectionOf = (pool: PgPool) =>
-  beside<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
+  memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
 
 /** Subscribes to a channel. Resolves when the server has confirmed it. */
 export async function listenBesidePool(

@@ -1,4 +1,5 @@
 // The entries of a cache in Redis. A read is a plain MGET; everything else is a script of cache-lua.ts.
+
 import type {
   Backend,
   CacheStore,
@@ -16,7 +17,8 @@ import { chunks, groupBy } from '../../../cache/lists.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
-import { type Command, type RedisClient, wireOf } from '../driver/client.js'
+import { driverOf, type RedisClient } from '../driver/client.js'
+import type { Command } from '../driver/driver.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
 import { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
@@ -53,13 +55,13 @@ export function redisCacheStore(client: RedisClient, options: RedisCacheStoreOpt
   if (prefix.includes('{}')) {
     throw new InvalidArgumentError('prefix', prefix, 'must not contain {}, which turns off the hash tags of a Cluster')
   }
-  const wire = wireOf(client)
+  const driver = driverOf(client)
   const { scaleReads = 'master', role } = (client as { options?: Record<string, unknown> }).options ?? {}
   if (scaleReads !== 'master' || role === 'slave') {
     const reason = "a replica can still have an invalidated value, so leave scaleReads and role at 'master'"
     throw new InvalidArgumentError('client', client, `must read from the primary: ${reason}`)
   }
-  return new RedisCacheStore(new Server({ client, wire, replicas: 0, replicasTimeoutMs: 0 }), prefix)
+  return new RedisCacheStore(new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 }), prefix)
 }
 
 /** A step of the script that invalidates. */
@@ -147,14 +149,14 @@ class RedisCacheStore implements Backend {
   async clusterEpoch(): Promise<string> {
     if (!this.#server.clustered) return ''
     // Some managed services refuse this command.
-    const info = await this.#server.wire.send(this.#prefix + MESSAGES, ['cluster', 'info']).catch(() => '')
+    const info = await this.#server.driver.send(this.#prefix + MESSAGES, ['cluster', 'info']).catch(() => '')
     return /cluster_current_epoch:(\d+)/.exec(String(info))?.[1] ?? ''
   }
 
   subscribe(onMessage: MessageListener): () => void {
     // The cache notices missing messages by their numbers, and then subscribes again.
     const subscribe = (): void => void subscriber.subscribe(this.#prefix + MESSAGES).catch(() => {})
-    const subscriber = this.#server.wire.subscriber(false, {
+    const subscriber = this.#server.driver.subscriber(false, {
       onUp: subscribe,
       onMessage(_channel, message) {
         const [sequence, ...names] = message.split(' ')
@@ -173,7 +175,7 @@ class RedisCacheStore implements Backend {
     const command: Command = ['mget']
     for (const name of names) command.push(this.#prefix + name)
     try {
-      return this.#server.wire.send(command[1], command).then(textsOf, rejection)
+      return this.#server.driver.send(command[1], command).then(textsOf, rejection)
     } catch (error) {
       return rejection(error)
     }

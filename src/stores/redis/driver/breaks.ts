@@ -1,6 +1,6 @@
 // Counts how often the connections of a client have broken: a command that was under way then may have reached the
 // server twice.
-import { beside } from '../../shared/memoize-on-client.js'
+import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 
 /** How many connections of a client have broken. */
 export interface Breaks {
@@ -16,7 +16,7 @@ interface Emits {
  * Pass the counter of another client as `breaks` to count both together.
  */
 export const breaksOf = (client: object, event: string, breaks: Breaks = { count: 0 }): Breaks =>
-  beside(client, 'redis.breaks', () => {
+  memoizeOnClient(client, 'redis.breaks', () => {
     ;(client as Emits).on?.(event, () => void breaks.count++)
     return breaks
   })

@@ -1,8 +1,8 @@
 // The connection on which stores wait for replicas. Redis answers nothing else on a connection while WAIT runs there,
 // so it must not be the application's own.
 import { systemClock, type Timer } from '../../../core/clock.js'
-import { beside } from '../../shared/memoize-on-client.js'
-import type { Command, Confirmer, Wire } from './client.js'
+import { memoizeOnClient } from '../../shared/memoize-on-client.js'
+import type { Command, Confirmer, Driver } from './driver.js'
 import { codeOf } from './failure.js'
 
 /**
@@ -12,50 +12,50 @@ import { codeOf } from './failure.js'
 const CHECK_EVERY_MS = 1_000
 
 /** One for all stores on a client. */
-export const confirmingBeside = (client: object, wire: Wire): ConfirmingConnection =>
-  beside(client, 'redis.confirming.1', () => new ConfirmingConnection(wire))
+export const sharedConfirmingConnection = (client: object, driver: Driver): ConfirmingConnection =>
+  memoizeOnClient(client, 'redis.confirming.1', () => new ConfirmingConnection(driver))
 
 export class ConfirmingConnection {
-  readonly #wire: Wire
+  readonly #driver: Driver
   #own: Confirmer | undefined
   #timer: Timer | undefined
-  #underWay = 0
+  #inFlight = 0
   /** A store has closed, so the connection ends with the last call. A store that still needs it opens another. */
-  #ending = false
+  #isClosing = false
 
-  constructor(wire: Wire) {
-    this.#wire = wire
+  constructor(driver: Driver) {
+    this.#driver = driver
   }
 
   /** Sends a command, then waits for replicas. Gives the answers to the command and to WAIT. */
   async send(key: string, command: Command, replicas: number, timeoutMs: number): Promise<[unknown, unknown]> {
-    this.#underWay++
-    this.#ending = false
+    this.#inFlight++
+    this.#isClosing = false
     try {
       const database = this.#own === undefined ? await this.#database() : undefined
       this.#own ??= this.#open(database)
       return await this.#own.send(key, command, replicas, timeoutMs)
     } finally {
-      this.#underWay--
-      if (this.#ending) this.close()
+      this.#inFlight--
+      if (this.#isClosing) this.close()
     }
   }
 
   close(): void {
-    this.#ending = true
-    if (this.#underWay === 0) this.#drop()
+    this.#isClosing = true
+    if (this.#inFlight === 0) this.#drop()
   }
 
   #open(database: number | undefined): Confirmer {
     this.#check()
-    return this.#wire.confirmer(database)
+    return this.#driver.confirmer(database)
   }
 
   /** The application may have chosen its database by SELECT, of which a duplicate of its client knows nothing. */
   async #database(): Promise<number | undefined> {
-    if (this.#wire.cluster) return undefined
+    if (this.#driver.cluster) return undefined
     try {
-      const [, database] = / db=(\d+)/.exec(String(await this.#wire.send(undefined, ['client', 'info']))) ?? []
+      const [, database] = / db=(\d+)/.exec(String(await this.#driver.send(undefined, ['client', 'info']))) ?? []
       return database === undefined ? undefined : Number(database)
     } catch (error) {
       if (codeOf(error) === undefined) throw error
@@ -66,7 +66,7 @@ export class ConfirmingConnection {
   #check(): void {
     this.#timer?.cancel()
     this.#timer = systemClock.setTimer(CHECK_EVERY_MS, () => {
-      if (this.#own?.ended() === true || this.#wire.unusable() !== undefined) this.#drop()
+      if (this.#own?.ended() === true || this.#driver.unusable() !== undefined) this.#drop()
       else this.#check()
     })
     this.#timer.keepAlive(false)

@@ -50,15 +50,15 @@ const NOT_SENT: readonly (readonly [RegExp, string])[] = [
 
 /** The code with which an error of the server begins; undefined for an error of the client. */
 export function codeOf(error: unknown): string | undefined {
-  const said = messageOf(error)
-  if (isForbiddenInScript(said)) return 'NOPERM'
+  const message = messageOf(error)
+  if (isForbiddenInScript(message)) return 'NOPERM'
   // An error that a script has caught and thrown again.
-  const wrapped = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /.exec(said)
-  return (wrapped ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(said))?.[1]
+  const wrapped = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /.exec(message)
+  return (wrapped ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(message))?.[1]
 }
 
 /** The code of the last redirection, when ioredis has followed too many of them and given up. */
-const lastRedirection = (said: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(said)?.[1]
+const lastRedirection = (message: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(message)?.[1]
 
 /**
  * The node to which a Cluster redirects a command: since it has the slot (MOVED), or since it has this key already,
@@ -70,26 +70,26 @@ export function redirectionOf(error: unknown): { readonly asks: boolean; readonl
 }
 
 /** The error of the server, which a StoreError has as its cause. */
-const answerIn = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
+const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
 /**
  * Refused since the keys of the command are in several slots: the server is a Cluster, whatever the client takes it
  * for.
  */
-export const isCrossSlot = (error: unknown): boolean => codeOf(answerIn(error)) === 'CROSSSLOT'
+export const isCrossSlot = (error: unknown): boolean => codeOf(serverErrorOf(error)) === 'CROSSSLOT'
 
 /** Codes with which a Cluster refuses a command on several keys though it accepts one on each of them. */
-const SPLIT: readonly unknown[] = ['CROSSSLOT', 'MOVED', 'ASK', 'TRYAGAIN']
+const MULTI_KEY_ERRORS: readonly unknown[] = ['CROSSSLOT', 'MOVED', 'ASK', 'TRYAGAIN']
 
 /** Whether the same operations may succeed with one command for each key. */
-export function isSplit(error: unknown): boolean {
-  const answer = answerIn(error)
-  return SPLIT.includes(codeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
+export function mayWorkPerKey(error: unknown): boolean {
+  const answer = serverErrorOf(error)
+  return MULTI_KEY_ERRORS.includes(codeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
 }
 
 /** A right that is missing for a command within a script, in the words of Redis 7.0, and of Redis 8.0 and Valkey. */
-const isForbiddenInScript = (said: string) =>
-  /^ERR (.*: ERR )?(The user executing the script|ACL failure in script)/.test(said)
+const isForbiddenInScript = (message: string) =>
+  /^ERR (.*: ERR )?(The user executing the script|ACL failure in script)/.test(message)
 
 export const isNoScript = (error: unknown): boolean => messageOf(error).startsWith('NOSCRIPT')
 
@@ -102,11 +102,11 @@ export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WR
  */
 export function failure(error: unknown, what: string, operations = 1): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const said = messageOf(error)
+  const message = messageOf(error)
   for (const [pattern, advice] of NOT_SENT) {
     const { name = '' } = error as { name?: string }
-    if (pattern.test(said) || pattern.test(name) || pattern.test((error as object)?.constructor?.name ?? '')) {
-      return new StoreError(`${what} was not sent: ${advice} (${said})`, { outcome: 'none', cause: error })
+    if (pattern.test(message) || pattern.test(name) || pattern.test((error as object)?.constructor?.name ?? '')) {
+      return new StoreError(`${what} was not sent: ${advice} (${message})`, { outcome: 'none', cause: error })
     }
   }
   const code = codeOf(error)
@@ -118,14 +118,14 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   }
   const advice = code === undefined ? undefined : ADVICE[code]
   if (advice !== undefined) {
-    const outcome = operations > 1 && isForbiddenInScript(said) ? 'unknown' : 'none'
+    const outcome = operations > 1 && isForbiddenInScript(message) ? 'unknown' : 'none'
     // The right may be missing for one key of the batch only, so the others have to be tried again.
     const permanent = PERMANENT.has(code as string) && (operations === 1 || code !== 'NOPERM')
-    return new StoreError(`Redis refused ${what}: ${advice} (${said})`, { outcome, permanent, cause: error })
+    return new StoreError(`Redis refused ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }
-  const redirected = ADVICE[lastRedirection(said) ?? '']
+  const redirected = ADVICE[lastRedirection(message) ?? '']
   if (redirected !== undefined) {
-    return new StoreError(`Redis sent ${what} back and forth: ${redirected} (${said})`, {
+    return new StoreError(`Redis sent ${what} back and forth: ${redirected} (${message})`, {
       outcome: 'unknown',
       cause: error,
     })
@@ -133,9 +133,9 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   const answered = code !== undefined
   const refused = answered && operations === 1
   const how = answered
-    ? `Redis broke off ${what}; whether a part of it was applied is unknown (${said})`
-    : `Redis did not answer ${what}; whether it was applied is unknown (${said})`
-  return new StoreError(refused ? `Redis refused ${what}: ${said}` : how, {
+    ? `Redis broke off ${what}; whether a part of it was applied is unknown (${message})`
+    : `Redis did not answer ${what}; whether it was applied is unknown (${message})`
+  return new StoreError(refused ? `Redis refused ${what}: ${message}` : how, {
     outcome: refused ? 'none' : 'unknown',
     cause: error,
   })

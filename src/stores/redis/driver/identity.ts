@@ -9,12 +9,12 @@ const FIELDS = [
 ] as const
 
 /** An id that a server shares only with its replicas. `unnamed`: the id for a server that does not give one. */
-export async function idOf(server: Server, unnamed: string): Promise<string> {
+export async function serverIdOf(server: Server, fallbackId: string): Promise<string> {
   for (const [section, field] of FIELDS) {
     const ids = (await server.info(section, field)).filter((id) => /[^0]/.test(id)) // some proxies give zeros
     if (ids.length > 0) return `redis ${ids.sort()[0]}`
   }
-  return `redis ${unnamed}`
+  return `redis ${fallbackId}`
 }
 
 /** How long the server has run. In a Cluster, the server that was started last. */

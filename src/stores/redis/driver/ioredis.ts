@@ -1,7 +1,7 @@
 // Sends commands through the clients of ioredis 5 and 6. The interfaces name only what is called.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
-import type { Command, Confirmer, Subscriber, SubscriberEvents, Wire } from './client.js'
+import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
 
 /** `Redis` of ioredis, connected directly or through Sentinel. */
@@ -46,7 +46,7 @@ interface Place {
 /** For clients outside the network of a Cluster: where to reach a node whose address is known there only. */
 type NatMap = Readonly<Record<string, Place>> | ((address: string) => Place | null | undefined)
 
-export function ioredisWire(client: IoredisClient | IoredisCluster, cluster: boolean): Wire {
+export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: boolean): Driver {
   const { keyPrefix, redisOptions } = client.options as { keyPrefix?: string; redisOptions?: { keyPrefix?: string } }
   if (keyPrefix || redisOptions?.keyPrefix) {
     throw new InvalidArgumentError(

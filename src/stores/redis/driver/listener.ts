@@ -1,7 +1,7 @@
 // The connection for wake-ups: one for each client of the application, shared by all stores on it. A store subscribes
 // as if the connection were its own, and receives the messages of its own channels.
-import { beside } from '../../shared/memoize-on-client.js'
-import type { Subscriber, SubscriberEvents } from './client.js'
+import { memoizeOnClient } from '../../shared/memoize-on-client.js'
+import type { Subscriber, SubscriberEvents } from './driver.js'
 
 /** What a store sees of the connection. */
 export interface Listener extends Subscriber {
@@ -22,11 +22,11 @@ interface Member {
 }
 
 /** Makes a store share the connection that belongs to `client`. `open` opens it for the first store. */
-export const listenBeside = (
+export const joinListener = (
   client: object,
   open: (events: SubscriberEvents) => Subscriber,
   events: SubscriberEvents,
-): Listener => beside(client, 'redis.listener.1', () => new Connection(open)).join(events)
+): Listener => memoizeOnClient(client, 'redis.listener.1', () => new Connection(open)).join(events)
 
 class Connection {
   readonly #open: (events: SubscriberEvents) => Subscriber

@@ -2,7 +2,7 @@
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
-import type { Command, Confirmer, Subscriber, SubscriberEvents, Wire } from './client.js'
+import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
 import { slotOf } from './slot.js'
 
@@ -46,12 +46,12 @@ export interface NodeRedisSentinel {
   use(work: never): Promise<unknown>
 }
 
-type Known =
+type TaggedClient =
   | { readonly kind: 'client'; readonly client: NodeRedisClient }
   | { readonly kind: 'cluster'; readonly client: NodeRedisCluster }
   | { readonly kind: 'sentinel'; readonly client: NodeRedisSentinel }
 
-interface Sends {
+interface CommandSender {
   sendCommand(command: string[]): Promise<unknown>
 }
 
@@ -60,7 +60,7 @@ interface Duplicated {
 }
 
 /** A duplicate for commands. */
-interface Own extends Sends {
+interface CommandConnection extends CommandSender {
   readonly isOpen: boolean
   on(event: 'error', listener: () => void): unknown
   connect(): Promise<unknown>
@@ -95,8 +95,8 @@ interface Reconnects {
   on(event: 'ready', listener: () => void): unknown
 }
 
-export function nodeRedisWire(known: Known): Wire {
-  const { kind, client } = known
+export function nodeRedisDriver(tagged: TaggedClient): Driver {
+  const { kind, client } = tagged
   if ((client as { _keyPrefix?: unknown })._keyPrefix) {
     throw new InvalidArgumentError(
       'client',
@@ -112,26 +112,28 @@ export function nodeRedisWire(known: Known): Wire {
 
     send(key, command) {
       const words = command
-      if (known.kind === 'client') return known.client.sendCommand(words)
-      if (known.kind === 'sentinel') return known.client.sendCommand(false, words)
-      return known.client.sendCommand(key, false, words)
+      if (tagged.kind === 'client') return tagged.client.sendCommand(words)
+      if (tagged.kind === 'sentinel') return tagged.client.sendCommand(false, words)
+      return tagged.client.sendCommand(key, false, words)
     },
 
     confirmer: (database) =>
-      known.kind === 'sentinel'
-        ? confirmAtPrimary(known.client as unknown as Sentinel)
-        : confirmer(known.kind, known.client as unknown as Duplicated, database),
+      tagged.kind === 'sentinel'
+        ? confirmAtPrimary(tagged.client as unknown as Sentinel)
+        : confirmer(tagged.kind, tagged.client as unknown as Duplicated, database),
 
     async masters() {
-      if (known.kind !== 'cluster') return [(command) => this.send(undefined, command)]
-      const nodes = known.client.masters.map((node) => known.client.nodeClient(node as never) as Sends | Promise<Sends>)
+      if (tagged.kind !== 'cluster') return [(command) => this.send(undefined, command)]
+      const nodes = tagged.client.masters.map(
+        (node) => tagged.client.nodeClient(node as never) as CommandSender | Promise<CommandSender>,
+      )
       return (await Promise.all(nodes)).map((node) => (command: Command) => node.sendCommand(command))
     },
 
     subscriber: (sharded, events) =>
-      known.kind === 'sentinel'
-        ? listenToPrimary(known.client as unknown as Sentinel, events)
-        : listen(known.client.duplicate() as Listener, sharded, events),
+      tagged.kind === 'sentinel'
+        ? listenToPrimary(tagged.client as unknown as Sentinel, events)
+        : listen(tagged.client.duplicate() as Listener, sharded, events),
 
     unusable() {
       if (client.isOpen) return undefined
@@ -141,13 +143,13 @@ export function nodeRedisWire(known: Known): Wire {
 }
 
 function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: number | undefined): Confirmer {
-  const own = client.duplicate(database === undefined ? {} : { database }) as Own
+  const own = client.duplicate(database === undefined ? {} : { database }) as CommandConnection
   own.on('error', () => {}) // it reconnects by itself
   const opened = own.connect()
   opened.catch(() => {})
   return {
     async send(key, command, replicas, timeoutMs) {
-      const both = (to: Sends): Promise<[unknown, unknown]> =>
+      const both = (to: CommandSender): Promise<[unknown, unknown]> =>
         Promise.all([to.sendCommand(command), to.sendCommand(['WAIT', String(replicas), String(timeoutMs)])])
       await opened
       if (kind === 'client') return await both(own)
@@ -212,21 +214,21 @@ function destroy(own: { destroy(): void }): void {
 }
 
 /** The client of the master that has the key. */
-async function nodeOf(client: NodeRedisCluster, key: string): Promise<Sends> {
+async function nodeOf(client: NodeRedisCluster, key: string): Promise<CommandSender> {
   const { slots } = client as unknown as { slots: readonly { master: object }[] }
-  return (await client.nodeClient(slots[slotOf(key)]?.master as never)) as Sends
+  return (await client.nodeClient(slots[slotOf(key)]?.master as never)) as CommandSender
 }
 
 /** The client of the node that has this address in the Cluster. */
-async function nodeAt(client: NodeRedisCluster, address: string): Promise<Sends | undefined> {
+async function nodeAt(client: NodeRedisCluster, address: string): Promise<CommandSender | undefined> {
   const { nodeByAddress } = client as unknown as { nodeByAddress: ReadonlyMap<string, object> }
   const node = nodeByAddress.get(address)
-  return node === undefined ? undefined : ((await client.nodeClient(node as never)) as Sends)
+  return node === undefined ? undefined : ((await client.nodeClient(node as never)) as CommandSender)
 }
 
 function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents): Subscriber {
   let events = receiver
-  const heard: OnMessage = (message, channel) => events.onMessage(channel, message)
+  const onMessage: OnMessage = (message, channel) => events.onMessage(channel, message)
   const shards = new WeakSet<Reconnects>()
   listener.on('error', () => {}) // it reconnects by itself
   listener.on('ready', () => events.onUp())
@@ -237,8 +239,8 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
   )
   const subscribe = async (channel: string) => {
     await connected
-    if (!sharded) return void (await listener.subscribe(channel, heard))
-    await listener.sSubscribe(channel, heard)
+    if (!sharded) return void (await listener.subscribe(channel, onMessage))
+    await listener.sSubscribe(channel, onMessage)
     // When the connection to a shard is back, node-redis subscribes again by itself. Only that connection emits an
     // event.
     const shard = listener.slots?.[slotOf(channel)]?.master?.pubSub?.client
@@ -255,7 +257,7 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
       return subscribing.finally(() => opening.delete(subscribing))
     },
     async unsubscribe(channel) {
-      await (sharded ? listener.sUnsubscribe(channel, heard) : listener.unsubscribe(channel, heard))
+      await (sharded ? listener.sUnsubscribe(channel, onMessage) : listener.unsubscribe(channel, onMessage))
     },
     close() {
       // The connection may still come up, and the receiver would then subscribe again.

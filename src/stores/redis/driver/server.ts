@@ -1,9 +1,11 @@
 // Runs scripts on the server: by their SHA, or with their text when the server does not have them. Before the first
 // script it checks the version of the server.
+
 import { ClosedError, StoreError } from '../../../core/errors.js'
-import { type Kept, type Script, type Scripts, scriptsFor } from '../leases/scripts.js'
-import type { Command, Wire } from './client.js'
-import { type ConfirmingConnection, confirmingBeside } from './confirming.js'
+import { singleFlight } from '../../../core/single-flight.js'
+import { type Retention, type Script, type Scripts, scriptsFor } from '../leases/scripts.js'
+import { type ConfirmingConnection, sharedConfirmingConnection } from './confirming.js'
+import type { Command, Driver } from './driver.js'
 import { codeOf, failure, isCrossSlot, isNoScript } from './failure.js'
 
 /** The oldest version of Redis that Holdfast supports. */
@@ -33,16 +35,16 @@ function afterRepeat(error: Error): Error {
 export interface ServerOptions {
   /** The application's client. */
   readonly client: object
-  readonly wire: Wire
+  readonly driver: Driver
   /** The settings of the lease scripts. Needed by the lease store only. */
-  readonly kept?: Kept
+  readonly retention?: Retention
   /** How many replicas have to confirm a grant or a renewal. */
   readonly replicas: number
   readonly replicasTimeoutMs: number
 }
 
 export class Server {
-  readonly wire: Wire
+  readonly driver: Driver
   /** Whether messages are sent only to the shard of their key. Known after `ready`. */
   sharded = false
   /**
@@ -54,32 +56,28 @@ export class Server {
   scripts: Scripts
   readonly #options: ServerOptions
   readonly #confirming: ConfirmingConnection | undefined
-  #checking: Promise<void> | undefined
+  readonly #checkOnce = singleFlight(() => this.#check())
   #checked = false
-  #underWay = 0
+  #inFlight = 0
 
   constructor(options: ServerOptions) {
     this.#options = options
-    this.wire = options.wire
-    this.clustered = options.wire.cluster
-    if (options.replicas > 0) this.#confirming = confirmingBeside(options.client, options.wire)
+    this.driver = options.driver
+    this.clustered = options.driver.cluster
+    if (options.replicas > 0) this.#confirming = sharedConfirmingConnection(options.client, options.driver)
     this.scripts = this.#scriptsFor('PUBLISH')
   }
 
   /** Checks the server at the first use. Undefined when that is done. Rejects with an error that says what to do. */
   ready(): Promise<void> | undefined {
-    const why = this.wire.unusable()
+    const why = this.driver.unusable()
     if (why !== undefined) throw new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
-    if (this.#checked) return undefined
-    this.#checking ??= this.#check().finally(() => {
-      this.#checking = undefined
-    })
-    return this.#checking
+    return this.#checked ? undefined : this.#checkOnce()
   }
 
   /** Whether the server has been checked, and no script call is under way. */
   get idle(): boolean {
-    return this.#checked && this.#underWay === 0
+    return this.#checked && this.#inFlight === 0
   }
 
   /** Runs a script on keys of one slot. */
@@ -93,8 +91,8 @@ export class Server {
     const ready = this.ready()
     if (ready !== undefined) await ready.catch((error) => Promise.reject(failure(error, what, operations)))
     const { text, sha } = typeof script === 'string' ? this.scripts[script] : script
-    const breaksBefore = this.wire.breaks.count
-    this.#underWay++
+    const breaksBefore = this.driver.breaks.count
+    this.#inFlight++
     try {
       let reply: unknown
       try {
@@ -108,9 +106,9 @@ export class Server {
     } catch (cause) {
       if (isCrossSlot(cause)) this.clustered = true
       const error = failure(cause, what, operations)
-      throw this.wire.breaks.count === breaksBefore ? error : afterRepeat(error)
+      throw this.driver.breaks.count === breaksBefore ? error : afterRepeat(error)
     } finally {
-      this.#underWay--
+      this.#inFlight--
     }
   }
 
@@ -123,7 +121,7 @@ export class Server {
   async info(section: string, field: string): Promise<string[]> {
     try {
       await this.ready()
-      const texts = (await this.wire.masters()).map((send) => send(['info', section]))
+      const texts = (await this.driver.masters()).map((send) => send(['info', section]))
       const line = new RegExp(`^${field}:(.*?)\\r?$`, 'm')
       return (await Promise.all(texts)).map((text) => line.exec(String(text))?.[1] ?? '')
     } catch (error) {
@@ -133,7 +131,7 @@ export class Server {
 
   #send(what: string, command: Command, confirm: boolean): Promise<unknown> {
     const key = command[3]
-    if (!confirm || this.#confirming === undefined) return this.wire.send(key, command)
+    if (!confirm || this.#confirming === undefined) return this.driver.send(key, command)
     return this.#sendConfirmed(this.#confirming, what, key ?? '', command)
   }
 
@@ -154,13 +152,13 @@ export class Server {
   }
 
   #scriptsFor(publish: 'PUBLISH' | 'SPUBLISH'): Scripts {
-    return scriptsFor(publish, this.#options.kept ?? { retentionMs: 0, endedRetentionMs: 0 })
+    return scriptsFor(publish, this.#options.retention ?? { retentionMs: 0, endedRetentionMs: 0 })
   }
 
   async #check(): Promise<void> {
     let info = ''
     try {
-      info = String(await this.wire.send(undefined, ['info', 'server']))
+      info = String(await this.driver.send(undefined, ['info', 'server']))
     } catch (error) {
       if (codeOf(error) !== 'NOPERM') throw error // without the right to INFO the version is not checked
     }
@@ -172,7 +170,7 @@ export class Server {
       )
     }
     if (/redis_mode:cluster/.test(info)) this.clustered = true
-    this.sharded = this.wire.cluster && major >= 7
+    this.sharded = this.driver.cluster && major >= 7
     if (this.sharded) this.scripts = this.#scriptsFor('SPUBLISH')
     this.#checked = true
   }

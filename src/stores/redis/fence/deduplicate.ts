@@ -15,7 +15,7 @@ const ANSWER_BYTES_MAX = 10_000
  * Wraps a script so that it runs once for each call. The last of KEYS is the call key, and the last of ARGV the number
  * of the call. A script that fails counts as run, since it may have written before.
  */
-export const once = (text: string): string => `local function run()
+export const deduplicateScript = (text: string): string => `local function run()
 ${text}
 end
 local call, number = KEYS[#KEYS], ARGV[#ARGV]

@@ -1,17 +1,18 @@
 // Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
 // biggest token admitted for a resource is stored beside the data, without a ttl. When Redis has lost its data, and the
 // fences with it, an old holder must not be the first to write: then a token older than the dataset is refused.
+import { checkBoolean, checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { type RedisClient, wireOf } from '../driver/client.js'
+import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
 import { Server } from '../driver/server.js'
 import { SLOTS, slotOf, tagOf } from '../driver/slot.js'
 import { type Script, scriptOf } from '../leases/scripts.js'
-import { beginCall, endCall, once } from './deduplicate.js'
+import { beginCall, deduplicateScript, endCall } from './deduplicate.js'
 
 /** Options of `redisFence`. */
 export interface RedisFenceOptions {
@@ -90,7 +91,7 @@ return count`
  * Answers with 1 and the answer of the application's script; with 0 and the token that was admitted before; with -2 and
  * the birth mark, when the token is older; with -9 and a key whose value Holdfast did not write.
  */
-const behindFence = (text: string) => `local function write(KEYS, ARGV)
+const withFenceCheck = (text: string) => `local function write(KEYS, ARGV)
 ${text}
 end
 local token = tonumber(ARGV[1])
@@ -145,8 +146,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   const { prefix = 'holdfast-fence:', birthMark = true } = options
   checkKey('prefix', prefix, 128)
   if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must have no braces')
-  if (typeof birthMark !== 'boolean') throw new InvalidArgumentError('birthMark', birthMark, 'must be true or false')
-  const server = new Server({ client, wire: wireOf(client), replicas: 0, replicasTimeoutMs: 0 })
+  checkBoolean('birthMark', birthMark)
+  const server = new Server({ client, driver: driverOf(client), replicas: 0, replicasTimeoutMs: 0 })
   const scripts = new Map<string, Script>()
 
   /** In a Cluster this part of a key's name puts it into the slot of the resource. */
@@ -154,11 +155,11 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   const markOf = (slot: number) => `${prefix}${tag(slot)}birth`
   const fenceOf = (resource: string, slot: number) => `${prefix}${tag(slot)}of:${resource}`
 
-  function behind(text: string): Script {
+  function fencedScriptOf(text: string): Script {
     const known = scripts.get(text)
     if (known !== undefined) return known
     if (scripts.size >= SCRIPTS_MAX) scripts.clear()
-    const script = scriptOf(once(behindFence(text)))
+    const script = scriptOf(deduplicateScript(withFenceCheck(text)))
     scripts.set(text, script)
     return script
   }
@@ -167,7 +168,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
    * A server may turn out to be a Cluster only when it refuses a command. `work` is then done once more, and gives its
    * keys the names that they have in a Cluster.
    */
-  async function findingSlots<Answer>(work: () => Promise<Answer>): Promise<Answer> {
+  async function retryIfCluster<Answer>(work: () => Promise<Answer>): Promise<Answer> {
     const { clustered } = server
     try {
       return await work()
@@ -190,7 +191,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     }
     checkList('args', args)
     for (const [place, value] of args.entries()) checkValue(`args[${place}]`, value)
-    return await findingSlots(() => send(grant, resource, script, keys, args.map(String)))
+    return await retryIfCluster(() => send(grant, resource, script, keys, args.map(String)))
   }
 
   async function send(
@@ -208,12 +209,12 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const allArgs = [String(token), claim, birthMark ? '1' : '0', ...args, call.number]
     // Counts as two operations, since a script that fails may have written before.
     const reply = await server
-      .run('a fenced write', behind(script), allKeys, allArgs, { operations: 2 })
+      .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { operations: 2 })
       .finally(() => endCall(calls, call))
     const [admitted, answer] = reply as [unknown, unknown]
     if (answer instanceof Error) throw failure(answer, 'a fenced write', 2)
     if (Number(admitted) === FOREIGN) throw foreign(answer)
-    if (Number(admitted) === OLDER) throw older(resource, token, Number(answer))
+    if (Number(admitted) === OLDER) throw olderThanDataset(resource, token, Number(answer))
     if (Number(admitted) !== 1) throw new StaleTokenError(resource, token, Number(answer))
     return answer ?? null
   }
@@ -230,7 +231,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   return {
     async install() {
       const mark = (...keys: string[]) => server.run('a birth mark', INSTALL, keys, [])
-      await findingSlots(async () => {
+      await retryIfCluster(async () => {
         // The second key is in another slot, so that a Cluster refuses the command.
         if (!server.clustered) return void (await mark(markOf(0), otherSlot(markOf(0))))
         const slots = Array.from({ length: SLOTS }, (_, slot) => slot)
@@ -241,9 +242,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
 
     async set(grant, key, value, { ttlMs, ...admit } = {}) {
       checkValue('value', value)
-      if (ttlMs !== undefined && !(Number.isSafeInteger(ttlMs) && ttlMs > 0)) {
-        throw new InvalidArgumentError('ttlMs', ttlMs, 'must be a whole number of ms, 1 or more')
-      }
+      if (ttlMs !== undefined) checkInteger('ttlMs', ttlMs, { min: 1 })
       const args = ttlMs === undefined ? [value] : [value, 'PX', ttlMs]
       await run(grant, { script: SET, keys: [key], args }, admit)
     },
@@ -264,7 +263,7 @@ const otherSlot = (name: string): string => (slotOf(`${name}1`) === slotOf(name)
 const OLDER = -2
 const FOREIGN = -9
 
-function older(resource: string, token: number, born: number): StaleTokenError {
+function olderThanDataset(resource: string, token: number, born: number): StaleTokenError {
   const error = new StaleTokenError(resource, token, born)
   error.message = `token ${token} is older than this dataset in Redis (${born}), and no fence for "${resource}" is stored: the data was lost, or install() was not called before the lease was acquired; acquire the lease again`
   if (token < CLOCK_TOKEN_MIN)

@@ -8,7 +8,7 @@ import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Begun, End, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { type RedisClient, wireOf } from '../driver/client.js'
+import { driverOf, type RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
 import { Batcher } from '../leases/batches.js'
 import { recordScripts } from './lua.js'
@@ -57,12 +57,12 @@ const STATES = ['free', 'running', 'done', 'done', 'unknown'] as const
  */
 export function redisRecords(client: RedisClient, options: RedisRecordsOptions = {}): Records {
   checkOptions(options, ['prefix', 'replicas', 'replicasTimeoutMs'])
-  const wire = wireOf(client)
+  const driver = driverOf(client)
   const { prefix = 'holdfast-record:', replicas = 0, replicasTimeoutMs = 1_000 } = options
   checkKey('prefix', prefix, 128)
   checkInteger('replicas', replicas, { min: 0 })
   checkInteger('replicasTimeoutMs', replicasTimeoutMs, { min: 1 })
-  const server = new Server({ client, wire, replicas, replicasTimeoutMs })
+  const server = new Server({ client, driver, replicas, replicasTimeoutMs })
   let closed = false
 
   const batcher = new Batcher(server)

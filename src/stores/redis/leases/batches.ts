@@ -1,5 +1,5 @@
 // Sends operations in batches: those requested in the same turn of the event loop share a call of their script.
-import { isSplit } from '../driver/failure.js'
+import { mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import type { Script, Scripts } from './scripts.js'
@@ -92,7 +92,7 @@ export class Batcher {
       // For one key a script answers without a list around it.
       for (const [i, { resolve }] of batch.entries()) resolve(batch.length === 1 ? reply : (reply as unknown[])[i])
     } catch (error) {
-      if (batch.length > 1 && isSplit(error)) {
+      if (batch.length > 1 && mayWorkPerKey(error)) {
         this.#unbatched.set(group, UNBATCHED_TIMES)
         for (const operation of batch) void this.#send(call, [operation], group)
       } else for (const { reject } of batch) reject(error)

@@ -2,7 +2,7 @@
 // So all names are collected and sorted first, and their records are read page by page.
 import { byText } from '../../../core/keys.js'
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import { failure, isSplit } from '../driver/failure.js'
+import { failure, mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { isForeign, readRecord } from './reply.js'
@@ -17,7 +17,7 @@ async function namesOf(server: Server, prefix: string): Promise<string[]> {
   const names = new Set<string>()
   const pattern = `${prefix.replaceAll(/[\\*?[\]^]/g, '\\$&')}*`
   try {
-    for (const send of await server.wire.masters()) {
+    for (const send of await server.driver.masters()) {
       let cursor = '0'
       do {
         const reply = await send(['scan', cursor, 'MATCH', pattern, 'COUNT', String(SCAN_COUNT), 'TYPE', 'string'])
@@ -57,7 +57,7 @@ export async function prune(server: Server, prefix: string, olderThanMs: number)
     const page = names.slice(first, first + PAGE)
     for (const indexes of groups(server, page)) {
       const keys = indexes.map((index) => page[index] ?? '')
-      for (const some of await runTogether(server, 'a pruning', 'prune', keys, [String(olderThanMs)]))
+      for (const some of await runInSlot(server, 'a pruning', 'prune', keys, [String(olderThanMs)]))
         count += Number(some)
     }
   }
@@ -69,7 +69,7 @@ async function inspectAll(server: Server, names: readonly string[]): Promise<unk
   const replies: unknown[] = new Array(names.length).fill(null)
   const parts = groups(server, names).map(async (indexes) => {
     const keys = indexes.map((index) => names[index] ?? '')
-    const answers = (await runTogether(server, 'a listing', 'inspect', keys, [])).flat()
+    const answers = (await runInSlot(server, 'a listing', 'inspect', keys, [])).flat()
     for (const [i, index] of indexes.entries()) replies[index] = answers[i]
   })
   await Promise.all(parts)
@@ -80,7 +80,7 @@ async function inspectAll(server: Server, names: readonly string[]): Promise<unk
  * Runs a script on keys of one slot. While the slot is being moved to another node, a call with all keys may be
  * refused: then each key gets a call of its own. Gives the answers of the calls.
  */
-async function runTogether(
+async function runInSlot(
   server: Server,
   what: string,
   script: 'inspect' | 'prune',
@@ -91,7 +91,7 @@ async function runTogether(
   try {
     return [await run(keys)]
   } catch (error) {
-    if (keys.length === 1 || !isSplit(error)) throw error
+    if (keys.length === 1 || !mayWorkPerKey(error)) throw error
     return await Promise.all(keys.map((key) => run([key])))
   }
 }

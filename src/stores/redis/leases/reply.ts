@@ -19,7 +19,7 @@ const FOREIGN = -9
 
 export function readAcquire(reply: unknown, key: string, ttlMs: number): Granted | Refused {
   if (!Array.isArray(reply)) return { is: 'granted', token: Number(reply), ttlMs }
-  checkOurs(reply, key)
+  checkNotForeign(reply, key)
   const [code = 0, token = 0, replaced = -1, remainingMs = 0] = reply.slice(0, 4).map(Number)
   return acquireOutcome({ code, token, replaced, remainingMs, holder: String(reply[4] ?? '') }, key, ttlMs)
 }
@@ -30,7 +30,7 @@ export function readRenew(reply: unknown, { key, ttlMs }: RenewRequest): RenewOu
 }
 
 export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
-  checkOurs(reply, key)
+  checkNotForeign(reply, key)
   return releaseOutcome(Number(reply))
 }
 
@@ -51,7 +51,7 @@ export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome 
 /** The record of a key; null when the script found none. */
 export function readRecord(reply: unknown, key: string): LeaseRecord | null {
   if (!Array.isArray(reply)) return null
-  checkOurs(reply, key)
+  checkNotForeign(reply, key)
   const [held, holder, claim, token, ttlMs, remainingMs, heldMs, changes, revoked, meta, waiters, holders] =
     reply as unknown[]
   return {
@@ -88,7 +88,7 @@ const readHolder = ([holder, claim, token, limit, heldMs, remainingMs, meta]: re
 /** Whether the key has a value that Holdfast did not write. */
 export const isForeign = (reply: unknown): boolean => Array.isArray(reply) && Number(reply[0]) === FOREIGN
 
-export function checkOurs(reply: unknown, key: string): void {
+export function checkNotForeign(reply: unknown, key: string): void {
   if (isForeign(reply)) throw foreign(key, (reply as unknown[])[1])
 }
 

@@ -28,7 +28,7 @@ export interface Scripts {
 const CLAIMS_AFTER = { acquire: 4, renew: 2, release: 0 } as const
 
 /** How long a store keeps records, in ms. */
-export interface Kept {
+export interface Retention {
   /** The record of a free key. */
   readonly retentionMs: number
   /** A withdrawn claim, in the record of its key. */
@@ -125,7 +125,7 @@ const FAST_RELEASE = `
 export const scriptOf = (text: string): Script => ({ text, sha: createHash('sha1').update(text).digest('hex') })
 
 /** The scripts. In a Cluster of Redis 7 they use SPUBLISH, which sends a message only to the shard of its key. */
-export function scriptsFor(publish: 'PUBLISH' | 'SPUBLISH', { retentionMs, endedRetentionMs }: Kept): Scripts {
+export function scriptsFor(publish: 'PUBLISH' | 'SPUBLISH', { retentionMs, endedRetentionMs }: Retention): Scripts {
   const settings = `local retention, keep = ${retentionMs}, ${endedRetentionMs}\n`
   const script = (text: string) => scriptOf(settings + text.replaceAll("'PUBLISH'", `'${publish}'`))
   const general = (body: string) => script(`${START}${GENERAL}${body}`)

@@ -8,13 +8,13 @@ import { type Random, systemRandom } from '../../../core/random.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
-import { type RedisClient, wireOf } from '../driver/client.js'
-import { idOf, uptimeMs } from '../driver/identity.js'
+import { driverOf, type RedisClient } from '../driver/client.js'
+import { serverIdOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
 import { Batcher } from './batches.js'
 import { LeaseCalls, rareOfAcquire, rareOfRenewal } from './calls.js'
 import { list, prune } from './list.js'
-import { checkOurs, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
+import { checkNotForeign, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
 import { watchesOf } from './watch.js'
 
 /** Options of `redisStore`. */
@@ -95,7 +95,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     'clock',
     'random',
   ])
-  const wire = wireOf(client)
+  const driver = driverOf(client)
   const { clock = systemClock, random = systemRandom, prefix = 'holdfast:' } = options
   checkKey('prefix', prefix, 128)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
@@ -103,16 +103,16 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
   const replicas = checkInteger('replicas', options.replicas ?? 0)
   const server = new Server({
     client,
-    wire,
-    kept: { retentionMs, endedRetentionMs },
+    driver,
+    retention: { retentionMs, endedRetentionMs },
     replicas,
     replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
   // The NUL keeps this channel apart from those of keys. A Cluster has none, since messages stay in the key's shard.
-  const inbox = wire.cluster ? '' : `${prefix}\0${random.claim()}`
+  const inbox = driver.cluster ? '' : `${prefix}\0${random.claim()}`
   const watches = watchesOf({ client, server, prefix, inbox, clock, random })
   /** The id for a server that reports none. */
-  const unnamed = random.claim()
+  const fallbackId = random.claim()
   let closed = false
 
   function check(): void {
@@ -141,9 +141,9 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
 
     async release(grant) {
       check()
-      const breaksBefore = wire.breaks.count
+      const breaksBefore = driver.breaks.count
       const reply = await batcher.run(calls.release, prefix + grant.key, [grant.claim])
-      return wire.breaks.count === breaksBefore ? readRelease(reply, grant) : readSecondRelease(reply, grant)
+      return driver.breaks.count === breaksBefore ? readRelease(reply, grant) : readSecondRelease(reply, grant)
     },
 
     async renew(leases) {
@@ -157,7 +157,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     async withdraw(key, claim) {
       check()
       watches.unqueued(claim)
-      checkOurs(await server.run('a withdrawal', 'withdraw', [prefix + key], [claim]), key)
+      checkNotForeign(await server.run('a withdrawal', 'withdraw', [prefix + key], [claim]), key)
     },
 
     async inspect(key) {
@@ -175,7 +175,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
       check()
       const args = [force ? '1' : '0', random.claim()]
       const reply = await server.run('a revocation', 'revoke', [prefix + key], args)
-      checkOurs(reply, key)
+      checkNotForeign(reply, key)
       return readRecord(reply, key)
     },
 
@@ -183,7 +183,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
 
     async serverId() {
       check()
-      return await idOf(server, unnamed)
+      return await serverIdOf(server, fallbackId)
     },
 
     async keptForMs() {

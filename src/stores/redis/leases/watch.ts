@@ -4,7 +4,7 @@ import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
 import { failure, isForbidden } from '../driver/failure.js'
-import { listenBeside } from '../driver/listener.js'
+import { joinListener } from '../driver/listener.js'
 import type { Server } from '../driver/server.js'
 
 interface WatchesOptions {
@@ -23,7 +23,7 @@ export const watchesOf = ({ client, server, prefix, inbox, clock, random }: Watc
     random,
     async open({ onMessage, onLost }) {
       await server.ready()
-      return listenBeside(client, (events) => server.wire.subscriber(server.sharded, events), {
+      return joinListener(client, (events) => server.driver.subscriber(server.sharded, events), {
         // The scripts publish `*` without the key, and a number before a claim: `!0 claim`.
         onMessage: (channel, message) =>
           onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),

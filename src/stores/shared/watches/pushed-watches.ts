@@ -3,6 +3,7 @@
 //
 // Messages: `!claim` when that claim may acquire its key, `*key` when a key that is watched from outside its queue is
 // free, and `?id` for a probe.
+import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
@@ -13,9 +14,8 @@ const IDLE_MS = 10_000
 const TICK_MS = 2_500
 const PROBE_INTERVAL_MS = 5_000
 const PROBE_TIMEOUT_MS = 2_000
-/** The delay before a failed subscription is repeated doubles from the first of these to the second. */
-const RETRY_MS_MIN = 50
-const RETRY_MS_MAX = 2_000
+/** The pauses before a failed subscription is repeated. */
+const RETRY: Backoff = { minMs: 50, maxMs: 2_000 }
 const EARLY_MAX = 1_024
 const QUEUED_MAX = 20_000
 
@@ -162,8 +162,8 @@ export class PushedWatches {
 
   #subscribeLater(name: string, channel: Channel): void {
     if (channel.watchers.size === 0) return
-    const backoffMs = Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** channel.failures++)
-    this.#after(backoffMs * (0.5 + this.#options.random.unit() / 2), () => void this.#subscribe(name, channel))
+    const delayMs = backoffMs(++channel.failures, RETRY, this.#options.random.unit())
+    this.#after(delayMs, () => void this.#subscribe(name, channel))
   }
 
   /** Wakes a watcher that may have missed a message. A watcher outside the queue first asks for the next message. */

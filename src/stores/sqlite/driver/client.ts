@@ -1,5 +1,6 @@
 // Structural types and helpers for the synchronous SQLite drivers: node:sqlite, @photostructure/sqlite, better-sqlite3
 // and libsql. Their own types are not imported, so that users install only the driver that they use.
+import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 
 /** A parameter of a statement. */
@@ -49,16 +50,16 @@ const EXPECTED =
 
 /** The class of a driver: the one given, or that of Node itself. */
 export function databaseClass(given: unknown): SqliteDatabaseClass {
-  const Database = given === undefined ? ownDriver() : given
+  const Database = given === undefined ? builtInDriver() : given
   const prototype: unknown = typeof Database === 'function' ? Database.prototype : undefined
-  if (hasMethod(prototype, 'prepare') && hasMethod(prototype, 'exec') && hasMethod(prototype, 'close')) {
+  if (hasMethods(Object(prototype), 'prepare', 'exec', 'close')) {
     return Database as SqliteDatabaseClass
   }
   throw new InvalidArgumentError('Database', Database, EXPECTED)
 }
 
 /** The driver of Node 22.13 and newer. */
-function ownDriver(): unknown {
+function builtInDriver(): unknown {
   const sqlite = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
   if (sqlite?.DatabaseSync !== undefined) return sqlite.DatabaseSync
   throw new InvalidArgumentError(
@@ -71,15 +72,12 @@ function ownDriver(): unknown {
 /** Refuses asynchronous drivers, which have the same method names. */
 export function checkSynchronous(db: SqliteDatabase, Database: unknown): void {
   const statement: unknown = db.prepare('SELECT 1 AS one')
-  if (hasMethod(statement, 'run') && hasMethod(statement, 'all')) {
+  if (hasMethods(Object(statement), 'run', 'all')) {
     const row = (statement as SqliteStatement).get()
     if (typeof row === 'object' && row !== null && 'one' in row) return
   }
   throw new InvalidArgumentError('Database', Database, EXPECTED)
 }
-
-const hasMethod = (value: unknown, name: string): boolean =>
-  typeof value === 'object' && value !== null && typeof (value as Record<string, unknown>)[name] === 'function'
 
 /** A row as the list of its columns, in the order of the SELECT. */
 export type Cells = readonly unknown[]

@@ -1,4 +1,5 @@
 // Turns the errors of the SQLite drivers into a StoreError that names the file and says what to do.
+import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
 /** The primary result codes of SQLite that the store distinguishes. */
@@ -69,7 +70,6 @@ const ADVICE: Record<Code, (path: string) => string> = {
 /** Wraps an error of the driver. A HoldfastError is returned unchanged. */
 export function failure(error: unknown, path: string, outcome: 'none' | 'unknown'): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const said = error instanceof Error ? error.message : String(error)
   const unknown = outcome === 'unknown' ? '; whether the last command was applied is unknown' : ''
-  return new StoreError(`${ADVICE[codeOf(error)](path)}${unknown} (${said})`, { outcome, cause: error })
+  return new StoreError(`${ADVICE[codeOf(error)](path)}${unknown} (${messageOf(error)})`, { outcome, cause: error })
 }

@@ -31,7 +31,7 @@ export function sqliteCanLoseWrites(version: string): boolean {
 export const versionOf = (db: Pick<SqliteDatabase, 'prepare'>): string =>
   String(prepareReader(db, 'SELECT sqlite_version()').first()?.[0])
 
-const asked = new WeakSet<object>()
+const checked = new WeakSet<object>()
 let warned = false
 
 /**
@@ -39,8 +39,8 @@ let warned = false
  * log.
  */
 export function warnOfLostWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
-  if (warned || asked.has(db)) return
-  asked.add(db)
+  if (warned || checked.has(db)) return
+  checked.add(db)
   const version = versionOf(db)
   if (!sqliteCanLoseWrites(version) || prepareReader(db, 'PRAGMA journal_mode').first()?.[0] !== 'wal') return
   warned = true

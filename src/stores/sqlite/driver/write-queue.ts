@@ -4,9 +4,11 @@
 // Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
 // 2 ms. It never backs off, because the process that polls more slowly would starve. A process that writes continuously
 // pauses from time to time once it has noticed other writers.
+
 import type { Clock, Timer } from '../../../core/clock.js'
 import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Connection, Connections } from './connection.js'
 import { failure, isBusy, outcomeOf } from './failure.js'
@@ -72,14 +74,14 @@ export class WriteQueue {
   #scheduled: 'no' | 'soon' | 'after this turn of the loop' = 'no' // when `#flush` will be called
   #timer: Timer | undefined
   #closed = false
-  #singly = 0 // the number of jobs to run in separate transactions, after their shared one failed
-  #busy: unknown // the BUSY error of the last attempt, if it had one
+  #unbatchedJobs = 0 // the number of jobs to run in separate transactions, after their shared one failed
+  #busyError: unknown // the BUSY error of the last attempt, if it had one
 
   #loopTurnMonoMs: number | undefined // when this process first wrote in this turn of the event loop
   #burstMonoMs = 0 // when the current burst of writes began
   #wroteMonoMs = 0
   #contendedUntilMonoMs = 0
-  #version: unknown
+  #dataVersion: unknown
 
   constructor(options: { connections: Connections; path: string; clock: Clock; random: Random }) {
     this.#connections = options.connections
@@ -126,7 +128,7 @@ export class WriteQueue {
         this.#connections.discard()
         if (!isBusy(error) || this.#clock.monoMs() >= deadlineMonoMs) throw failure(error, this.#path, 'none')
       }
-      await new Promise<void>((resolve) => this.#clock.setTimer(this.#retryMs(), resolve))
+      await sleep(this.#clock, this.#retryMs())
       if (call?.signal?.aborted) throw aborted(call.signal)
     }
   }
@@ -181,7 +183,7 @@ export class WriteQueue {
     this.#jobs = jobs.filter((job) => !gone(job))
     for (const job of jobs.filter(gone)) {
       if (this.#isAborted(job)) job.fail(aborted(job.call?.signal))
-      else job.fail(timedOut(this.#path, nowMonoMs - job.queuedMonoMs, this.#busy))
+      else job.fail(timedOut(this.#path, nowMonoMs - job.queuedMonoMs, this.#busyError))
     }
   }
 
@@ -190,7 +192,7 @@ export class WriteQueue {
    * on the fast path. Such a signal cannot be aborted at first, so it is read only after the job had to wait.
    */
   #isAborted({ call }: Job): boolean {
-    if (call === undefined || (this.#busy === undefined && !Object.hasOwn(call, 'signal'))) return false
+    if (call === undefined || (this.#busyError === undefined && !Object.hasOwn(call, 'signal'))) return false
     return call.signal?.aborted === true
   }
 
@@ -202,10 +204,10 @@ export class WriteQueue {
     }
     try {
       const connection = this.#connections.get()
-      if (!this.#owesGap(connection, nowMonoMs)) return connection
+      if (!this.#shouldPause(connection, nowMonoMs)) return connection
       this.#afterMs(GAP_MS)
     } catch (error) {
-      this.#refused(error, nowMonoMs, 'none')
+      this.#handleError(error, nowMonoMs, 'none')
     }
     return undefined
   }
@@ -214,11 +216,11 @@ export class WriteQueue {
   #begin(connection: Connection, nowMonoMs: number): boolean {
     try {
       connection.begin()
-      this.#busy = undefined
+      this.#busyError = undefined
       return true
     } catch (error) {
-      if (isBusy(error)) this.#lockTaken(error, nowMonoMs)
-      else this.#refused(error, nowMonoMs, 'none')
+      if (isBusy(error)) this.#retryWhenBusy(error, nowMonoMs)
+      else this.#handleError(error, nowMonoMs, 'none')
       return false
     }
   }
@@ -228,19 +230,19 @@ export class WriteQueue {
     try {
       if (!job.fastPath(connection)) return false
     } catch (error) {
-      this.#refused(error, nowMonoMs, outcomeOf(error))
+      this.#handleError(error, nowMonoMs, outcomeOf(error))
       return true
     }
-    this.#busy = undefined
+    this.#busyError = undefined
     this.#jobs = []
     job.done()
     return true
   }
 
-  #refused(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
+  #handleError(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
     this.#connections.discard()
     if (isBusy(error)) {
-      this.#lockTaken(error, nowMonoMs)
+      this.#retryWhenBusy(error, nowMonoMs)
       return
     }
     const jobs = this.#jobs
@@ -249,7 +251,7 @@ export class WriteQueue {
   }
 
   /** Whether to pause for other processes after a long burst. It queries the file only once for each burst. */
-  #owesGap(connection: Connection, nowMonoMs: number): boolean {
+  #shouldPause(connection: Connection, nowMonoMs: number): boolean {
     if (nowMonoMs - this.#wroteMonoMs >= PAUSE_MS) {
       this.#burstMonoMs = nowMonoMs
       return false
@@ -257,13 +259,14 @@ export class WriteQueue {
     if (nowMonoMs - this.#burstMonoMs < BURST_MS) return false
     this.#burstMonoMs = nowMonoMs
     const version = connection.dataVersion()
-    if (this.#version !== undefined && version !== this.#version) this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
-    this.#version = version
+    if (this.#dataVersion !== undefined && version !== this.#dataVersion)
+      this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
+    this.#dataVersion = version
     return nowMonoMs < this.#contendedUntilMonoMs
   }
 
-  #lockTaken(error: unknown, nowMonoMs: number): void {
-    this.#busy = error
+  #retryWhenBusy(error: unknown, nowMonoMs: number): void {
+    this.#busyError = error
     this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
     this.#afterMs(this.#retryMs())
   }
@@ -285,7 +288,7 @@ export class WriteQueue {
           }
           job.fail(error) // this job wrote nothing, so the others can still commit
         }
-        if (this.#singly > 0 || this.#clock.monoMs() - startMonoMs >= TRANSACTION_MS) break
+        if (this.#unbatchedJobs > 0 || this.#clock.monoMs() - startMonoMs >= TRANSACTION_MS) break
       }
     } catch (error) {
       return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
@@ -298,7 +301,7 @@ export class WriteQueue {
       for (const job of ran) job.fail(failure(error, this.#path, 'unknown'))
       return jobs.slice(next)
     }
-    if (this.#singly > 0) this.#singly--
+    if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
     for (const job of ran) job.done()
     return next < jobs.length ? jobs.slice(next) : EMPTY
   }
@@ -307,14 +310,14 @@ export class WriteQueue {
   #rolledBack(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
     this.#connections.discard()
     if (isBusy(error)) {
-      this.#lockTaken(error, nowMonoMs)
+      this.#retryWhenBusy(error, nowMonoMs)
       return jobs
     }
     if (jobs.length > 1) {
-      this.#singly = jobs.length
+      this.#unbatchedJobs = jobs.length
       return jobs
     }
-    if (this.#singly > 0) this.#singly--
+    if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
     for (const job of jobs) job.fail(failure(error, this.#path, 'none'))
     return EMPTY
   }

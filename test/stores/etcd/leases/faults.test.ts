@@ -348,8 +348,8 @@ describe('etcd behind a proxy', () => {
     const ends = Promise.allSettled(streams)
     await waitUntil('the streams', () => lines === 3)
     own.hang()
-    const limits = { untilMonoMs: systemClock.monoMs() + 300, signal: undefined }
-    expect(await failed(gateway.ask('a read', '/kv/range', { key: btoa('x') }, limits))).toMatchObject({
+    const deadline = { untilMonoMs: systemClock.monoMs() + 300, signal: undefined }
+    expect(await failed(gateway.ask('a read', '/kv/range', { key: btoa('x') }, deadline))).toMatchObject({
       outcome: 'unknown',
     })
     expect(gateway.endpoint).toBe(`${server.url}/v3`)

@@ -1,14 +1,15 @@
 // A call whose result several operations need, such as a login. The call has its own timeout, so a caller with a short
 // timeout cannot fail the others. Each caller waits only until its own deadline.
+
 import type { Clock } from '../../../core/clock.js'
 import type { StoreError } from '../../../core/errors.js'
-import type { Limits } from '../driver/gateway.js'
+import type { Deadline } from './deadline.js'
 
 export class SharedCall<Value> {
   /** The result, once the call has succeeded. */
   value: Value | undefined
   /** The call has failed or a caller has timed out on it, so later callers must start a new one. */
-  isOver = false
+  hasFailed = false
   readonly #work: Promise<Value>
 
   constructor(work: Promise<Value>) {
@@ -18,18 +19,18 @@ export class SharedCall<Value> {
         this.value = value
       },
       () => {
-        this.isOver = true
+        this.hasFailed = true
       },
     )
   }
 
   /** Waits for the result. Rejects with `late()` at the caller's deadline or when its signal aborts. */
-  within({ untilMonoMs, signal }: Limits, clock: Clock, late: () => StoreError): Promise<Value> {
+  within({ untilMonoMs, signal }: Deadline, clock: Clock, timeoutError: () => StoreError): Promise<Value> {
     return new Promise((resolve, reject) => {
       const end = () => {
-        if (signal?.aborted !== true) this.isOver = true
+        if (signal?.aborted !== true) this.hasFailed = true
         done()
-        reject(late())
+        reject(timeoutError())
       }
       const timer = clock.setTimer(Math.max(0, untilMonoMs - clock.monoMs()), end)
       const done = () => {
