@@ -59,8 +59,7 @@ function program(): Command {
  */
 export async function holdfast({ clientsBeside }: { readonly clientsBeside?: string } = {}): Promise<never> {
   if (clientsBeside !== undefined) lookBeside(clientsBeside)
-  // Users of the command cannot act on deprecation warnings of clients, or on Node's warning about SQLite.
-  if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning')
+  if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logOwnWarning)
   // A closed pipe, as in `holdfast ls | head`, is not a failure.
   process.stdout.on('error', (error: NodeJS.ErrnoException) => {
     if (error.code === 'EPIPE') process.exit(EXIT.ok)
@@ -75,6 +74,11 @@ export async function holdfast({ clientsBeside }: { readonly clientsBeside?: str
   // Flush and exit explicitly: after a refused login, some clients keep their socket open for a minute.
   await new Promise((resolve) => process.stdout.write('', () => process.stderr.write('', resolve)))
   process.exit()
+}
+
+/** Users of the command cannot act on other warnings, such as the deprecations of clients. */
+function logOwnWarning({ name, message, code }: Error & { code?: string }): void {
+  if (name === 'HoldfastWarning') log(`warning: ${message} [${code}]`)
 }
 
 /** Detects a forgotten value, as in `run KEY --holder -- COMMAND`. Commander would use `--` or the next option. */

@@ -21,6 +21,7 @@ export class AcquireLoop {
   /** The result of the latest attempt. */
   lastRefusal: Refusal | undefined
   readonly #context: Context
+  readonly #key: string
   readonly #fullKey: string
   /** Whether a refused request joins the store's queue. */
   readonly #joinsQueue: boolean
@@ -36,6 +37,7 @@ export class AcquireLoop {
   constructor(context: Context, key: string, waiter: Waiter, previous?: LeaseHandle) {
     this.#context = context
     this.waiter = waiter
+    this.#key = key
     this.#fullKey = context.prefix + key
     this.#joinsQueue = context.store.capabilities.fair && waiter.settings.waitMs > 0
     this.#sleeper = new Sleeper(context, key)
@@ -114,6 +116,7 @@ export class AcquireLoop {
     }
     try {
       const answer = await caller.run('an acquire', callTimeoutMs, send, {
+        key: this.#key,
         limit: this.#previous === undefined ? acquires : releases,
         isWanted: () => !this.#isStopped,
         onSettled: () => claim.pendingAcquires--,

@@ -15,6 +15,7 @@ import { AbortHub } from './abort-hub.js'
 import { HeldLeases } from './held-leases.js'
 import { type ClientOptions, holderLabel } from './options.js'
 import { Renewals } from './renewals.js'
+import { StoreHealth } from './troubles.js'
 import { Withdrawals } from './withdrawals.js'
 
 const STORE_METHODS = ['acquire', 'renew', 'release', 'withdraw', 'close']
@@ -60,13 +61,13 @@ export class Context {
     this.holder = holderLabel(options.holder)
     this.maxLocalWaiters = checkInteger('maxLocalWaiters', maxLocalWaiters)
     this.maxHandovers = checkInteger('maxHandovers', maxHandovers)
-    this.events = new Events(onEvent)
+    this.events = new Events(onEvent, clock)
     this.timeline = new Timeline(clock)
     const onError = (cause: unknown) => this.events.emit({ type: 'callback-failed', callback: 'timer', cause })
     this.alarms = new Alarms(clock, this.timeline, onError)
     this.random = random
     this.newClaim = claims(random, this.timeline)
-    this.caller = new Caller(this.alarms, this.timeline)
+    this.caller = new Caller(this.alarms, this.timeline, new StoreHealth(store.name, this.events, this.timeline))
     this.acquires = new RequestLimit(this.timeline)
     this.releases = new RequestLimit(this.timeline)
   }

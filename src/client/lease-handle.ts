@@ -12,6 +12,7 @@ import type { Lease, Released } from './lease.js'
 import { keepTaken } from './min-hold.js'
 import type { LeaseSettings } from './options.js'
 import { type RenewalResult, renewalDueMs, retryDueMs } from './renewals.js'
+import { lostLease } from './troubles.js'
 
 const NEVER = Number.POSITIVE_INFINITY
 
@@ -46,6 +47,8 @@ export class LeaseHandle implements Lease {
   #renewalDueMs = NEVER
   #renewalLateMs = 0
   #renewalFailures = 0
+  /** The error of the last renewal, if it failed. */
+  #renewalError: unknown
   /** Created on demand, because a signal is expensive and many holders never read it. */
   #controller: AbortController | undefined
   #aborted: { readonly reason: unknown } | undefined
@@ -177,7 +180,15 @@ export class LeaseHandle implements Lease {
     this.#context.held.delete(this)
     this.#queue?.remove(this)
     if (this.claim.pendingAcquires > 0 || this.claim.pendingRenewals > 0) this.#withdrawAtExpiry()
-    this.#context.events.emit({ type: 'lost', key: this.key, token: this.token, reason })
+    this.#reportLoss(this.#lost)
+  }
+
+  #reportLoss(error: LeaseLostError): void {
+    const { events } = this.#context
+    const event = { type: 'lost', key: this.key, token: this.token, reason: error.reason } as const
+    // Running out is the normal end of a lease that is not renewed.
+    if (!this.settings.renew && error.reason === 'deadline') events.emit(event)
+    else events.report(event, lostLease(error, this.#renewalError))
   }
 
   /** Returns undefined if the lease has ended, because it must not be extended then. */
@@ -198,9 +209,11 @@ export class LeaseHandle implements Lease {
       this.expiresMs = Math.max(this.expiresMs, sentMs + Math.min(settings.ttlMs, outcome.ttlMs))
       this.#renewAt(renewalDueMs(settings, sentMs, this.#renewalLateMs, random.unit()))
       this.#renewalFailures = 0
+      this.#renewalError = undefined
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
+      this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
       events.emit({ type: 'renewal-failed', key, token, remainingMs: this.#endsMs - nowMs, cause: outcome.cause })
     } else {
@@ -248,7 +261,7 @@ export class LeaseHandle implements Lease {
   reportRelease(released: Released): void {
     const { events } = this.#context
     const { key, token } = this
-    if (released.is === 'lost') events.emit({ type: 'lost', key, token, reason: released.reason })
+    if (released.is === 'lost') this.#reportLoss(new LeaseLostError(key, token, released.reason))
     else if (released.is === 'unknown') events.emit({ type: 'release-failed', key, token, cause: released.cause })
     else events.emit({ type: 'released', key, token })
     this.#resolveRelease?.(released)

@@ -97,7 +97,7 @@ export class Renewals {
     }
     for (const { claim } of leases) claim.pendingRenewals++
     try {
-      const outcomes = await caller.run('a renewal', timeoutMs, send, { onSettled, onLate })
+      const outcomes = await caller.run('a renewal', timeoutMs, send, { key: leases[0]?.key, onSettled, onLate })
       for (const [i, lease] of leases.entries())
         this.#interpret(lease, outcomes[i], (result) => this.#finish(lease, result, sentMs))
     } catch (cause) {

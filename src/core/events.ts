@@ -1,6 +1,8 @@
 // The events of a client. They go to `onEvent` and to the `node:diagnostics_channel` channel `holdfast:<type>`.
 // Types and fields are stable. An error in a listener never affects a lease.
+import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
+import { type Trouble, warn } from './warnings.js'
 
 /** Something that happened to a lease, or on its behalf in the background. */
 export type LeaseEvent =
@@ -30,6 +32,8 @@ export type LeaseEvent =
   | { readonly type: 'withdrawal-failed'; readonly key: string; readonly cause: unknown }
   /** The subscription to wake-ups failed. Waiting callers keep polling. */
   | { readonly type: 'watch-failed'; readonly key: string; readonly cause: unknown }
+  /** All calls to the store have failed for `failingForMs`. Repeated every 5 seconds while calls fail. */
+  | { readonly type: 'store-failing'; readonly key: string; readonly failingForMs: number; readonly cause: unknown }
   /** A function given to Holdfast threw or rejected. */
   | { readonly type: 'callback-failed'; readonly callback: string; readonly cause: unknown }
   /** The function of a task threw, or the task could not reach the store. `retryInMs` is set if it tries again. */
@@ -64,14 +68,22 @@ function channelOf(type: string): Channel | undefined {
 /** Delivers events to a listener and to the diagnostics channels. */
 export class Events<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
+  readonly #clock: Clock
 
-  constructor(onEvent: ((event: Event) => void) | undefined) {
+  constructor(onEvent: ((event: Event) => void) | undefined, clock: Clock = systemClock) {
     this.#onEvent = onEvent
+    this.#clock = clock
   }
 
   /** Whether events of this type have a listener. */
   wanted(type: Event['type']): boolean {
     return this.#onEvent !== undefined || channelOf(type)?.hasSubscribers === true
+  }
+
+  /** Emits an event that means trouble. Without a listener it prints a warning, so that trouble is never silent. */
+  report(event: Event, trouble: Trouble): void {
+    if (this.wanted(event.type)) this.emit(event)
+    else warn(this.#clock, trouble)
   }
 
   emit(event: Event): void {

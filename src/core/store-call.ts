@@ -14,7 +14,16 @@ export interface CallOptions {
   readonly signal?: AbortSignal
 }
 
+/** Learns how the calls of a `Caller` end. */
+export interface CallObserver {
+  answered(): void
+  /** Called only for calls that name their `key`. */
+  failed(error: HoldfastError, key: string): void
+}
+
 export interface RunOptions<T> {
+  /** The key that the call is about, or one of its keys. */
+  readonly key?: string | undefined
   /** With `false`, the process may exit before the answer arrives. */
   readonly keepAlive?: boolean
   /** Delays the request while too many others are in flight. */
@@ -32,15 +41,17 @@ type Send<T> = (call: CallOptions, nowMs: number) => Promise<T>
 export class Caller {
   readonly #alarms: Alarms
   readonly #timeline: Timeline
+  readonly #observer: CallObserver | undefined
 
-  constructor(alarms: Alarms, timeline: Timeline) {
+  constructor(alarms: Alarms, timeline: Timeline, observer?: CallObserver) {
+    this.#observer = observer
     this.#alarms = alarms
     this.#timeline = timeline
   }
 
   /** Calls `send` and waits at most `timeoutMs` for its answer. `what` names the request in error messages. */
   run<T>(what: string, timeoutMs: number, send: Send<T>, options: RunOptions<T> = {}): Promise<T> {
-    const call = new Call(this.#alarms, what, timeoutMs, send, options)
+    const call = new Call(this.#alarms, this.#observer, what, timeoutMs, send, options)
     if (options.limit === undefined) call.send(this.#timeline.now())
     else options.limit.start(call, this.#timeline.now())
     return call.answer
@@ -57,14 +68,23 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   reject!: (error: HoldfastError) => void
   #resolve!: (answer: T) => void
   readonly #alarms: Alarms
+  readonly #observer: CallObserver | undefined
   readonly #what: string
   readonly #send: Send<T>
   readonly #options: RunOptions<T>
   #controller: AbortController | undefined
   #timeout: StoreError | undefined
 
-  constructor(alarms: Alarms, what: string, timeoutMs: number, send: Send<T>, options: RunOptions<T>) {
+  constructor(
+    alarms: Alarms,
+    observer: CallObserver | undefined,
+    what: string,
+    timeoutMs: number,
+    send: Send<T>,
+    options: RunOptions<T>,
+  ) {
     this.#alarms = alarms
+    this.#observer = observer
     this.#what = what
     this.#send = send
     this.#options = options
@@ -100,8 +120,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   fire(): void {
     const message = `the store did not answer ${this.#what} within ${Math.round(this.timeoutMs)} ms`
     this.#timeout = new StoreError(message, { outcome: 'unknown' })
-    this.reject(this.#timeout)
-    this.#options.limit?.failed(this)
+    this.#fail(this.#timeout)
     this.#controller?.abort(this.#timeout)
   }
 
@@ -110,6 +129,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     this.#options.onSettled?.()
     if (this.#timeout === undefined) {
       this.#resolve(answer)
+      this.#observer?.answered()
       this.#options.limit?.answered()
     } else this.#options.onLate?.(answer)
   }
@@ -118,9 +138,14 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     this.#alarms.cancel(this)
     const error = asHoldfastError(this.#what, thrown)
     if (!mayHaveBeenApplied(error)) this.#options.onSettled?.()
-    if (this.#timeout !== undefined) return
+    if (this.#timeout === undefined) this.#fail(error)
+  }
+
+  #fail(error: HoldfastError): void {
+    const { key, limit } = this.#options
     this.reject(error)
-    this.#options.limit?.failed(this)
+    limit?.failed(this)
+    if (key !== undefined) this.#observer?.failed(error, key)
   }
 }
 

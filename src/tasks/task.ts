@@ -121,10 +121,18 @@ export class BackgroundTask implements Task {
 
   /** Emits `work-failed`. Without a listener it prints a warning, so that a failure is never silent. */
   reportFailure(cause: unknown, retryInMs?: number): void {
-    const { events } = this.#host.context
-    if (events.wanted('work-failed')) {
-      events.emit({ type: 'work-failed', key: this.key, cause, ...(retryInMs === undefined ? {} : { retryInMs }) })
-    } else printWarning(`the work for ${JSON.stringify(this.key)} failed`, cause)
+    const { key } = this
+    this.#host.context.events.report(
+      { type: 'work-failed', key, cause, ...(retryInMs === undefined ? {} : { retryInMs }) },
+      {
+        code: 'HOLDFAST_WORK_FAILED',
+        key,
+        summary: `the work for ${JSON.stringify(key)} failed`,
+        cause,
+        nextStep: 'Fix the cause, or handle the event work-failed in onEvent',
+        detail: cause instanceof Error ? cause.stack : undefined,
+      },
+    )
   }
 }
 
@@ -132,14 +140,4 @@ function isCausedByAbort(error: unknown, signal: AbortSignal): boolean {
   if (!signal.aborted) return false
   const { name, cause } = Object(error) as Partial<Error>
   return error === signal.reason || cause === signal.reason || name === 'AbortError' || error instanceof LeaseLostError
-}
-
-function printWarning(summary: string, cause: unknown): void {
-  const { process } = globalThis as { process?: { emitWarning?(message: string, options: object): void } }
-  const { message, stack } = Object(cause) as Partial<Error>
-  if (process?.emitWarning === undefined) console.warn(summary, cause)
-  else {
-    const text = typeof cause === 'object' ? (message ?? 'no message') : String(cause)
-    process.emitWarning(`${summary}: ${text}`, { type: 'HoldfastWarning', detail: stack })
-  }
 }

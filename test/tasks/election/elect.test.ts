@@ -130,7 +130,9 @@ it('without a listener, a failure is printed as a warning', async () => {
   onTestFinished(() => warn.mockRestore())
   cluster.start({ onEvent: undefined }).leases.elect('mailer', () => Promise.reject(new Error('broken')))
   await cluster.advance(100)
-  expect(warn.mock.calls.map(([message]) => message)).toEqual(['the work for "mailer" failed: broken'])
+  expect(warn.mock.calls.map(([message]) => message)).toEqual([
+    expect.stringMatching(/^the work for "mailer" failed: broken\. /),
+  ])
 })
 
 it('a leader that ignores its signal is reported as overdue, and keeps others out until it returns', async () => {

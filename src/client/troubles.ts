@@ -1,0 +1,68 @@
+// The warnings of a client that has no listener: a lost lease, and a store that keeps failing.
+import type { LeaseLostError, LostReason } from '../core/errors.js'
+import type { Events } from '../core/events.js'
+import type { CallObserver } from '../core/store-call.js'
+import type { Timeline } from '../core/timeline.js'
+import type { Trouble } from '../core/warnings.js'
+
+const LATE_RENEWAL = 'Check the store and its connections, and look for a blocked event loop; or raise ttlMs'
+
+const NEXT_STEPS: Partial<Record<LostReason, string>> = {
+  deadline: LATE_RENEWAL,
+  revoked: 'If nothing should have revoked it, look for `holdfast revoke` or leases.revoke',
+  maxHold: 'Find out where the work hangs, or raise maxHoldMs',
+}
+
+/** `renewalError` is the error of the last renewal, if that failed. */
+export function lostLease(error: LeaseLostError, renewalError: unknown): Trouble {
+  return {
+    code: 'HOLDFAST_LEASE_LOST',
+    key: error.key,
+    summary: error.message,
+    cause: renewalError,
+    nextStep:
+      NEXT_STEPS[error.reason] ??
+      'Check whether the store lost data, in a restart or a failover: run `holdfast doctor`',
+  }
+}
+
+/** Shorter outages, such as a reconnect, are not worth a report. */
+const FAILING_MS = 5_000
+
+/** Reports a store whose calls have all failed for `FAILING_MS`, and again after each further such period. */
+export class StoreHealth implements CallObserver {
+  readonly #storeName: string
+  readonly #events: Events
+  readonly #timeline: Timeline
+  #outage: { readonly sinceMs: number; reportedMs: number } | undefined
+
+  constructor(storeName: string, events: Events, timeline: Timeline) {
+    this.#storeName = storeName
+    this.#events = events
+    this.#timeline = timeline
+  }
+
+  answered(): void {
+    this.#outage = undefined
+  }
+
+  failed(cause: unknown, key: string): void {
+    const nowMs = this.#timeline.now()
+    this.#outage ??= { sinceMs: nowMs, reportedMs: nowMs }
+    if (nowMs - this.#outage.reportedMs < FAILING_MS) return
+    this.#outage.reportedMs = nowMs
+    const failingForMs = nowMs - this.#outage.sinceMs
+    const seconds = Math.round(failingForMs / 1_000)
+    this.#events.report(
+      { type: 'store-failing', key, failingForMs, cause },
+      {
+        code: 'HOLDFAST_STORE_FAILING',
+        // One outage is one warning, however many keys it concerns.
+        key: this.#storeName,
+        summary: `the ${this.#storeName} store has failed for ${seconds} s, last for ${JSON.stringify(key)}`,
+        cause,
+        nextStep: 'Holdfast keeps trying. Check the server and the credentials with `holdfast doctor`',
+      },
+    )
+  }
+}

@@ -1,0 +1,67 @@
+// Warnings name their whole cause, and repeats are counted instead of printed.
+import { expect, it } from 'vitest'
+import { type Trouble, warn } from '../../src/core/warnings.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { printedWarnings } from './printed.js'
+
+const trouble = (key: string, cause?: unknown): Trouble => ({
+  code: 'HOLDFAST_TEST',
+  key,
+  summary: `${key} broke`,
+  cause,
+  nextStep: 'Fix it',
+})
+
+it('a warning has the code, the key, every cause and the next step', () => {
+  const printed = printedWarnings()
+  const refused = new AggregateError([new Error('refused ::1'), new Error('refused 127.0.0.1')])
+  warn(
+    new VirtualClock(),
+    trouble('a', new Error('query failed: no route', { cause: new Error('no route', { cause: refused }) })),
+  )
+  expect(printed).toEqual([
+    'HOLDFAST_TEST: a broke: query failed: no route; caused by: refused ::1; refused 127.0.0.1. Fix it.',
+  ])
+})
+
+it('a warning survives causes that loop or are no errors, and hides passwords', () => {
+  const printed = printedWarnings()
+  const looping = new Error('cannot reach redis://app:s3@cret@db:6379/0?password=other')
+  looping.cause = looping
+  const clock = new VirtualClock()
+  for (const [i, cause] of [looping, null, Object.create(null), Symbol('odd')].entries())
+    warn(clock, trouble(`${i}`, cause))
+  expect(printed).toHaveLength(4)
+  expect(printed[0]).toContain('cannot reach redis://app:***@db:6379/0?password=***')
+})
+
+it('repeated trouble is printed once a minute with a count, and at once after a quiet minute', async () => {
+  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  for (let second = 0; second < 90; second++) {
+    warn(clock, trouble('a'))
+    expect(clock.keepsAlive).toBe(false)
+    await clock.advance(1_000)
+  }
+  expect(printed).toHaveLength(2)
+  await clock.advance(120_000)
+  warn(clock, trouble('a'))
+  expect(printed).toEqual([
+    'HOLDFAST_TEST: a broke. Fix it.',
+    'HOLDFAST_TEST: a broke (59 more times in the last minute). Fix it.',
+    'HOLDFAST_TEST: a broke (30 more times in the last minute). Fix it.',
+    'HOLDFAST_TEST: a broke. Fix it.',
+  ])
+})
+
+it('trouble with 10,000 keys prints five of them and one count, and does not hide another code', async () => {
+  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  for (let i = 0; i < 10_000; i++) warn(clock, trouble(`key-${i}`))
+  warn(clock, { ...trouble('b'), code: 'HOLDFAST_OTHER' })
+  expect(clock.pending).toBe(1)
+  await clock.advance(60_000)
+  expect(printed.slice(4)).toEqual([
+    'HOLDFAST_TEST: key-4 broke. Fix it.',
+    'HOLDFAST_OTHER: b broke. Fix it.',
+    'HOLDFAST_TEST: key-9999 broke (9995 more times in the last minute, for this and other keys). Fix it.',
+  ])
+})
