@@ -1,27 +1,20 @@
 // Real etcd servers for the tests: private instances on free ports, started as children of the test process, stopped by
 // their process. Alone, or three that form a cluster.
-import { type ChildProcess, execFile, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { execFile } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { EtcdFetch } from '../../src/stores/etcd/index.js'
 import { PeerNetwork } from '../stores/etcd/leases/peers.js'
-import { freeze } from './freezing.js'
+import { serverFolder } from './folders.js'
 import { freePort } from './ports.js'
-import { waitUntil } from './redis.js'
+import { programPath } from './programs.js'
+import { ServerProcess } from './server-process.js'
+import { waitUntil } from './waiting.js'
 
-export { pass, waitUntil } from './redis.js'
+export { pass, waitUntil } from './waiting.js'
 
 const exec = promisify(execFile)
 const HOST = '127.0.0.1'
-
-/** The running servers, so that a failed test leaves none behind. */
-const running = new Set<ChildProcess>()
-process.once('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
-})
 
 interface Member {
   readonly name: string
@@ -42,9 +35,8 @@ export interface Secure {
 export class EtcdServer {
   readonly port: number
   readonly folder: string
-  readonly #args: readonly string[]
   readonly #secure: Secure | undefined
-  #child: ChildProcess | undefined
+  readonly #process: ServerProcess
 
   constructor(
     { name, port, peerPort, dialedAt = peerPort, folder }: Member,
@@ -55,13 +47,14 @@ export class EtcdServer {
     this.port = port
     this.folder = folder
     this.#secure = secure
-    this.#args = [
-      ...['--name', name, '--data-dir', folder],
+    const args = [
+      ...['--name', name, '--data-dir', join(folder, 'data')],
       ...['--listen-client-urls', this.url, '--advertise-client-urls', this.url],
       ...['--listen-peer-urls', `http://${HOST}:${peerPort}`, '--initial-cluster', cluster],
       ...['--initial-advertise-peer-urls', `http://${HOST}:${dialedAt}`],
       ...['--logger', 'zap', '--log-level', 'panic', ...more, ...(secure?.args ?? [])],
     ]
+    this.#process = new ServerProcess({ program: programPath('etcd'), args, folder })
   }
 
   /** By default nothing waits for the disk. */
@@ -78,31 +71,22 @@ export class EtcdServer {
   }
 
   launch(): void {
-    const child = spawn('etcd', this.#args, { stdio: 'ignore' })
-    child.on('error', () => {})
-    child.once('exit', () => running.delete(child))
-    running.add(child)
-    this.#child = child
+    this.#process.launch()
   }
 
   async healthy(): Promise<void> {
-    await waitUntil(
-      `etcd on ${this.port}`,
-      async () => {
-        try {
-          const signal = AbortSignal.timeout(2_000)
-          if (this.#secure === undefined) return (await fetch(`${this.url}/health`, { signal })).status === 200
-          // It answers HTTP when it is ready, be it that the method is wrong.
-          return (
-            (await this.#secure.fetch(`${this.url}/health`, { method: 'POST', headers: {}, body: '', signal })).status >
-            0
-          )
-        } catch {
-          return false
-        }
-      },
-      60_000,
-    )
+    await this.#process.ready(async () => {
+      try {
+        const signal = AbortSignal.timeout(2_000)
+        if (this.#secure === undefined) return (await fetch(`${this.url}/health`, { signal })).status === 200
+        // It answers HTTP when it is ready, be it that the method is wrong.
+        return (
+          (await this.#secure.fetch(`${this.url}/health`, { method: 'POST', headers: {}, body: '', signal })).status > 0
+        )
+      } catch {
+        return false
+      }
+    })
   }
 
   /** What the members call it, as hexadecimal digits. */
@@ -119,30 +103,24 @@ export class EtcdServer {
 
   /** It keeps its connections, and answers nothing until `thaw`. */
   freeze(): Promise<void> {
-    return freeze(this.#child)
+    return this.#process.freeze()
   }
 
   thaw(): void {
-    this.#child?.kill('SIGCONT')
+    this.#process.thaw()
   }
 
   /** Lets this process end while it runs. */
   unref(): void {
-    this.#child?.unref()
+    this.#process.unref()
   }
 
   async kill(): Promise<void> {
-    const child = this.#child
-    this.#child = undefined
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return
-    const exited = once(child, 'exit')
-    child.kill('SIGKILL')
-    await exited
+    await this.#process.kill()
   }
 
   async stop(): Promise<void> {
-    await this.kill()
-    rmSync(this.folder, { recursive: true, force: true })
+    await this.#process.stop()
   }
 }
 
@@ -210,7 +188,7 @@ export class EtcdCluster {
 async function members(count: number): Promise<Member[]> {
   const made: Member[] = []
   for (let i = 0; i < count; i++) {
-    const folder = mkdtempSync(join(tmpdir(), 'holdfast-etcd-'))
+    const folder = serverFolder('etcd')
     made.push({ name: `n${i}`, port: await freePort(), peerPort: await freePort(), folder })
   }
   return made
@@ -228,7 +206,7 @@ export async function post(url: string, path: string, body: unknown): Promise<Re
 /** Runs etcdctl. */
 export async function etcdctl(url: string, ...command: string[]): Promise<string> {
   const env = { ...process.env, ETCDCTL_API: '3' }
-  const { stdout } = await exec('etcdctl', ['--endpoints', url, ...command], { timeout: 20_000, env })
+  const { stdout } = await exec(programPath('etcdctl'), ['--endpoints', url, ...command], { timeout: 20_000, env })
   return stdout.trim()
 }
 

@@ -1,13 +1,14 @@
-// Real MariaDB servers for the tests: private instances on free ports, started as children of the test process, stopped
-// by their process. The data folder is made once in a process and copied for each.
-import { type ChildProcess, execFile, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { chmodSync, chownSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+// Real MariaDB or MySQL servers for the tests, on free ports.
+import { execFile } from 'node:child_process'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { createPool, type Pool, type PoolOptions } from 'mysql2/promise'
+import { fromTemplate, serverFolder, serverUser } from './folders.js'
 import { freePort } from './ports.js'
+import { programPath } from './programs.js'
+import { serverClock, setServerClock } from './server-clock.js'
+import { ServerProcess } from './server-process.js'
 import { pass, waitUntil } from './waiting.js'
 
 export { freePort, pass, waitUntil }
@@ -15,87 +16,82 @@ export { freePort, pass, waitUntil }
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
 
-/** The running servers. They are killed at exit, in case a test fails before it stops them. */
-const running = new Set<ChildProcess>()
-const folders = new Set<string>()
-process.once('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
-  for (const folder of folders) rmSync(folder, { recursive: true, force: true })
-})
+/** Whether the tests run on the mysqld that HOLDFAST_MYSQLD names, instead of MariaDB. */
+export const isMysql = Boolean(process.env.HOLDFAST_MYSQLD)
 
-let template: Promise<string> | undefined
+const program = () => programPath(isMysql ? 'mysqld' : 'mariadbd')
 
-/** The redo log has 96 MB by default, which would be written and copied for each server. */
+/** The redo log has about 100 MB by default, which would be written and copied for each server. */
 const SMALL = [
   '--innodb-buffer-pool-size=24M',
   '--skip-name-resolve',
-  '--loose-innodb-log-file-size=8M',
-  '--loose-mysqlx=OFF',
+  ...(isMysql ? ['--loose-innodb-redo-log-capacity=16M', '--loose-mysqlx=OFF'] : ['--innodb-log-file-size=8M']),
 ]
 
-/** Creates a folder that the server can write to, since it does not run as root. */
-async function folderFor(what: string): Promise<string> {
-  const folder = mkdtempSync(join(tmpdir(), `holdfast-${what}-`))
-  folders.add(folder)
-  if (process.getuid?.() === 0) {
-    const { stdout } = await run('id', ['-u', 'mysql'])
-    chownSync(folder, Number(stdout), 0)
-    chmodSync(folder, 0o755)
-  }
-  return folder
+/** MySQL 8.0 needs each statement on a line of its own. */
+const CREATE_ROOT = `CREATE USER root@'${HOST}' IDENTIFIED BY '';\nGRANT ALL ON *.* TO root@'${HOST}' WITH GRANT OPTION;`
+
+/** A server that starts clears away the temporary tables of all others in its tmpdir. */
+const commonArgs = (folder: string) => ['--no-defaults', `--datadir=${folder}/data`, `--tmpdir=${folder}`, ...SMALL]
+
+/** The server leaves root by itself, so its program may be in a folder that only root can read. */
+function userArgs(): string[] {
+  const user = serverUser()
+  return user === undefined ? [] : [`--user=${user.name}`]
 }
 
-const asUser = () => (process.getuid?.() === 0 ? ['--user=mysql'] : [])
-
-/** A mysqld to test instead of MariaDB. */
-const MYSQLD = process.env.HOLDFAST_MYSQLD
-/** Whether the tests run on MySQL. */
-export const isMysql = MYSQLD !== undefined
-
-async function freshData(): Promise<string> {
-  const folder = await folderFor('mariadb-template')
-  // A server that starts clears away the temporary tables of all others in its tmpdir.
-  const common = ['--no-defaults', ...asUser(), `--datadir=${folder}/data`, `--tmpdir=${folder}`]
-  if (MYSQLD === undefined) {
-    await run('mariadb-install-db', [...common, '--auth-root-authentication-method=normal', '--skip-test-db', ...SMALL])
-    return folder
+async function createData(folder: string): Promise<void> {
+  if (!isMysql) {
+    const own = ['--auth-root-authentication-method=normal', '--skip-test-db']
+    // With --user, this script would also change the owner of a folder of the installed MariaDB.
+    await run(programPath('mariadb-install-db'), [...commonArgs(folder), ...own], { cwd: folder, ...serverUser() })
+    return
   }
-  // MySQL 8.0 needs each statement on a line of its own.
-  writeFileSync(
-    `${folder}/root.sql`,
-    `CREATE USER root@'${HOST}' IDENTIFIED BY '';\nGRANT ALL ON *.* TO root@'${HOST}' WITH GRANT OPTION;`,
-  )
-  await run(MYSQLD, [...common, '--initialize-insecure', `--init-file=${folder}/root.sql`])
-  return folder
+  writeFileSync(`${folder}/root.sql`, CREATE_ROOT)
+  await run(program(), [
+    ...commonArgs(folder),
+    ...userArgs(),
+    '--initialize-insecure',
+    `--init-file=${folder}/root.sql`,
+  ])
+  rmSync(`${folder}/data/auto.cnf`) // Each copy makes its own server_uuid.
 }
 
 export interface MysqlServerOptions {
-  /** Further arguments of mariadbd. */
+  /** Further arguments of the server. */
   readonly args?: readonly string[]
   /** Whether its clock can be stepped. */
   readonly stepped?: boolean
   readonly env?: Record<string, string>
 }
 
-/** One process of MariaDB. */
+/** One process of MariaDB or MySQL. */
 export class MysqlServer {
   readonly port: number
   readonly folder: string
-  readonly #options: MysqlServerOptions
-  #child: ChildProcess | undefined
+  readonly #process: ServerProcess
 
-  private constructor(port: number, folder: string, options: MysqlServerOptions) {
+  private constructor(port: number, { args = [], stepped = false, env = {} }: MysqlServerOptions) {
+    const folder = serverFolder('mysql', serverUser())
     this.port = port
     this.folder = folder
-    this.#options = options
+    const own = [`--port=${port}`, `--bind-address=${HOST}`, `--socket=${folder}/s`, `--pid-file=${folder}/pid`]
+    this.#process = new ServerProcess({
+      program: program(),
+      args: [...commonArgs(folder), ...userArgs(), ...own, ...args],
+      folder,
+      env: { ...env, ...(stepped && serverClock(folder)) },
+    })
   }
 
   static async start(options: MysqlServerOptions = {}): Promise<MysqlServer> {
-    template ??= freshData()
-    const folder = await folderFor('mariadb')
-    cpSync(join(await template, 'data'), join(folder, 'data'), { recursive: true, preserveTimestamps: true })
-    if (process.getuid?.() === 0) await run('chown', ['-R', 'mysql', folder])
-    const server = new MysqlServer(await freePort(), folder, options)
+    const server = new MysqlServer(await freePort(), options)
+    await fromTemplate(join(server.folder, 'data'), {
+      program: program(),
+      key: [...SMALL, CREATE_ROOT],
+      owner: serverUser(),
+      create: () => createData(server.folder),
+    })
     await server.start()
     const pool = server.pool({ database: 'mysql' })
     await pool.query('CREATE DATABASE test')
@@ -105,25 +101,7 @@ export class MysqlServer {
 
   /** Starts the server with the data on its disk. */
   async start(): Promise<void> {
-    const { args = [], stepped = false, env = {} } = this.#options
-    const own = ['--no-defaults', ...asUser(), `--datadir=${this.folder}/data`, `--port=${this.port}`]
-    const more = [
-      `--tmpdir=${this.folder}`,
-      `--bind-address=${HOST}`,
-      `--socket=${this.folder}/s`,
-      `--pid-file=${this.folder}/pid`,
-    ]
-    const clock = stepped ? this.#steppedClock() : {}
-    const child = spawn(MYSQLD ?? 'mariadbd', [...own, ...more, ...SMALL, `--log-error=${this.folder}/log`, ...args], {
-      stdio: 'ignore',
-      env: { ...process.env, ...env, ...clock },
-    })
-    child.on('error', () => {})
-    child.once('exit', () => running.delete(child))
-    running.add(child)
-    this.#child = child
-    await waitUntil(`mariadbd on ${this.port}`, async () => {
-      if (child.exitCode !== null) throw new Error(readFileSync(`${this.folder}/log`, 'utf8'))
+    await this.#process.start(() => {
       const pool = this.pool({ database: 'mysql' })
       return pool
         .query('SELECT 1')
@@ -133,20 +111,9 @@ export class MysqlServer {
     })
   }
 
-  #steppedClock(): Record<string, string> {
-    this.step(0)
-    return {
-      LD_PRELOAD: 'libfaketimeMT.so.1',
-      LD_LIBRARY_PATH: '/usr/lib/x86_64-linux-gnu/faketime',
-      FAKETIME_TIMESTAMP_FILE: join(this.folder, 'clock'),
-      FAKETIME_NO_CACHE: '1',
-      FAKETIME_DONT_FAKE_MONOTONIC: '1',
-    }
-  }
-
   /** Sets its clock so many seconds ahead of, or behind, the machine's. */
   step(seconds: number): void {
-    writeFileSync(join(this.folder, 'clock'), `${seconds < 0 ? '' : '+'}${seconds}s\n`)
+    setServerClock(this.folder, seconds)
   }
 
   /** A pool on it. */
@@ -156,29 +123,15 @@ export class MysqlServer {
 
   /** Ends it as a power failure does. */
   async kill(): Promise<void> {
-    await this.#end('SIGKILL')
+    await this.#process.kill()
   }
 
   /** Lets the test process exit while the server runs. */
   unref(): void {
-    this.#child?.unref()
+    this.#process.unref()
   }
 
   async stop(): Promise<void> {
-    await this.#end('SIGKILL')
-    rmSync(this.folder, { recursive: true, force: true })
-    folders.delete(this.folder)
-    if (running.size > 0 || template === undefined) return
-    rmSync(await template, { recursive: true, force: true }) // a test worker may end without an exit event
-    template = undefined
-  }
-
-  async #end(signal: 'SIGKILL' | 'SIGTERM'): Promise<void> {
-    const child = this.#child
-    this.#child = undefined
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return
-    const exited = once(child, 'exit')
-    child.kill(signal)
-    await exited
+    await this.#process.stop()
   }
 }

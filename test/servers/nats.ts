@@ -1,30 +1,25 @@
 // Real NATS servers for the tests: one, or three with a replicated JetStream, as children of the test process.
-import { type ChildProcess, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { freeze } from './freezing.js'
+import { serverFolder } from './folders.js'
 import { freePort } from './ports.js'
+import { programPath } from './programs.js'
+import { ServerProcess } from './server-process.js'
 import { waitUntil } from './waiting.js'
 
 const HOST = '127.0.0.1'
 
-/** A test that fails before it has stopped its servers leaves none behind. */
-const running = new Set<ChildProcess>()
-process.once('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
-})
-
 export class NatsServer {
   readonly port: number
   readonly httpPort: number
-  readonly folder = mkdtempSync(join(tmpdir(), 'holdfast-nats-'))
-  #child: ChildProcess | undefined
+  readonly folder = serverFolder('nats')
+  readonly #process: ServerProcess
 
   private constructor(port: number, httpPort: number) {
     this.port = port
     this.httpPort = httpPort
+    const args = ['-c', join(this.folder, 'nats.conf')]
+    this.#process = new ServerProcess({ program: programPath('nats-server'), args, folder: this.folder })
   }
 
   static async start(more = ''): Promise<NatsServer> {
@@ -45,7 +40,7 @@ export class NatsServer {
     for (const [i, server] of servers.entries()) {
       const others = routes.map((port) => `nats-route://${HOST}:${port}`).join(', ')
       server.#configure(`cluster { name: "test", listen: "${HOST}:${routes[i]}", routes: [${others}] }`)
-      server.#spawn()
+      server.#process.launch()
     }
     for (const server of servers) await server.ready()
     await waitUntil('a leader of JetStream', async () => {
@@ -69,16 +64,16 @@ export class NatsServer {
   }
 
   get pid(): number {
-    return this.#child?.pid ?? 0
+    return this.#process.pid ?? 0
   }
 
   async begin(): Promise<void> {
-    this.#spawn()
+    this.#process.launch()
     await this.ready()
   }
 
   ready(): Promise<unknown> {
-    return waitUntil(`nats-server on ${this.port}`, async () => {
+    return this.#process.ready(async () => {
       const health = await json(this.httpPort, 'healthz')
       return health?.status === 'ok'
     })
@@ -86,26 +81,25 @@ export class NatsServer {
 
   /** It keeps its connections, and answers nothing until `thaw`. */
   freeze(): Promise<void> {
-    return freeze(this.#child)
+    return this.#process.freeze()
   }
 
   thaw(): void {
-    this.#child?.kill('SIGCONT')
+    this.#process.thaw()
   }
 
   /** Lets this process end while it runs. */
   unref(): void {
-    this.#child?.unref()
+    this.#process.unref()
   }
 
   /** Ends it at once; its data stay. */
   async kill(): Promise<void> {
-    await this.#end('SIGKILL')
+    await this.#process.kill()
   }
 
   async stop(): Promise<void> {
-    await this.#end('SIGKILL')
-    rmSync(this.folder, { recursive: true, force: true })
+    await this.#process.stop()
   }
 
   /** From 2.10 on, there are several routes to each peer. */
@@ -122,22 +116,6 @@ jetstream { store_dir: "${this.folder}/js" }
 ${more}
 `
     writeFileSync(join(this.folder, 'nats.conf'), text)
-  }
-
-  #spawn(): void {
-    const child = spawn('nats-server', ['-c', join(this.folder, 'nats.conf')], { stdio: 'ignore' })
-    this.#child = child
-    running.add(child)
-    child.once('exit', () => running.delete(child))
-  }
-
-  async #end(signal: NodeJS.Signals): Promise<void> {
-    const child = this.#child
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return
-    const ended = once(child, 'exit')
-    child.kill('SIGCONT')
-    child.kill(signal)
-    await ended
   }
 }
 

@@ -1,116 +1,35 @@
-// Real PostgreSQL servers for the tests: private instances on free ports, started as children of the test process as
-// the user postgres, stopped by their process. With a standby, behind PgBouncer, or under a clock that can be set.
-import { type ChildProcess, execFile, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import {
-  appendFileSync,
-  chmodSync,
-  chownSync,
-  closeSync,
-  existsSync,
-  mkdtempSync,
-  openSync,
-  readdirSync,
-  readFileSync,
-  readlinkSync,
-  realpathSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs'
-import { tmpdir } from 'node:os'
+// Real PostgreSQL servers for the tests, on free ports: with a standby, behind a proxy, or under a clock that can be set.
+import { execFile } from 'node:child_process'
+import { appendFileSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
+import { fromTemplate, serverFolder, serverUser } from './folders.js'
 import { freePort } from './ports.js'
+import { findProgram, type ProgramName, programPath } from './programs.js'
+import { serverClock, setServerClock } from './server-clock.js'
+import { ServerProcess } from './server-process.js'
 import { pass, waitUntil } from './waiting.js'
 
 export { freePort, pass, waitUntil }
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
-/**
- * The programs of the newest version that Debian has installed, and the server that is tested: the same, or another
- * one.
- */
-const DEBIAN = newestIn('/usr/lib/postgresql')
-const BIN = process.env.HOLDFAST_POSTGRES ?? DEBIAN
-/** Whether a standby can be made: another version comes without the program for it. */
-export const hasStandbys = BIN === DEBIAN
+const INITDB = ['-U', 'postgres', '-A', 'trust', '-E', 'UTF8', '--no-sync', '--no-locale']
 
-function newestIn(folder: string): string {
-  const versions = existsSync(folder) ? readdirSync(folder).map(Number) : []
-  return join(folder, String(Math.max(0, ...versions.filter(Number.isFinite))), 'bin')
-}
+/** Whether a standby can be made: some builds come without the program for it. */
+export const hasStandbys = findProgram('pg_basebackup') !== undefined
 
-/** The running servers. They are killed at exit, in case a test fails before it stops them. */
-const running = new Set<ChildProcess>()
-process.once('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
-})
+const runTool = (name: ProgramName, ...args: string[]) => run(programPath(name), args, { cwd: '/', ...serverUser() })
 
-async function idsOfPostgres(): Promise<{ uid: number; gid: number }> {
-  const [{ stdout: uid }, { stdout: gid }] = await Promise.all([
-    run('id', ['-u', 'postgres']),
-    run('id', ['-g', 'postgres']),
-  ])
-  return { uid: Number(uid), gid: Number(gid) }
-}
+/** Copies of a template share its system identifier. So each running server has a template of its own. */
+const templatesInUse = new Set<number>()
 
-async function folderOfPostgres(name: string): Promise<string> {
-  const folder = mkdtempSync(join(tmpdir(), `holdfast-${name}-`))
-  const { uid, gid } = await idsOfPostgres()
-  chownSync(folder, uid, gid)
-  chmodSync(folder, 0o755)
-  return folder
-}
-
-/** Spawns as the user postgres; what is in `env` is set only after root has been left, so that a preload is allowed. */
-async function spawnAsPostgres(
-  program: string,
-  args: readonly string[],
-  log: string,
-  env: readonly string[] = [],
-): Promise<ChildProcess> {
-  const said = openSync(log, 'a')
-  const child = spawn(
-    'setpriv',
-    ['--reuid=postgres', '--regid=postgres', '--init-groups', 'env', ...env, program, ...args],
-    { stdio: ['ignore', said, said], cwd: '/' },
-  )
-  closeSync(said)
-  child.on('error', () => {})
-  child.once('exit', () => running.delete(child))
-  running.add(child)
-  return child
-}
-
-const hasEnded = (child: ChildProcess) => child.exitCode !== null || child.signalCode !== null
-
-async function end(child: ChildProcess | undefined, signal: 'SIGKILL' | 'SIGINT' | 'SIGQUIT'): Promise<void> {
-  if (child === undefined || hasEnded(child)) return
-  const exited = once(child, 'exit')
-  child.kill(signal)
-  await exited
-}
-
-/** The processes whose working folder this is: a postmaster and all its children. */
-function processesIn(folder: string): number[] {
-  return readdirSync('/proc').flatMap((name) => {
-    if (!/^\d+$/.test(name)) return []
-    try {
-      return readlinkSync(`/proc/${name}/cwd`) === folder ? [Number(name)] : []
-    } catch {
-      return [] // it has ended by itself
-    }
-  })
-}
-
-function killed(pid: number): void {
-  try {
-    process.kill(pid, 'SIGKILL')
-  } catch {
-    // it has ended by itself
-  }
+function takeTemplate(): number {
+  let number = 0
+  while (templatesInUse.has(number)) number++
+  templatesInUse.add(number)
+  return number
 }
 
 export interface ServerOptions {
@@ -126,17 +45,28 @@ export interface ServerOptions {
 export class PostgresServer {
   readonly port: number
   readonly folder: string
-  readonly #clockFile: string | undefined
-  #child: ChildProcess | undefined
+  readonly #hasClock: boolean
+  readonly #template = takeTemplate()
+  readonly #process: ServerProcess
 
-  private constructor(port: number, folder: string, clock: boolean) {
+  private constructor(port: number, clock: boolean) {
+    const user = serverUser()
+    const folder = serverFolder('postgres', user)
     this.port = port
     this.folder = folder
-    this.#clockFile = clock ? join(folder, 'clock') : undefined
+    this.#hasClock = clock
+    const env = clock ? serverClock(folder) : {}
+    this.#process = new ServerProcess({
+      program: programPath('postgres'),
+      args: ['-D', join(folder, 'data')],
+      folder,
+      env,
+      user,
+    })
   }
 
   static async start({ settings = [], clock = false, standbyOf }: ServerOptions = {}): Promise<PostgresServer> {
-    const server = new PostgresServer(await freePort(), await folderOfPostgres('postgres'), clock)
+    const server = new PostgresServer(await freePort(), clock)
     const data = join(server.folder, 'data')
     const own = [
       `port = ${server.port}`,
@@ -150,33 +80,15 @@ export class PostgresServer {
       'fsync = off',
     ]
     if (standbyOf === undefined) {
-      await run(
-        'runuser',
-        [
-          '-u',
-          'postgres',
-          '--',
-          `${BIN}/initdb`,
-          '-D',
-          data,
-          '-U',
-          'postgres',
-          '-A',
-          'trust',
-          '-E',
-          'UTF8',
-          '--no-sync',
-          '--no-locale',
-        ],
-        { cwd: '/' },
-      )
+      await fromTemplate(data, {
+        program: programPath('postgres'),
+        key: [...INITDB, server.#template],
+        owner: serverUser(),
+        create: () => runTool('initdb', '-D', data, ...INITDB),
+      })
     } else {
       const from = `host=${HOST} port=${standbyOf.primary.port} user=postgres application_name=${standbyOf.name}`
-      await run(
-        'runuser',
-        ['-u', 'postgres', '--', `${BIN}/pg_basebackup`, '-D', data, '-d', from, '-R', '--no-sync', '-c', 'fast'],
-        { cwd: '/' },
-      )
+      await runTool('pg_basebackup', '-D', data, '-d', from, '-R', '--no-sync', '-c', 'fast')
       own.push(`primary_conninfo = '${from}'`, "synchronous_standby_names = ''")
     }
     appendFileSync(join(data, 'postgresql.auto.conf'), `\n${[...own, ...settings].join('\n')}\n`)
@@ -190,36 +102,20 @@ export class PostgresServer {
 
   /** Starts the server with the data on its disk. */
   async start(): Promise<void> {
-    const env =
-      this.#clockFile === undefined
-        ? []
-        : [
-            'LD_PRELOAD=/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1',
-            `FAKETIME_TIMESTAMP_FILE=${this.#clockFile}`,
-            'FAKETIME_NO_CACHE=1',
-            'FAKETIME_DONT_FAKE_MONOTONIC=1',
-          ]
-    if (this.#clockFile !== undefined && !existsSync(this.#clockFile)) this.setClock(0)
-    const log = join(this.folder, 'log')
-    const child = await spawnAsPostgres(`${BIN}/postgres`, ['-D', join(this.folder, 'data')], log, env)
-    this.#child = child
-    await waitUntil(`postgres on ${this.port}`, () => {
-      if (hasEnded(child)) throw new Error(`postgres does not start: ${readFileSync(log, 'utf8').slice(-2_000)}`)
-      return this.isReady()
-    })
+    await this.#process.start(() => this.#isReady())
   }
 
-  async isReady(): Promise<boolean> {
-    return run(`${DEBIAN}/pg_isready`, ['-q', '-h', HOST, '-p', String(this.port)]).then(
-      () => true,
-      () => false,
-    )
+  /** Reads the status from the pid file, as pg_ctl does: a test may have made the server refuse all logins. */
+  #isReady(): boolean {
+    const file = join(this.folder, 'data', 'postmaster.pid')
+    const lines = existsSync(file) ? readFileSync(file, 'utf8').split('\n') : []
+    return Number(lines[0]) === this.#process.pid && lines[7]?.trim() === 'ready'
   }
 
   /** Sets the server's clock ahead of the machine's, in seconds; below zero: behind it. */
   setClock(seconds: number): void {
-    if (this.#clockFile === undefined) throw new Error('start it with { clock: true }')
-    writeFileSync(this.#clockFile, `${seconds < 0 ? '' : '+'}${seconds}s\n`)
+    if (!this.#hasClock) throw new Error('start it with { clock: true }')
+    setServerClock(this.folder, seconds)
   }
 
   /** Runs one statement on a connection of its own. */
@@ -237,21 +133,14 @@ export class PostgresServer {
 
   /** Kills the postmaster and its children, as a power failure does. */
   async kill(): Promise<void> {
-    // Repeats until no process is left. A child that was forked in the meantime would keep the shared memory, so that
-    // no new server could start, and might wait for ever for a lock of one that is gone.
-    const data = realpathSync(join(this.folder, 'data'))
-    await waitUntil(`the end of postgres on ${this.port}`, () => {
-      const left = processesIn(data)
-      for (const pid of left) killed(pid)
-      return left.length === 0
-    })
-    await end(this.#child, 'SIGKILL')
+    // A surviving child would keep the shared memory, so that no new server could start.
+    await this.#process.killWithChildren()
     rmSync(join(this.folder, 'data', 'postmaster.pid'), { force: true })
   }
 
   /** Lets the test process exit while the server runs. */
   unref(): void {
-    this.#child?.unref()
+    this.#process.unref()
   }
 
   /** Makes a standby the primary. */
@@ -260,15 +149,13 @@ export class PostgresServer {
   }
 
   async restart(): Promise<void> {
-    await end(this.#child, 'SIGINT')
+    await this.#process.kill('SIGINT')
     await this.start()
   }
 
   async stop(): Promise<void> {
-    const child = this.#child
-    this.#child = undefined
-    await end(child, 'SIGQUIT')
-    rmSync(this.folder, { recursive: true, force: true })
+    await this.#process.stop('SIGQUIT')
+    templatesInUse.delete(this.#template)
   }
 }
 
@@ -276,15 +163,23 @@ export class PostgresServer {
 export class PgBouncer {
   readonly port: number
   readonly folder: string
-  #child: ChildProcess | undefined
+  readonly #process: ServerProcess
 
-  private constructor(port: number, folder: string) {
+  private constructor(port: number) {
+    const user = serverUser()
+    const folder = serverFolder('pgbouncer', user)
     this.port = port
     this.folder = folder
+    this.#process = new ServerProcess({
+      program: programPath('pgbouncer'),
+      args: [join(folder, 'pgbouncer.ini')],
+      folder,
+      user,
+    })
   }
 
   static async start(server: PostgresServer, poolSize = 5): Promise<PgBouncer> {
-    const bouncer = new PgBouncer(await freePort(), await folderOfPostgres('pgbouncer'))
+    const bouncer = new PgBouncer(await freePort())
     const config = join(bouncer.folder, 'pgbouncer.ini')
     const lines = [
       '[databases]',
@@ -299,8 +194,7 @@ export class PgBouncer {
       'unix_socket_dir =',
     ]
     writeFileSync(config, `${lines.join('\n')}\n`)
-    bouncer.#child = await spawnAsPostgres('/usr/sbin/pgbouncer', [config], join(bouncer.folder, 'log'))
-    await waitUntil('pgbouncer', () => isLetIn(bouncer.url))
+    await bouncer.#process.start(() => isLetIn(bouncer.url))
     return bouncer
   }
 
@@ -309,8 +203,7 @@ export class PgBouncer {
   }
 
   async stop(): Promise<void> {
-    await end(this.#child, 'SIGKILL')
-    rmSync(this.folder, { recursive: true, force: true })
+    await this.#process.stop()
   }
 }
 
@@ -321,15 +214,23 @@ export class PgBouncer {
 export class PgpoolII {
   readonly port: number
   readonly folder: string
-  #child: ChildProcess | undefined
+  readonly #process: ServerProcess
 
-  private constructor(port: number, folder: string) {
+  private constructor(port: number) {
+    const user = serverUser()
+    const folder = serverFolder('pgpool', user)
     this.port = port
     this.folder = folder
+    this.#process = new ServerProcess({
+      program: programPath('pgpool'),
+      args: ['-n', '-f', join(folder, 'pgpool.conf')],
+      folder,
+      user,
+    })
   }
 
   static async start(primary: PostgresServer, standby: PostgresServer): Promise<PgpoolII> {
-    const pgpool = new PgpoolII(await freePort(), await folderOfPostgres('pgpool'))
+    const pgpool = new PgpoolII(await freePort())
     const config = join(pgpool.folder, 'pgpool.conf')
     const settings = {
       backend_clustering_mode: 'streaming_replication',
@@ -359,8 +260,7 @@ export class PgpoolII {
         .map(([name, value]) => `${name} = '${value}'\n`)
         .join(''),
     )
-    pgpool.#child = await spawnAsPostgres('/usr/sbin/pgpool', ['-n', '-f', config], join(pgpool.folder, 'log'))
-    await waitUntil('Pgpool-II', () => isLetIn(pgpool.url))
+    await pgpool.#process.start(() => isLetIn(pgpool.url))
     return pgpool
   }
 
@@ -369,8 +269,7 @@ export class PgpoolII {
   }
 
   async stop(): Promise<void> {
-    await end(this.#child, 'SIGINT')
-    rmSync(this.folder, { recursive: true, force: true })
+    await this.#process.stop('SIGINT')
   }
 }
 

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { freePort } from './ports.js'
+import { programPath } from './programs.js'
 import { cli, RedisServer, waitUntil } from './redis.js'
 
 const run = promisify(execFile)
@@ -23,7 +24,7 @@ export class Authority {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-tls-'))
     const at = (name: string) => join(folder, name)
     const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
-    const openssl = (...args: string[]) => run('openssl', args)
+    const openssl = (...args: string[]) => run(programPath('openssl'), args)
     await openssl(
       ...[
         'req',
@@ -88,20 +89,16 @@ export async function tlsSentinels(authority: Authority): Promise<TlsServers> {
   const servers = [await RedisServer.start(...authority.settings(primaryPort), '--tls-replication', 'yes')]
   const ports: number[] = []
   for (let i = 0; i < 2; i++) {
-    const [plain, port] = [await freePort(), await freePort()]
-    const folder = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
-    const config = join(folder, 'sentinel.conf')
+    const port = await freePort()
     const settings = authority
       .settings(port)
       .join(' ')
       .split('--')
       .map((line) => line.trim())
-    const own = [`port ${plain}`, `bind ${HOST}`, `dir ${folder}`, 'tls-replication yes']
-    writeFileSync(config, [...settings, ...own, `sentinel monitor holdfast ${HOST} ${primaryPort} 1`, ''].join('\n'))
-    const sentinel = new RedisServer(plain, [config], 'redis-sentinel')
-    await sentinel.start()
+    const monitor = `sentinel monitor holdfast ${HOST} ${primaryPort} 1`
+    const sentinel = await RedisServer.sentinel(...settings, 'tls-replication yes', monitor)
     await waitUntil('the primary', async () =>
-      /\nflags\nmaster\n/.test(await cli(plain, 'sentinel', 'master', 'holdfast')),
+      /\nflags\nmaster\n/.test(await cli(sentinel.port, 'sentinel', 'master', 'holdfast')),
     )
     servers.push(sentinel)
     ports.push(port)
@@ -120,7 +117,15 @@ export async function tlsCluster(authority: Authority): Promise<TlsServers> {
     ports.push(port)
   }
   const hosts = ports.map((port) => `${HOST}:${port}`)
-  await run('redis-cli', ['--tls', '--cacert', authority.file, '--cluster', 'create', ...hosts, '--cluster-yes'])
+  await run(programPath('redis-cli'), [
+    '--tls',
+    '--cacert',
+    authority.file,
+    '--cluster',
+    'create',
+    ...hosts,
+    '--cluster-yes',
+  ])
   for (const { port } of servers)
     await waitUntil('the cluster', async () => (await cli(port, 'cluster', 'info')).includes('state:ok'))
   return { ports, stop: stopAll(servers) }

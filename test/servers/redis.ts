@@ -1,14 +1,14 @@
 // Real Redis servers for the tests, on free ports, as child processes: one server, a primary with a replica and three
 // sentinels, or a Cluster of three masters.
-import { type ChildProcess, execFile, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { execFile } from 'node:child_process'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { Redis } from 'ioredis5' // sends no commands of its own, so that tests can count commands
-import { freeze } from './freezing.js'
+import { serverFolder } from './folders.js'
 import { freePort } from './ports.js'
+import { type ProgramName, programPath } from './programs.js'
+import { ServerProcess } from './server-process.js'
 import { pass, waitUntil } from './waiting.js'
 
 export { pass, waitUntil }
@@ -50,24 +50,34 @@ const textOf = (answer: unknown): string =>
 
 const cliOrNothing = (port: number, ...command: string[]) => cli(port, ...command).catch(() => '')
 
-/** Servers that run. They are killed with this process, also when a test has failed before it could stop them. */
-const running = new Set<ChildProcess>()
-process.once('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
-})
-
 /** One process of Redis. */
 export class RedisServer {
   readonly port: number
-  readonly folder = mkdtempSync(join(tmpdir(), 'holdfast-redis-'))
-  readonly #args: readonly string[]
-  readonly #program: string
-  #child: ChildProcess | undefined
+  readonly folder: string
+  readonly #process: ServerProcess
 
-  constructor(port: number, args: readonly string[] = [], program = 'redis-server') {
+  constructor(
+    port: number,
+    args: readonly string[] = [],
+    program: ProgramName = 'redis-server',
+    folder = serverFolder('redis'),
+  ) {
     this.port = port
-    this.#args = args
-    this.#program = program
+    this.folder = folder
+    const common = ['--port', String(port), '--bind', HOST, '--dir', folder]
+    const unsaved = ['--save', '', '--appendonly', 'no', '--repl-diskless-sync-delay', '0']
+    const all = program === 'redis-sentinel' ? args : [...common, ...unsaved, ...args]
+    this.#process = new ServerProcess({ program: programPath(program), args: all, folder })
+  }
+
+  /** A sentinel with these lines in its configuration. */
+  static async sentinel(...lines: string[]): Promise<RedisServer> {
+    const [port, folder] = [await freePort(), serverFolder('sentinel')]
+    const config = join(folder, 'sentinel.conf')
+    writeFileSync(config, [`port ${port}`, `bind ${HOST}`, `dir ${folder}`, ...lines, ''].join('\n'))
+    const sentinel = new RedisServer(port, [config], 'redis-sentinel', folder)
+    await sentinel.start()
+    return sentinel
   }
 
   static async start(...args: string[]): Promise<RedisServer> {
@@ -89,52 +99,30 @@ export class RedisServer {
 
   /** Starts it, also again. It has no data then, unless its arguments make it save. */
   async start(): Promise<void> {
-    const common = ['--port', String(this.port), '--bind', HOST, '--dir', this.folder]
-    const unsaved = ['--save', '', '--appendonly', 'no', '--repl-diskless-sync-delay', '0']
-    const args = this.#program === 'redis-sentinel' ? [...this.#args] : [...common, ...unsaved, ...this.#args]
-    const child = spawn(this.#program, args, { stdio: 'ignore' })
-    child.on('error', () => {})
-    child.once('exit', () => running.delete(child))
-    running.add(child)
-    this.#child = child
-    await waitUntil(`${this.#program} on ${this.port}`, async () => {
-      if (child.exitCode !== null) throw new Error(`${this.#program} on ${this.port} ended with ${child.exitCode}`)
-      return /PONG|NOAUTH|LOADING|NOPERM/.test(await cliOrNothing(this.port, 'ping'))
-    })
+    await this.#process.start(async () => /PONG|NOAUTH|LOADING|NOPERM/.test(await cliOrNothing(this.port, 'ping')))
   }
 
   /** Kills it: data that is not on disk is lost. */
   async kill(): Promise<void> {
-    await this.#end('SIGKILL')
+    await this.#process.kill()
   }
 
   /** Pauses it until `thaw`: connections stay open, and nothing is answered. */
   freeze(): Promise<void> {
-    return freeze(this.#child)
+    return this.#process.freeze()
   }
 
   thaw(): void {
-    this.#child?.kill('SIGCONT')
+    this.#process.thaw()
   }
 
   /** Lets this process end while it runs. */
   unref(): void {
-    this.#child?.unref()
+    this.#process.unref()
   }
 
   async stop(): Promise<void> {
-    this.thaw()
-    await this.#end('SIGKILL')
-    rmSync(this.folder, { recursive: true, force: true })
-  }
-
-  async #end(signal: 'SIGKILL' | 'SIGTERM'): Promise<void> {
-    const child = this.#child
-    this.#child = undefined
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return
-    const exited = once(child, 'exit')
-    child.kill(signal)
-    await exited
+    await this.#process.stop()
   }
 }
 
@@ -155,7 +143,7 @@ export class RedisCluster {
       nodes.push(await RedisServer.start(...args))
     }
     const hosts = nodes.map(({ port }) => `${HOST}:${port}`)
-    await run('redis-cli', [
+    await run(programPath('redis-cli'), [
       '--cluster',
       'create',
       ...hosts,
@@ -248,20 +236,11 @@ export class RedisReplication {
     )
     const sentinels: RedisServer[] = []
     for (let i = 0; i < 3; i++) {
-      const port = await freePort()
-      const folder = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
-      const config = join(folder, 'sentinel.conf')
-      const lines = [
-        `port ${port}`,
-        `bind ${HOST}`,
-        `dir ${folder}`,
+      const sentinel = await RedisServer.sentinel(
         `sentinel monitor holdfast ${HOST} ${primary.port} 2`,
         'sentinel down-after-milliseconds holdfast 1000',
         'sentinel failover-timeout holdfast 5000',
-      ]
-      writeFileSync(config, `${lines.join('\n')}\n`)
-      const sentinel = new RedisServer(port, [config], 'redis-sentinel')
-      await sentinel.start()
+      )
       sentinels.push(sentinel)
     }
     for (const { port } of sentinels) {

@@ -1,0 +1,20 @@
+// The wall clock of a test server, which libfaketime reads from a file.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { programPath } from './programs.js'
+
+/** Sets the clock of the server in `folder` ahead of the machine's, in seconds; below zero: behind it. */
+export function setServerClock(folder: string, seconds: number): void {
+  writeFileSync(join(folder, 'clock'), `${seconds < 0 ? '' : '+'}${seconds}s\n`)
+}
+
+/** Returns the variables with which the server in `folder` follows `setServerClock`. */
+export function serverClock(folder: string): Record<string, string> {
+  setServerClock(folder, 0)
+  return {
+    LD_PRELOAD: programPath('faketime'),
+    FAKETIME_TIMESTAMP_FILE: join(folder, 'clock'),
+    FAKETIME_NO_CACHE: '1',
+    FAKETIME_DONT_FAKE_MONOTONIC: '1',
+  }
+}
