@@ -1,10 +1,14 @@
 // Runs the built command in a temporary folder, and kills the processes that a test leaves behind.
 import { type ChildProcess, spawn } from 'node:child_process'
-import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
+import { programPath } from '../servers/programs.js'
+import { type Process, processesWith } from '../servers/ps.js'
+
+export { lives } from '../servers/ps.js'
 
 export const MAIN = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url))
 if (!existsSync(MAIN)) throw new Error('the command line is not built: run `npm run build` first')
@@ -49,14 +53,6 @@ export interface Place {
   readonly env: NodeJS.ProcessEnv
   /** The test's processes, recognized by the folder in their environment. */
   processes(): Process[]
-}
-
-export interface Process {
-  readonly pid: number
-  readonly ppid: number
-  readonly pgid: number
-  readonly state: string
-  readonly command: string
 }
 
 const places: string[] = []
@@ -168,38 +164,15 @@ export async function waitForWaiter(at: Place, key: string, holder: string): Pro
   throw new Error(`${holder} is not waiting`)
 }
 
-/** Starts `holdfast` on a real terminal, whose output is `stdout`. `args` is a line of shell. */
-export const onTerminal = (at: Place, args: string): Running =>
-  at.spawn('script', ['-qfec', `"${process.execPath}" "${MAIN}" ${args}`, '/dev/null'])
+/** Starts a line of shell on a real terminal, whose output is `stdout`. */
+export const shellOnTerminal = (at: Place, line: string, env?: NodeJS.ProcessEnv): Running =>
+  at.spawn(programPath('script'), ['-qfec', line, '/dev/null'], env)
 
-/** Every process that was started on behalf of a folder and is no zombie. Linux only, as these tests are. */
-function processesOf(folder: string): Process[] {
-  const found: Process[] = []
-  for (const name of readdirSync('/proc')) {
-    if (!/^\d+$/.test(name)) continue
-    try {
-      if (!readFileSync(`/proc/${name}/environ`, 'utf8').includes(`HOLDFAST_TEST_FOLDER=${folder}\0`)) continue
-      const stat = readFileSync(`/proc/${name}/stat`, 'latin1')
-      const [state = '', ppid, pgid] = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
-      if (state === 'Z' || state === 'X') continue
-      const command = readFileSync(`/proc/${name}/cmdline`, 'utf8').replaceAll('\0', ' ').trim()
-      found.push({ pid: Number(name), ppid: Number(ppid), pgid: Number(pgid), state, command })
-    } catch {
-      // It has ended meanwhile.
-    }
-  }
-  return found
-}
+/** Starts `holdfast` on a real terminal. `args` is a line of shell. */
+export const onTerminal = (at: Place, args: string, env?: NodeJS.ProcessEnv): Running =>
+  shellOnTerminal(at, `"${process.execPath}" "${MAIN}" ${args}`, env)
 
-/** Whether a process runs, stopped or not. A zombie does not. */
-export function lives(pid: number): boolean {
-  try {
-    const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
-    return !/^[ZX]/.test(stat.slice(stat.lastIndexOf(')') + 2))
-  } catch {
-    return false
-  }
-}
+const processesOf = (folder: string): Process[] => processesWith(`HOLDFAST_TEST_FOLDER=${folder}`)
 
 /**
  * A command that keeps appending its token to the file `beats`. `stubborn` ignores SIGTERM. `busy` never sleeps, so it

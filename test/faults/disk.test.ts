@@ -5,6 +5,7 @@ import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
+import { programPath } from '../servers/programs.js'
 import { atEnd, folder, start, waitUntil } from './harness.js'
 
 const TTL_MS = 1_500
@@ -23,8 +24,8 @@ const limit: Disk = {
   name: 'a limit on the size of files',
   says: /leases\.db failed: check the disk/,
   make: (home) => home,
-  fill: (_, pid) => void execFileSync('prlimit', ['--pid', String(pid), '--fsize=1:']),
-  free: (_, pid) => void execFileSync('prlimit', ['--pid', String(pid), '--fsize=unlimited:']),
+  fill: (_, pid) => void execFileSync(programPath('prlimit'), ['--pid', String(pid), '--fsize=1:']),
+  free: (_, pid) => void execFileSync(programPath('prlimit'), ['--pid', String(pid), '--fsize=unlimited:']),
 }
 
 const mounted: Disk = {

@@ -1,14 +1,16 @@
 // Injects faults into real processes and servers. A test starts programs that take commands on stdin, kills or freezes
 // them, and reads their output. They are stopped by pid after each test, even a failed one.
 import { type ChildProcess, spawn } from 'node:child_process'
-import { existsSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
+import { programPath } from '../servers/programs.js'
+import { threadStates } from '../servers/ps.js'
 
-/** Longer runs of the same tests: `node scripts/test.mjs --soak`. */
+/** Longer runs of the same tests: `npm test -- --soak`. */
 export const SOAK = process.env.HOLDFAST_SOAK === '1'
 
 const cleanups: (() => unknown)[] = []
@@ -151,7 +153,7 @@ export class Program {
 
   /** Waits until the process has stopped. */
   async frozen(): Promise<void> {
-    await waitUntil(`process ${this.pid} is frozen`, () => stateOf(this.pid) === 'T' || this.exit !== undefined)
+    await waitUntil(`process ${this.pid} is frozen`, () => threadStates(this.pid)[0] === 'T' || this.exit !== undefined)
   }
 
   /** SIGCONT. */
@@ -170,16 +172,6 @@ export class Program {
       if (line.startsWith('{')) this.said.push(JSON.parse(line))
       else this.stderr += `${line}\n`
     }
-  }
-}
-
-/** The letter by which the kernel calls a process's state: R, S, T (stopped), Z … */
-function stateOf(pid: number): string {
-  try {
-    const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
-    return stat.slice(stat.lastIndexOf(')') + 2)[0] ?? ''
-  } catch {
-    return ''
   }
 }
 
@@ -223,7 +215,7 @@ export class FakeClock {
     this.#file = join(home, 'clock')
     this.#write()
     this.env = {
-      LD_PRELOAD: fakeTimeLibrary(),
+      LD_PRELOAD: programPath('faketime'),
       FAKETIME_TIMESTAMP_FILE: this.#file,
       FAKETIME_NO_CACHE: '1',
       FAKETIME_DONT_FAKE_MONOTONIC: '1',
@@ -240,12 +232,4 @@ export class FakeClock {
     writeFileSync(`${this.#file}.new`, `${this.#offsetS < 0 ? '' : '+'}${this.#offsetS}\n`)
     renameSync(`${this.#file}.new`, this.#file)
   }
-}
-
-function fakeTimeLibrary(): string {
-  for (const name of readdirSync('/usr/lib')) {
-    const path = `/usr/lib/${name}/faketime/libfaketimeMT.so.1`
-    if (existsSync(path)) return path
-  }
-  throw new Error('libfaketime is missing: on Debian, as root: apt-get install faketime')
 }

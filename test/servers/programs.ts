@@ -65,6 +65,7 @@ export const CONDA_FOLDER: string = fileURLToPath(new URL('../../.cache/conda', 
 /** What a test can need of the machine, besides programs. */
 const CONDITIONS = {
   root: (): boolean => process.getuid?.() === 0,
+  linux: (): boolean => process.platform === 'linux',
   '/dev/full': (): boolean => existsSync('/dev/full'),
 }
 
@@ -101,14 +102,17 @@ export function programPath(name: ProgramName): string {
  */
 export function requires(...requirements: Requirement[]): void {
   for (const name of requirements) {
-    if (name !== 'root' && name !== '/dev/full') programPath(name)
-    else if (!CONDITIONS[name]()) throw missing(name)
+    if (isProgram(name) ? findProgram(name) === undefined : !CONDITIONS[name]()) throw missing(name)
   }
+}
+
+export function isProgram(name: Requirement): name is ProgramName {
+  return name in PROGRAMS
 }
 
 /** Returns the requirement that a message of `requires` or `programPath` names, or undefined for any other text. */
 export function missingIn(message: string): Requirement | undefined {
-  return /this machine lacks "([^"]+)"/.exec(message)?.[1] as Requirement | undefined
+  return /this machine lacks "([\w/+.-]+)"/.exec(message)?.[1] as Requirement | undefined
 }
 
 function missing(name: Requirement): Error {

@@ -1,7 +1,7 @@
 // `holdfast demo` prints the same on every run, and leaves no process behind.
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { lives, MAIN, place, waitUntil } from '../harness.js'
+import { lives, MAIN, onTerminal, place, waitUntil } from '../harness.js'
 
 const OUTPUT = `\
 a   takes the lease on "report" for 10 s: token 1
@@ -84,11 +84,7 @@ describe('demo', () => {
   it('has colours on a terminal, unless NO_COLOR or --no-color', async () => {
     const at = place()
     const shown = async (args: string, env: NodeJS.ProcessEnv = {}) => {
-      const { stdout } = await at.spawn(
-        'script',
-        ['-qfec', `"${process.execPath}" "${MAIN}" demo ${args}`, '/dev/null'],
-        { ...at.env, TERM: 'xterm', ...env },
-      ).ended
+      const { stdout } = await onTerminal(at, `demo ${args}`, { ...at.env, TERM: 'xterm', ...env }).ended
       return stdout.replaceAll('\r\n', '\n')
     }
     const coloured = await shown('')

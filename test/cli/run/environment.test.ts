@@ -1,21 +1,36 @@
 // The command under cron and in containers: no HOME, no writable folder, a full disk.
 import { chmodSync, existsSync, mkdirSync, readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { programPath, requires } from '../../servers/programs.js'
 import { MAIN, type Place, place } from '../harness.js'
 
 const NODE = process.execPath
 
 /** Runs holdfast as a user who has no entry in /etc/passwd, as containers often do. */
 const asUnknownUser = (at: Place, env: NodeJS.ProcessEnv, ...args: string[]) => {
+  requires('root')
   chmodSync(at.folder, 0o755)
-  return at.spawn('setpriv', ['--reuid=12345', '--regid=12345', '--clear-groups', NODE, MAIN, ...args], env).ended
+  const user = ['--reuid=12345', '--regid=12345', '--clear-groups']
+  return at.spawn(programPath('setpriv'), [...user, NODE, MAIN, ...args], env).ended
 }
 
-it('without a home directory, or the right to write there, it asks for a store', async () => {
+/** Runs holdfast as a user who may read the test's folder and its files, and may not write them. */
+async function asReader(at: Place, env: NodeJS.ProcessEnv, ...args: string[]) {
+  for (const name of readdirSync(at.folder)) chmodSync(at.file(name), 0o444)
+  if (process.getuid?.() === 0) return asUnknownUser(at, env, ...args)
+  chmodSync(at.folder, 0o555)
+  return at.spawn(NODE, [MAIN, ...args], env).ended.finally(() => chmodSync(at.folder, 0o755))
+}
+
+it('without a home directory it asks for a store', async () => {
   const at = place()
   const homeless = await asUnknownUser(at, { PATH: at.env.PATH }, 'run', 'k', '--', 'true')
   expect(homeless).toMatchObject({ code: 69, stderr: expect.stringMatching(/no home directory.*HOLDFAST_STORE\n$/) })
-  const locked = await asUnknownUser(at, { PATH: at.env.PATH, HOME: at.folder }, 'run', 'k', '--', 'true')
+})
+
+it('without the right to write in the home directory it asks for a store', async () => {
+  const at = place()
+  const locked = await asReader(at, { PATH: at.env.PATH, HOME: at.folder }, 'run', 'k', '--', 'true')
   expect(locked).toMatchObject({
     code: 69,
     stderr: expect.stringMatching(/^holdfast: cannot create .*\(EACCES\): name/),
@@ -25,8 +40,7 @@ it('without a home directory, or the right to write there, it asks for a store',
 it('a file that this user may only read can be listed, not written, and doctor says so', async () => {
   const at = place()
   await at.holdfast('run', 'k', '--', 'true')
-  for (const name of readdirSync(at.folder)) chmodSync(at.file(name), 0o644)
-  const holdfast = (...args: string[]) => asUnknownUser(at, at.env, ...args)
+  const holdfast = (...args: string[]) => asReader(at, at.env, ...args)
   expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk /)
   expect(await holdfast('run', 'k', '--', 'true')).toMatchObject({
     code: 69,
@@ -45,6 +59,7 @@ it('a working directory that has been deleted does not matter', async () => {
 })
 
 it('output that cannot be written is an error in one line', async () => {
+  requires('/dev/full')
   const run = await place().spawn('sh', ['-c', `"${NODE}" "${MAIN}" ls > /dev/full`]).ended
   expect(run).toMatchObject({
     code: 70,

@@ -3,16 +3,11 @@
 import { existsSync, writeFileSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
-import { lives, MAIN, type Place, place, type Running, waitForWaiter, waitUntil } from '../harness.js'
+import { lives, MAIN, type Place, place, type Running, shellOnTerminal, waitForWaiter, waitUntil } from '../harness.js'
 
 /** A shell with job control on a terminal of its own. */
 function terminal(at: Place): Running {
-  const shell = at.spawn('script', ['-qfec', 'bash --norc --noprofile -i', '/dev/null'], {
-    ...at.env,
-    PS1: 'prompt> ',
-    TERM: 'dumb',
-  })
-  return shell
+  return shellOnTerminal(at, 'bash --norc --noprofile -i', { ...at.env, PS1: 'prompt> ', TERM: 'dumb' })
 }
 
 const holdfast = `"${process.execPath}" "${MAIN}"`

@@ -1,10 +1,11 @@
 // Tests the watchdog and process groups directly, for timings that a test of `holdfast run` cannot arrange.
 import { execFileSync, spawn } from 'node:child_process'
-import { existsSync, readdirSync } from 'node:fs'
+import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { Guard } from '../../../dist/cli/run/guard.js'
 import { isGroupGone, signalGroup } from '../../../src/cli/run/group.js'
 import { earlier, type Instant, later, now, untilMs } from '../../../src/cli/run/instants.js'
+import { threadStates } from '../../servers/ps.js'
 import { lives, place, waitUntil } from '../harness.js'
 
 const guard = () => Guard.start({ key: 'k', graceMs: 200, files: [], onExited: () => {} })
@@ -59,7 +60,7 @@ describe('the watchdog', () => {
     const blockUntilDead = (pid: number) => {
       // A process can be reaped only when its last thread has ended.
       const limit = later(now(), 10_000)
-      while (lives(pid) || readdirSync(`/proc/${pid}/task`).length > 1) expect(untilMs(limit, now())).toBeGreaterThan(0)
+      while (lives(pid) || threadStates(pid).length > 1) expect(untilMs(limit, now())).toBeGreaterThan(0)
     }
     await new Promise((resolve) => setImmediate(resolve)) // leaves the current poll
     // One poll finds the output and the SIGCHLD of `echo`. Node handles the signal last, and reaps both children.

@@ -1,0 +1,54 @@
+// Reads the states of processes with `ps`, which Linux and macOS both have.
+import { spawnSync } from 'node:child_process'
+import { programPath } from './programs.js'
+
+export interface Process {
+  readonly pid: number
+  readonly ppid: number
+  readonly pgid: number
+  /** The kernel's letter: R (running), S (sleeping), T (stopped), Z (zombie) … */
+  readonly state: string
+  readonly command: string
+}
+
+const IS_LINUX = process.platform === 'linux'
+
+/** Returns the state of each thread of a process, and none if the process is gone. macOS has one state for all. */
+export function threadStates(pid: number): string[] {
+  return ps(...(IS_LINUX ? ['-L'] : []), '-o', 'stat=', '-p', String(pid)).map((line) => line.charAt(0))
+}
+
+/** Whether a process runs, stopped or not. A zombie does not. */
+export function lives(pid: number): boolean {
+  return !hasEnded(threadStates(pid)[0] ?? 'X')
+}
+
+/** Returns the processes, except zombies, whose environment has this `NAME=value`. */
+export function processesWith(variable: string): Process[] {
+  const pids = ps(IS_LINUX ? 'axeww' : '-axEww', '-o', 'pid=', '-o', 'command=')
+    .filter((line) => `${line} `.includes(` ${variable} `))
+    .map((line) => Number.parseInt(line, 10))
+  if (pids.length === 0) return []
+  // The first listing does not show where a command ends and its environment begins.
+  const columns = ['pid=', 'ppid=', 'pgid=', 'stat=', 'command='].flatMap((column) => ['-o', column])
+  return ps('-ww', ...columns, '-p', pids.join(','))
+    .map((line) => {
+      const [, pid, ppid, pgid, state = 'X', command = ''] = /^(\d+) +(\d+) +(\d+) +(\S)\S* +(.*)$/.exec(line) ?? []
+      return { pid: Number(pid), ppid: Number(ppid), pgid: Number(pgid), state, command }
+    })
+    .filter(({ state }) => !hasEnded(state))
+}
+
+const hasEnded = (state: string): boolean => state === 'Z' || state === 'X'
+
+/** Returns the lines that `ps` prints. Its exit code is 1 if no process matches, which is no error here. */
+function ps(...args: string[]): string[] {
+  // In other locales, `ps` replaces letters outside ASCII with question marks.
+  const env = { LC_ALL: IS_LINUX ? 'C.UTF-8' : 'en_US.UTF-8' }
+  const { stdout, error } = spawnSync(programPath('ps'), args, { encoding: 'utf8', env, maxBuffer: 2 ** 28 })
+  if (error !== undefined) throw error
+  return stdout
+    .split('\n')
+    .map((line) => line.trim())
+    .filter(Boolean)
+}
