@@ -1,25 +1,39 @@
+// The projects of the test runner. test/runner/projects.ts decides which project a file belongs to.
+import { availableParallelism } from 'node:os'
 import { fileURLToPath } from 'node:url'
-import { defineConfig } from 'vitest/config'
+import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config'
+import { LongestFirst } from './test/runner/longest-first.js'
+import { filesByProject, type Project } from './test/runner/projects.js'
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url))
 
+const resolve = {
+  // Tests in this process run the sources; the programs that they start run what was built.
+  alias: [
+    { find: /^holdfast$/, replacement: source('index.ts') },
+    { find: /^holdfast\/testing$/, replacement: source('testing/index.ts') },
+    { find: /^holdfast\/testing\/proxy$/, replacement: source('testing/proxy.ts') },
+    { find: /^holdfast\/(cache|idempotency|http)$/, replacement: source('$1/index.ts') },
+    { find: /^holdfast\/(memory|mysql|postgres|quorum|redis|sqlite)$/, replacement: source('stores/$1/index.ts') },
+  ],
+}
+
+// The usual temporary folder of macOS lies behind a link, and its path is too long for the sockets of servers.
+if (process.platform === 'darwin') process.env.TMPDIR = '/private/tmp'
+
+const files = filesByProject()
+
+function project(name: Project, settings: TestProjectInlineConfiguration['test'] = {}): TestProjectInlineConfiguration {
+  const common = { testTimeout: 60_000, hookTimeout: 60_000, runner: './test/runner/skipping.ts' }
+  return { resolve, test: { name, include: files[name], ...common, ...settings } }
+}
+
 export default defineConfig({
-  resolve: {
-    // Tests in this process run the sources; the programs that they start run what was built.
-    alias: [
-      { find: /^holdfast$/, replacement: source('index.ts') },
-      { find: /^holdfast\/testing$/, replacement: source('testing/index.ts') },
-      { find: /^holdfast\/testing\/proxy$/, replacement: source('testing/proxy.ts') },
-      { find: /^holdfast\/(cache|idempotency|http)$/, replacement: source('$1/index.ts') },
-      { find: /^holdfast\/(memory|mysql|postgres|quorum|redis|sqlite)$/, replacement: source('stores/$1/index.ts') },
-    ],
-  },
   test: {
-    include: ['test/**/*.test.ts', 'bench/test/**/*.test.ts'],
-    exclude: ['**/node_modules/**', '**/clients/**'],
-    testTimeout: 60_000,
-    hookTimeout: 60_000,
-    // Most tests wait for servers and ttls, not for a core.
-    maxWorkers: 3,
+    projects: [project('unit'), project('simulations'), project('spec'), project('processes'), project('stores')],
+    // Most tests wait for servers, processes and ttls, not for a core.
+    maxWorkers: Math.min(availableParallelism() + 3, 12),
+    sequence: { sequencer: LongestFirst },
+    coverage: { include: ['src/**/*.ts'], reporter: ['text', 'html'], reportOnFailure: true, skipFull: true },
   },
 })

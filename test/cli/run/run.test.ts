@@ -1,6 +1,7 @@
 // `holdfast run`: the environment of the command, exit codes, and messages for bad input.
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
+import { requires } from '../../servers/programs.js'
 import { MAIN, place, waitUntil } from '../harness.js'
 
 describe('run', () => {
@@ -32,6 +33,7 @@ describe('run', () => {
   })
 
   it('gives the command the files that are open beyond stderr, under their numbers', async () => {
+    requires('linux')
     const { spawn, script, read, env } = place()
     const command = `"${process.execPath}" "${MAIN}" run k -- sh -c 'cat <&3; cat <&5; cat <&9; echo out >&8'`
     const caller = script('caller', `echo a >a; echo b >b; echo c | ${command} 3<a 5<b 8>d 9<&0 </dev/null`)

@@ -1,0 +1,25 @@
+// Writes the last lines of `npm test`: slow files, tests that could not run, failures and the counts.
+import type { Summary } from '../../test/runner/summary.js'
+import { howToGet } from './install.js'
+
+/** With CI set, a test that could not run counts as failed. */
+export function lastLines({ passed, failed, unmet, seconds }: Summary, isCi: boolean): { text: string; ok: boolean } {
+  const lines: string[] = []
+  const slowest = Object.entries(seconds).sort(([, a], [, b]) => b - a)
+  if (slowest.length > 0) lines.push('', 'The slowest files, in seconds:')
+  for (const [file, time] of slowest.slice(0, 15)) lines.push(`${time.toFixed(1).padStart(7)}  ${file}`)
+
+  for (const name of new Set(unmet.map(({ missing }) => missing))) {
+    const files = unmet.filter(({ missing }) => missing === name).map(({ file }) => file)
+    const distinct = [...new Set(files)].sort()
+    lines.push('', `${files.length} ${isCi ? 'failed, since CI is set,' : 'skipped'} for lack of ${name}, in:`)
+    lines.push(...distinct.map((file) => `  ${file}`))
+    lines.push(`  to run them: ${howToGet(name)}`)
+  }
+  if (failed.length > 0) lines.push('', 'Failed:', ...[...new Set(failed)].map((file) => `  ${file}`))
+
+  const failures = failed.length + (isCi ? unmet.length : 0)
+  const skips = !isCi && unmet.length > 0 ? `, ${unmet.length} skipped` : ''
+  lines.push('', `${passed} passed, ${failures} failed${skips}`)
+  return { text: lines.join('\n'), ok: failures === 0 }
+}

@@ -1,0 +1,13 @@
+// A test file belongs to a project by what it imports.
+import { expect, it } from 'vitest'
+import { projectOf } from './projects.js'
+
+it.each([
+  ['test/core/fifo.test.ts', 'unit'],
+  ['test/cli/run/signals.test.ts', 'processes'],
+  ['test/stores/redis/leases/conformance.test.ts', 'stores'],
+  ['test/protocol/model/model.test.ts', 'simulations'],
+  ['spec/cache/model.test.ts', 'spec'],
+])('%s belongs to the project %s', (file, project) => {
+  expect(projectOf(file)).toBe(project)
+})

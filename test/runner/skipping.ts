@@ -1,0 +1,38 @@
+// Skips a test, suite or file that has failed because the machine lacks a requirement. With CI set, it stays a failure.
+import { type RunnerTask, type RunnerTestSuite, TestRunner } from 'vitest'
+import { missingIn, type Requirement } from '../servers/programs.js'
+
+declare module 'vitest' {
+  interface TaskMeta {
+    /** The requirement without which this test, suite or file could not run. */
+    missing?: Requirement
+  }
+}
+
+export default class SkippingRunner extends TestRunner {
+  /** A file that throws while it loads has failed before it runs. */
+  override async onBeforeRunSuite(suite: RunnerTestSuite): Promise<void> {
+    skipIfMissing(suite)
+    await super.onBeforeRunSuite(suite)
+  }
+
+  override onAfterRunTask(test: RunnerTask): void {
+    skipIfMissing(test)
+    super.onAfterRunTask(test)
+  }
+
+  override async onAfterRunSuite(suite: RunnerTestSuite): Promise<void> {
+    await super.onAfterRunSuite(suite)
+    skipIfMissing(suite)
+  }
+}
+
+/** The task's other errors are dropped too: they come from hooks that clean up a server which has never started. */
+function skipIfMissing(task: RunnerTask): void {
+  const missing = task.result?.errors?.map(({ message }) => missingIn(String(message))).find(Boolean)
+  if (missing === undefined) return
+  task.meta.missing = missing
+  if (process.env.CI) return
+  task.mode = 'skip'
+  task.result = { state: 'skip', note: `needs ${missing}` }
+}

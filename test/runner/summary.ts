@@ -1,0 +1,42 @@
+// A reporter that writes what `npm test` needs for its last lines into the file that HOLDFAST_TEST_SUMMARY names.
+import { writeFileSync } from 'node:fs'
+import { relative } from 'node:path'
+import type { Reporter, TestCase, TestModule, TestSuite } from 'vitest/node'
+import type { Requirement } from '../servers/programs.js'
+import { ROOT } from './projects.js'
+
+export interface Summary {
+  passed: number
+  /** The file of each failed test. */
+  readonly failed: string[]
+  /** One entry for each test that could not run. A file that could not load counts as one test. */
+  readonly unmet: { readonly file: string; readonly missing: Requirement }[]
+  readonly seconds: Record<string, number>
+}
+
+export default class SummaryReporter implements Reporter {
+  onTestRunEnd(modules: readonly TestModule[]): void {
+    const summary: Summary = { passed: 0, failed: [], unmet: [], seconds: {} }
+    for (const module of modules) {
+      const file = relative(ROOT, module.moduleId)
+      const tests = [...module.children.allTests()]
+      for (const task of tests.length > 0 ? tests : [module]) {
+        const missing = missingFor(task)
+        const state = task.type === 'test' ? task.result().state : task.state()
+        if (missing !== undefined) summary.unmet.push({ file, missing })
+        else if (state === 'passed') summary.passed++
+        else if (state === 'failed') summary.failed.push(file)
+      }
+      const hookFailed = [module, ...module.children.allSuites()].some(
+        (suite) => suite.errors().length > 0 && missingFor(suite) === undefined,
+      )
+      if (hookFailed && !summary.failed.includes(file)) summary.failed.push(file)
+      summary.seconds[file] = Math.max(summary.seconds[file] ?? 0, module.diagnostic().duration / 1_000)
+    }
+    writeFileSync(String(process.env.HOLDFAST_TEST_SUMMARY), JSON.stringify(summary))
+  }
+}
+
+function missingFor(task: TestCase | TestSuite | TestModule): Requirement | undefined {
+  return task.meta().missing ?? (task.type === 'module' ? undefined : missingFor(task.parent))
+}
