@@ -5,8 +5,9 @@ import { Agent, request } from 'node:https'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { EtcdFetch } from '../../src/stores/etcd/index.js'
+import { programPath } from './programs.js'
 
-const openssl = (...args: string[]) => execFileSync('openssl', args, { stdio: 'ignore' })
+const openssl = (...args: string[]) => execFileSync(programPath('openssl'), args, { stdio: 'ignore' })
 const KEY = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
 
 export class Authority {

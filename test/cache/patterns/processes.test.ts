@@ -1,6 +1,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { programPath } from '../../servers/programs.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { range } from '../helpers.js'
 import { Remote } from '../remote.js'
@@ -36,7 +37,7 @@ it('an UPDATE in psql reaches three processes, then five, then two, also when a 
     )
   const update = async (processes = running) => {
     await allRead(processes)
-    await promisify(execFile)('psql', [world.url, '-c', `UPDATE items SET n = ${++n}`])
+    await promisify(execFile)(programPath('psql'), [world.url, '-c', `UPDATE items SET n = ${++n}`])
     await allRead(processes)
   }
   await grow(world, running, 1, 'follow') // the first process is the one that reads the log

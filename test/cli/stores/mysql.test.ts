@@ -2,6 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
+import { programPath } from '../../servers/programs.js'
 import { type Place, place, waitUntil } from '../harness.js'
 
 let server: MysqlServer
@@ -79,10 +80,10 @@ describe('on one server', () => {
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--records', '--table', 'r'], []]) {
       const { code, stdout } = await here().holdfast('schema', 'mysql', ...args)
       expect(code).toBe(0)
-      execFileSync('mariadb', client, { input: stdout, stdio: ['pipe', 'ignore', 'pipe'] })
+      execFileSync(programPath('mariadb'), client, { input: stdout, stdio: ['pipe', 'ignore', 'pipe'] })
     }
     const sql = 'DESCRIBE holdfast_record; DESCRIBE holdfast_fence; DESCRIBE `other ``one```.r'
-    execFileSync('mariadb', client, { input: sql, stdio: ['pipe', 'ignore', 'pipe'] })
+    execFileSync(programPath('mariadb'), client, { input: sql, stdio: ['pipe', 'ignore', 'pipe'] })
     expect(await here().holdfast('schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
     const by = await here('?database=other%20%60one%60&table=t').holdfast('run', 'k', '--', 'true')
     expect(by).toMatchObject({ code: 0 })

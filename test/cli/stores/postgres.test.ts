@@ -2,6 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { hasStandbys, PostgresServer } from '../../servers/postgres.js'
+import { programPath } from '../../servers/programs.js'
 import { type Place, place, waitUntil } from '../harness.js'
 
 let server: PostgresServer
@@ -73,7 +74,7 @@ describe('on one server', () => {
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--fence', '--table', 'f'], []]) {
       const { code, stdout } = await here().holdfast('schema', 'postgres', ...args)
       expect(code).toBe(0)
-      execFileSync('psql', ['-q', '-v', 'ON_ERROR_STOP=1', server.url], {
+      execFileSync(programPath('psql'), ['-q', '-v', 'ON_ERROR_STOP=1', server.url], {
         input: stdout,
         stdio: ['pipe', 'ignore', 'pipe'],
       })

@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { freePort } from '../../servers/ports.js'
+import { programPath } from '../../servers/programs.js'
 import { cli, RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
 import { beating, lives, MAIN, type Place, place, tokensInTurn, waitUntil } from '../harness.js'
 
@@ -221,7 +222,7 @@ describe('TLS and sockets', () => {
     const at = place()
     const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
     execFileSync(
-      'openssl',
+      programPath('openssl'),
       [
         ...['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-days', '2'],
         ...[

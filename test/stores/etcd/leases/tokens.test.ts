@@ -8,6 +8,7 @@ import { createLeases } from '../../../../src/client/create-leases.js'
 import type { LeaseEvent } from '../../../../src/index.js'
 import { type EtcdFetch, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer, enableUsers, etcdctl, pass, waitUntil } from '../../../servers/etcd.js'
+import { programPath } from '../../../servers/programs.js'
 
 /** For so long a token of the tests is valid; a simple one counts from its last use. */
 const TOKEN_S = 2
@@ -26,9 +27,13 @@ describe.concurrent('etcd with users', () => {
   beforeAll(async () => {
     const [key, certificate] = [join(folder, 'jwt.key'), join(folder, 'jwt.pem')]
     const files = ['-keyout', key, '-out', certificate]
-    execFileSync('openssl', ['req', '-x509', '-newkey', 'rsa:2048', '-nodes', '-subj', '/CN=jwt', ...files], {
-      stdio: 'ignore',
-    })
+    execFileSync(
+      programPath('openssl'),
+      ['req', '-x509', '-newkey', 'rsa:2048', '-nodes', '-subj', '/CN=jwt', ...files],
+      {
+        stdio: 'ignore',
+      },
+    )
     const flags = {
       simple: ['--auth-token-ttl', String(TOKEN_S)],
       jwt: ['--auth-token', `jwt,pub-key=${certificate},priv-key=${key},sign-method=RS256,ttl=${TOKEN_S}s`],

@@ -8,6 +8,7 @@ import { createLeases } from '../../../../src/client/create-leases.js'
 import { fixed } from '../../../../src/client/retry.js'
 import { postgresFence, postgresSchema, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
+import { programPath } from '../../../servers/programs.js'
 import { clientKinds, pgPool } from '../clients.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
 
@@ -283,7 +284,7 @@ describe('fifty processes with an empty database', () => {
       const answers = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
       for (const worker of workers) worker.send('go')
       const bare = Array.from({ length: 45 }, async () => {
-        const psql = spawn('psql', ['-q', '-v', 'ON_ERROR_STOP=1', bench.server.url], {
+        const psql = spawn(programPath('psql'), ['-q', '-v', 'ON_ERROR_STOP=1', bench.server.url], {
           stdio: ['pipe', 'ignore', 'inherit'],
         })
         psql.stdin.end(postgresSchema())
