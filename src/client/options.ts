@@ -225,8 +225,8 @@ export function holderLabel(given: string | undefined): string {
 
 /** Returns the limit as the store expects it. */
 export function checkLimit(option: string, given: number | undefined, store: LeaseStore): number {
-  const range = { min: 1, max: LIMIT_MAX, endless: true }
-  const limit = Math.min(LIMIT_MAX, checkInteger(option, orDefault(given, 1), range))
+  const range = { min: 1, max: LIMIT_MAX, maxText: `${LIMIT_MAX}, or Infinity` }
+  const limit = given === Number.POSITIVE_INFINITY ? LIMIT_MAX : checkInteger(option, orDefault(given, 1), range)
   if (limit === 1 || store.capabilities.limit === true) return limit
   refuse(
     option,
