@@ -32,9 +32,9 @@ export class Context {
   readonly invalidator: Invalidator = new Invalidator(this)
   readonly writeLocks: WriteLocks = new WriteLocks(this)
   readonly transactions: Transactions = new Transactions(this)
-  /** The misses that are being resolved, by the name of their entry. */
+  /** The running flights (loads that concurrent misses share), by entry name. */
   readonly flights = new Map<string, Promise<Outcome>>()
-  /** How many reads have begun. It gives each read a number, which tells whether it began before some other step. */
+  /** Counts the reads that have begun. A read's number shows whether it began before a given load or command. */
   reads = 0
   /** The functions that stop followers and write-behind. */
   readonly tasks = new Map<unknown, () => Promise<void>>()
@@ -71,7 +71,7 @@ export class Context {
     for (const epoch of this.#epochs.values()) epoch.forget()
   }
 
-  /** A running transaction or change handler may go on after `close`: its invalidations must not be lost. */
+  /** Throws after `close`, except inside a running transaction or change handler, whose invalidations must be sent. */
   checkOpen(): void {
     if (this.#closing === undefined || this.transactions.isInside || this.transactions.isCollecting) return
     throw new ClosedError('this cache is closed')

@@ -16,7 +16,10 @@ export class LoadTimeoutError extends HoldfastError {
   }
 }
 
-/** The cache cannot keep a value exactly. `path` says where, such as `.price`, and is empty for the whole value. */
+/**
+ * The cache cannot keep a value exactly. `path` names the offending part, such as `.price`. It is empty for the whole
+ * value.
+ */
 export class NotCacheableError extends HoldfastError {
   readonly path: string
 

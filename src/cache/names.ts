@@ -1,5 +1,5 @@
 // Turns keys, tags and namespaces into names in the store. Different keys get different names, whatever characters they
-// contain. The braces keep names that one script needs together in one slot of a Redis Cluster.
+// contain. The braces are hash tags: they put all names that one script uses into the same slot of a Redis Cluster.
 import { InvalidArgumentError } from '../core/errors.js'
 import { isPlainObject } from '../core/options.js'
 
@@ -14,7 +14,7 @@ export const CACHE_EPOCH = '{meta}:epoch'
 
 export const epochName = (namespace: string): string => `${CACHE_EPOCH}:${escaped('name', namespace)}`
 
-/** The name of a tag, from what `tagText` returned. */
+/** The name of a tag in the store. `text` is the result of `tagText`. */
 export const tagName = (text: string): string => `{meta}:tag:${text}`
 
 /** Returns the function that names the entries of a namespace. */

@@ -1,4 +1,4 @@
-// The methods of a namespace. They check their arguments and choose the way for the namespace's consistency level.
+// The methods of a namespace. They check their arguments and dispatch by the namespace's consistency level.
 import { checkBoolean, checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
@@ -41,7 +41,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     return { ...this.#source.stats }
   }
 
-  // This is no async function, so that a hit in memory creates no promise.
+  // This method is not async, so that a hit in memory allocates no promise.
   get(key: Key, load?: Load<Key, Value>): Promise<Value> {
     try {
       this.#context.checkOpen()
@@ -70,13 +70,13 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     checkOptions(options, ['reload'])
     const { reload = false } = options
     checkBoolean('reload', reload)
-    if (reload) this.#source.loaderForMany() // throws if there is none
+    if (reload) this.#source.loaderForMany() // throws if the namespace has no loader
     const changes = this.#changesOf(keys, reload)
     this.#owned?.suspend(namesOf(changes))
     await transactions.submit(changes)
     if (!this.#isStrong || !transactions.isInside) return
     await invalidator.markCached(changes)
-    // It takes no lock: the holder of the lock may be waiting for a row that this transaction has changed.
+    // Sets markers without the lock: the lock's holder may be waiting for a row that this transaction has changed.
     await this.#hold(changes, { lock: false })
   }
 
@@ -144,7 +144,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
     if (!this.#context.transactions.isInside) return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
-    // A transaction sees rows that are not committed. They must reach neither the cache nor other callers.
+    // A transaction sees uncommitted rows, which must stay out of the cache and away from other callers.
     this.#source.stats.misses += targets.length
     return this.#reader.loadUncached(targets, loader)
   }

@@ -4,7 +4,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, NamespaceOptions } from './types.js'
 
-/** Ten years. Every entry expires, because the ttl is the last bound on a value whose invalidation was lost. */
+/** Every entry must expire, because only the ttl limits a stale value whose invalidation was lost. */
 export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
 const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']

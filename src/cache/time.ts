@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
-/** How long the store's status is trusted. The time counts from the request, because the process may have paused since. */
+/** How long a status from the store is trusted. Counts from the request, in case the process paused afterwards. */
 export const TRUST_MS = 800
 export const REFRESH_MS = TRUST_MS / 2
 /** How long `clear` waits, so that no process still trusts the old epoch. */
@@ -25,7 +25,7 @@ export class Time {
     return this.#lastMs
   }
 
-  /** Up to 1 ms ahead of `now`. It reads one clock instead of two, which is a large part of a hit in memory. */
+  /** Up to 1 ms ahead of `now`. Usually reads one clock instead of two, which speeds up hits in memory. */
   roughNow(): number {
     return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastMs : this.now()) + 1
   }

@@ -16,7 +16,7 @@ declare global {
 export interface CacheOptions {
   /** Where entries are kept. Default: the memory of this process, for tests and single processes. */
   readonly store?: CacheStore
-  /** Receives what happens in the background. Default: none. */
+  /** Receives events from background work. Default: none. */
   readonly onEvent?: (event: CacheEvent) => void
   /** How long the store may take to answer before it counts as down. Default 500. */
   readonly storeTimeoutMs?: number
@@ -65,8 +65,8 @@ export interface NamespaceOptions<Key, Value> {
   /** Gets up to 1,000 values at once, as pairs of key and value. Use it instead of `load`. */
   readonly loadMany?: Load<readonly Key[], Iterable<readonly [Key, Value]>>
   /**
-   * The oldest a value can get. Default 60,000; for null and undefined at most 10,000. A function decides by the value,
-   * also for null and undefined. 0: do not cache.
+   * The maximum age of a value. Default 60,000, and at most 10,000 for null and undefined. A function returns the ttl
+   * of each value, including null and undefined. 0: do not cache.
    */
   readonly ttlMs?: number | ((value: Value, key: Key) => number)
   /** How long after its ttl a value is still returned while a new one is loaded in the background. Default 0. */
@@ -81,8 +81,8 @@ export interface NamespaceOptions<Key, Value> {
   // biome-ignore lint/suspicious/noConfusingVoidType: a function without a return statement has to fit
   readonly save?: (key: Key, value: NonNullable<Value>) => PromiseLike<Value | void>
   /**
-   * A whole number in the row that grows with every write, also over delete and insert. Without it, `set` invalidates
-   * instead of caching the new value.
+   * A whole number in the row that grows with every write, even across a delete and a new insert. Without it, `set`
+   * invalidates instead of caching the new value.
    */
   readonly version?: (value: NonNullable<Value>) => number | bigint | string
   /** Makes `set` return before the row is written: the result of `postgresJournal`. Use it instead of `save`. */
@@ -107,11 +107,11 @@ export interface CacheCodec {
 export interface Namespace<Key, Value> {
   /** The cached value, or a newly loaded one. `load` is used instead of the loader in the options. */
   get(key: Key, load?: Load<Key, Value>): Promise<Value>
-  /** The same for many keys, in their order. */
+  /** Like `get` for many keys. Returns the values in the order of the keys. */
   getMany(keys: readonly Key[]): Promise<Value[]>
   /** Drops cached values. Call it after you have changed the rows. `reload` loads the dropped values again. */
   invalidate(keys: Key | readonly Key[], options?: { readonly reload?: boolean }): Promise<void>
-  /** Runs your write and invalidates these keys, also when it fails. With 'strong', it locks them meanwhile. */
+  /** Runs your write and invalidates these keys, also when it fails. With 'strong', the keys are locked meanwhile. */
   update<Result>(keys: Key | readonly Key[], write: (context: WriteContext) => PromiseLike<Result>): Promise<Result>
   /** Writes a value to the database through `save` or `writeBehind`, and then to the cache. */
   set(key: Key, value: NonNullable<Value>): Promise<void>
@@ -123,7 +123,7 @@ export interface Namespace<Key, Value> {
 
 /** The argument of the function that `update` runs. */
 export interface WriteContext {
-  /** With 'strong', aborts when `writeTimeoutMs` is over. With `owners`, when this process stops being the owner. */
+  /** Aborts when `writeTimeoutMs` is over (with 'strong'), or when this process loses the key (with `owners`). */
   readonly signal: AbortSignal
 }
 
@@ -139,10 +139,10 @@ export interface NamespaceStats {
   readonly misses: number
   /** Calls of `load` and `loadMany`. */
   readonly loads: number
-  /** The time that these calls took in all. */
+  /** The total time of these calls. */
   readonly loadMs: number
   readonly failedLoads: number
-  /** Loaded values that were not cached, because an invalidation may have overtaken them. */
+  /** Loaded values that were not cached, because they may have been invalidated during their load. */
   readonly discardedLoads: number
   /** Keys passed to `invalidate`, `update` and `set`. */
   readonly invalidations: number
@@ -165,7 +165,7 @@ export type CacheEvent =
   | { readonly type: 'invalidations-lost'; readonly count: number; readonly cause: unknown }
   /** A load failed in the background, or an expired value was returned instead of its error. */
   | { readonly type: 'load-failed'; readonly namespace: string; readonly key: CacheKey; readonly cause: unknown }
-  /** Write-behind will try this key again, and its later values wait. Without a key, the journal could not be read. */
+  /** Write-behind will retry this key; its later values wait. If `key` is undefined, the journal was unreadable. */
   | {
       readonly type: 'save-failed'
       readonly namespace: string

@@ -4,7 +4,7 @@
 export class AbortHub {
   readonly #listening = new Map<AbortSignal, Set<() => void>>()
 
-  /** Calls `fn` when the signal aborts. Returns a function that cancels this. */
+  /** Calls `fn` when the signal aborts. Returns a function that unregisters `fn`. */
   on(signal: AbortSignal, fn: () => void): () => void {
     let fns = this.#listening.get(signal)
     if (fns === undefined) {

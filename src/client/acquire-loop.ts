@@ -11,7 +11,7 @@ import { defaultRetry, QUEUE_POLL_MS, QUEUE_REQUEST, untilNextPollMs, watchedRet
 import { Sleeper } from './sleeper.js'
 import type { Failure, Refusal, Waiter } from './waiter.js'
 
-/** How often one attempt waits for a record that the store has only just created. */
+/** How many times one attempt waits for a record that the store has only just created. */
 const NEW_RECORD_WAITS_MAX = 4
 
 type Result = Acquired | Refused | Failure
@@ -29,7 +29,7 @@ export class AcquireLoop {
   #claim: Claim
   #isAwaitingAnswer = false
   #isStopped = false
-  /** The lease that our request releases in the same command. Cleared when the store has done so. */
+  /** In a handover: the lease that the acquire request also releases. Cleared once the store has released it. */
   #previous: LeaseHandle | undefined
   /** The error of the first request that failed but may have been applied. */
   #uncertainty: unknown
@@ -80,7 +80,7 @@ export class AcquireLoop {
     this.#previous.finishRelease({ is: 'unknown', cause })
   }
 
-  /** One attempt is usually one request. The request is repeated if its result does not say whether the key is free. */
+  /** Makes one attempt. Repeats the request if its result leaves open whether the key is free. */
   async #attempt(): Promise<Result> {
     for (let waits = 0; ; waits++) {
       let result = await this.#request()
@@ -141,7 +141,7 @@ export class AcquireLoop {
     }
   }
 
-  /** Accepts a grant, unless its deadline passed while it travelled or its token is invalid. */
+  /** Accepts a grant, unless its deadline passed before the answer arrived, or its token is invalid. */
   #checkGrant({ token, ttlMs: grantedTtlMs }: Granted, sentMs: number, receivedMs: number): Acquired | Failure {
     const { store, holder } = this.#context
     const ttlMs = Math.min(this.waiter.settings.ttlMs, grantedTtlMs)
@@ -153,7 +153,7 @@ export class AcquireLoop {
     return { is: 'failed', error: new StoreError(`the ${store.name} store granted ${what}`, { outcome: 'unknown' }) }
   }
 
-  /** Reports the outcome of its release to the lease that the request replaced. */
+  /** Completes the release of the lease that the request replaced. */
   #finishPrevious(answer: Granted | Refused): void {
     const previous = this.#previous
     if (previous === undefined) return
@@ -162,11 +162,11 @@ export class AcquireLoop {
     this.#previous = undefined
     if (answer.replaced !== false) previous.finishRelease({ is: 'released' })
     else if (this.#uncertainty === undefined) previous.finishRelease({ is: 'lost', reason: 'expired' })
-    // An earlier request may have released it in time, so `replaced: false` proves nothing.
+    // An earlier request may have released the lease in time, so `replaced: false` proves nothing.
     else previous.finishRelease({ is: 'unknown', cause: this.#uncertainty })
   }
 
-  /** "Not applied" describes only the last request. If an earlier one may have been, the outcome is unknown (G13). */
+  /** `none` covers only the last request. If an earlier request may have been applied, reports `unknown` (G13). */
   #attemptFailed(cause: unknown): Failure {
     let error = cause
     const { pendingAcquires, wasGrantedLate } = this.#claim
@@ -191,7 +191,7 @@ export class AcquireLoop {
     const unqueued = seesEveryWrite ? watchedRetry : defaultRetry
     const delayMs = waiter.retryDelayMs(refusal, nowMs, this.#joinsQueue ? () => untilNextPollMs(nowMs) : unqueued)
     if (delayMs === null) return null
-    // Whatever the policy says, ask when the holder's lease expires, and often enough to stay in the store's queue.
+    // Cap the policy's delay: ask when the holder's lease expires, and often enough to stay in the store's queue.
     return Math.min(delayMs, Math.max(1, refusal.remainingMs), this.#joinsQueue ? QUEUE_POLL_MS : delayMs)
   }
 
@@ -204,7 +204,7 @@ export class AcquireLoop {
   }
 
   #abandonClaim(): void {
-    if (this.#isStopped) return // stop() has withdrawn it
+    if (this.#isStopped) return // stop() has withdrawn the claim
     this.#withdraw(this.#claim)
     this.#changeClaim()
   }

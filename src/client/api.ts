@@ -22,7 +22,8 @@ export interface Leases {
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
   /**
    * Waits for the key. The callers of one client get it in the order of their calls. After `waitMs` it rejects with
-   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, it rejects with its reason.
+   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, it rejects with the signal's
+   * reason.
    */
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
   /**
@@ -54,7 +55,7 @@ export interface Leases {
   [Symbol.asyncDispose](): Promise<void>
 }
 
-/** `Leases`, and the methods that a test double of `Leases` does not need to have. */
+/** `Leases`, plus further methods. They are separate so that a test double of `Leases` can omit them. */
 export interface LockClient extends Leases {
   /** Makes one attempt to take all keys. If one of them is held, it releases the others and returns null. */
   tryAcquire(keys: readonly string[], options?: TryOptions): Promise<LeaseSet | null>

@@ -1,5 +1,5 @@
-// A claim identifies one acquisition at the store. The client counts the claim's unanswered requests, because each of
-// them can still be applied later and leave an orphaned lease: a key that is taken although no process uses it (G6).
+// A claim identifies one acquisition at the store. The client counts the claim's unanswered requests, because the store
+// can still apply them later. That would leave an orphaned lease: a key that is taken although no process uses it (G6).
 
 export class Claim {
   readonly id: string

@@ -1,5 +1,6 @@
-// `coalesce` lets callers share the result of one run. All of them wait for the key, and the first to get it runs its
-// work for the whole group. A later caller starts a new group, because the current run may have read older data.
+// `coalesce` lets callers share the result of one run. All callers of a group wait for the key, and the first to get it
+// runs its work for the whole group. A caller that arrives during the run starts a new group, because the run may have
+// read older data.
 
 import type { AbortHub } from './abort-hub.js'
 import type { LeaseHandle } from './lease-handle.js'
@@ -16,7 +17,7 @@ interface Member {
   stopWaiting?: () => void
 }
 
-/** Waits for the key and calls one of the two functions. Returns a function that cancels the wait. */
+/** Waits for the key, then calls `onGrant` or `onError`. Returns a function that cancels the wait. */
 export type Wait = (
   signal: AbortSignal,
   onGrant: (lease: LeaseHandle) => void,

@@ -38,7 +38,7 @@ export type { Leases, LockClient, TryHeld, Work } from './api.js'
 
 type Keys = string | readonly string[]
 
-/** The most keys that one call may list. Each costs a round trip. */
+/** The maximum number of keys in one call. Each key costs a round trip. */
 const KEYS_MAX = 1_000
 
 /** The parts of a client that elections, schedules and partitions build on. */
@@ -232,7 +232,7 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
   return outcome.value as T
 }
 
-/** `never` admits work for a `Lease` and work for a `LeaseSet`. The overloads ensure that each gets the right one. */
+/** With `Held = never`, callbacks for both `Lease` and `LeaseSet` fit. The overloads select the right type. */
 type WorkArguments<T, Held = never> = [Work<T, Held>] | [AcquireOptions, Work<T, Held>]
 
 function split<T>(rest: WorkArguments<T>): [AcquireOptions | undefined, Work<T, never>] {

@@ -1,7 +1,7 @@
 // The leases that `close()` has to wait for: those that are held, and those whose release is unanswered.
 //
-// This is an array in which each lease knows its index. A Set that changes with every lease makes V8 replace its table
-// again and again, and the old tables keep released leases alive until a full garbage collection.
+// This is an array in which each lease knows its index. A Set would be slower: V8 replaces its table after many
+// changes, and the old tables keep released leases alive until a full garbage collection.
 
 import type { LeaseLostError, LostReason } from '../core/errors.js'
 
@@ -21,7 +21,7 @@ export class HeldLeases {
     lease.heldIndex = this.#leases.push(lease) - 1
   }
 
-  /** Returns false if the lease was deleted before. */
+  /** Returns false if the lease was already deleted. */
   delete(lease: HeldLease): boolean {
     if (lease.heldIndex < 0) return false
     const last = this.#leases.pop()
@@ -38,7 +38,7 @@ export class HeldLeases {
     return [...this.#leases]
   }
 
-  /** Resolves when no lease is left. It serves one caller, `close()`. */
+  /** Resolves when no lease is left. Supports only one caller, which is `close()`. */
   drained(): Promise<void> {
     return new Promise((resolve) => {
       if (this.#leases.length === 0) resolve()

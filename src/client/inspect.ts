@@ -1,5 +1,5 @@
-// `inspect`, `list` and `revoke`: the store's records as an application sees them. They leave out the client's prefix,
-// and also the claims, because a claim is all it takes to end a lease.
+// `inspect`, `list` and `revoke` turn the store's records into results for the application. The results omit the
+// client's prefix. They also omit claims, because knowing a claim is enough to end its lease.
 
 import { checkBoolean } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
@@ -27,7 +27,7 @@ export interface Holder {
   readonly token: number
   /** The `meta` that the lease was acquired with, for instance an address. */
   readonly meta: Json | null
-  /** How long it has held the key. */
+  /** How long the process has held the key. */
   readonly heldMs: number
   /** How long until the lease expires, unless it is renewed. */
   readonly remainingMs: number
@@ -57,7 +57,7 @@ export async function* list(context: Context, options: ListLeasesOptions, timeou
   checkOptions(options, ['prefix'])
   const { prefix = '' } = options
   if (prefix !== '') checkKey('prefix', prefix)
-  // Between two holders a key is free, but its queue is still of interest.
+  // Free keys are listed too, because a key can have waiters in the gap between two holders.
   const records = context.store.list({ prefix: context.prefix + prefix, free: context.store.capabilities.fair })
   for await (const record of withTimeout(context, records, Math.max(timeoutMs, LIST_TIMEOUT_MS_MIN))) {
     const key = record.key.slice(context.prefix.length)
@@ -65,7 +65,7 @@ export async function* list(context: Context, options: ListLeasesOptions, timeou
   }
 }
 
-/** Limits the wait for each item. */
+/** Applies the timeout to each item separately. */
 function withTimeout<T>({ caller }: Context, items: AsyncIterable<T>, timeoutMs: number): AsyncIterable<T> {
   const iterator = items[Symbol.asyncIterator]()
   return {

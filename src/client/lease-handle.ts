@@ -16,7 +16,7 @@ import { lostLease } from './troubles.js'
 
 const NEVER = Number.POSITIVE_INFINITY
 
-/** What a lease needs from the local queue of its key. */
+/** The methods that a lease calls on the local queue of its key. */
 export interface LeaseQueue {
   /** Passes the key to the next local waiter, which completes the release. Returns false if that is not possible. */
   handOver(lease: LeaseHandle, nowMs: number): boolean
@@ -31,7 +31,7 @@ export class LeaseHandle implements Lease {
   readonly settings: LeaseSettings
   /** When the grant arrived. */
   readonly receivedMs: number
-  /** The store keeps others out at least until this time. The holder's deadline is `marginMs` earlier. */
+  /** The store excludes other claims at least until this time. The holder's deadline is `marginMs` earlier. */
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
@@ -42,7 +42,7 @@ export class LeaseHandle implements Lease {
   readonly #alarm: Alarm = { atMs: 0, fire: () => this.#onAlarm(), keepAlive: true, place: -1 }
   #state: 'held' | 'lost' | 'released' = 'held'
   #lost: LeaseLostError | undefined
-  /** Set once the lease was revoked. It then stays held until its deadline, so that the work can finish. */
+  /** Set once the lease is revoked. The lease stays held until its deadline, so that the work can finish. */
   #revoked: LeaseLostError | undefined
   #renewalDueMs = NEVER
   #renewalLateMs = 0
@@ -191,7 +191,7 @@ export class LeaseHandle implements Lease {
     else events.report(event, lostLease(error, this.#renewalError))
   }
 
-  /** Returns undefined if the lease has ended, because it must not be extended then. */
+  /** Returns undefined if the lease has ended, because an ended lease must not be extended. */
   renewalRequest(): RenewRequest | undefined {
     const { ttlMs, shares } = this.settings
     return this.held ? { key: this.grant.key, claim: this.claim.id, ttlMs, shares } : undefined
@@ -222,7 +222,7 @@ export class LeaseHandle implements Lease {
     }
   }
 
-  /** Releases a lease under which no work has run, so `minHoldMs` does not apply. */
+  /** Releases a lease under which no work has run. `minHoldMs` does not apply to it. */
   releaseUnused(): Promise<Released> {
     return this.#release(this.receivedMs)
   }
@@ -283,15 +283,16 @@ export class LeaseHandle implements Lease {
   }
 
   /**
-   * A request in flight can extend a lost lease at the store. The withdrawal waits for the known expiry, so that work
-   * that is still stopping keeps its margin. After a failed drain the work is known to run, so only the ttl frees it.
+   * A request in flight can extend a lost lease at the store, so its claim is withdrawn. The withdrawal waits for the
+   * known expiry, so that work that is still stopping keeps its margin. After a drain timeout the work is known to be
+   * running: the claim is then left to expire.
    */
   #withdrawAtExpiry(): void {
     if (this.#isWithdrawn || this.#lost?.reason === 'closing') return
     this.#plannedWithdrawal ??= this.#context.alarms.set(this.expiresMs, () => this.withdraw(), false)
   }
 
-  /** The work under a lost lease has ended. If the store may still have the claim, the key can be freed early. */
+  /** Called when the work under a lost lease has ended. If the store may still have the claim, withdraws it. */
   async #releaseLost(reason: LostReason, nowMs: number): Promise<Released> {
     const mayBeStored = ['maxHold', 'deadline', 'revoked'].includes(reason) && nowMs < this.expiresMs
     if (mayBeStored || this.#plannedWithdrawal !== undefined) this.withdraw()

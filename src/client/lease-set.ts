@@ -11,7 +11,7 @@ import type { LocalQueues } from './local-queue.js'
 import type { LeaseSettings } from './options.js'
 import { isTaken, type Taken } from './waiter.js'
 
-/** Acquires all keys within one `waitMs`, or releases those that it got. */
+/** Acquires all keys within one `waitMs`. If that fails, releases the keys that it has acquired. */
 export async function acquireAll(
   { timeline }: Context,
   queues: LocalQueues,

@@ -75,7 +75,7 @@ export interface LeaseSet {
   readonly keys: readonly string[]
   /** One grant for each key, in the same order. Fences accept the whole list. */
   readonly grants: readonly Grant[]
-  /** Aborts as soon as the signal of one of the leases does. */
+  /** Aborts as soon as the signal of any of the leases aborts. */
   readonly signal: AbortSignal
   /** True while all leases are valid by the local clock. No I/O. */
   readonly held: boolean

@@ -1,8 +1,9 @@
 // A local handover gives a key to the next waiter of this client at once, and informs the store while that waiter is
 // already working. It saves a round trip between two holders: about 40 % more acquisitions of a contended Redis key.
 //
-// It is safe for two reasons. The store never issues the token after a granted one, so the new lease can use it (G2).
-// And until the store confirms the handover, the new lease keeps the old one's expiry, which keeps others out (G5).
+// A local handover is safe for two reasons. The store never issues the token after a granted token, so the new lease
+// can use it (G2). Until the store confirms the handover, the new lease keeps the old lease's expiry, before which the
+// store excludes other processes (G5).
 
 import { sleep } from '../core/sleep.js'
 import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
@@ -13,9 +14,9 @@ import { LeaseHandle, type LeaseQueue } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'
 import type { RenewalResult } from './renewals.js'
 
-/** After a longer hold, the saved round trip does not matter. */
+/** After a longer hold the saved round trip is negligible, so the handover goes through the store. */
 const HELD_MS_MAX = 250
-/** How soon the handover of a detached lease is sent again. */
+/** The pause before the handover of a detached lease is retried. */
 const RETRY_MS = 100
 
 /** Decides, for one local queue, when a key may change hands without waiting for the store. */
@@ -29,7 +30,7 @@ export class LocalHandover {
     this.#queue = queue
   }
 
-  /** The store has granted the key. Only the callers that wait at this moment may go ahead of the store's queue. */
+  /** Called when the store grants the key. Only callers that are already waiting may bypass the store's queue. */
   onGrant(waiters: number): void {
     const { store, maxHandovers } = this.#context
     if (store.capabilities.successors === true) this.#left = Math.min(waiters, maxHandovers)
@@ -44,11 +45,11 @@ export class LocalHandover {
 }
 
 function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): boolean {
-  // With several holders, the next token may belong to another one.
+  // With several holders, the next token may already belong to another holder.
   if (previous.settings.limit > 1 || next.limit > 1) return false
   // These options rely on the store having the lease from its start.
   if (!next.renew || next.minHoldMs > 0 || next.meta !== undefined) return false
-  // The new lease must not outlast its own ttl or the old deadline, and it needs time to retry its first renewal.
+  // The new lease inherits the old expiry. That must fit its ttl and margin, and leave time to retry a renewal.
   if (next.ttlMs < previous.settings.ttlMs || next.marginMs < previous.settings.marginMs) return false
   if (previous.expiresMs - next.marginMs - nowMs < next.ttlMs / 2) return false
   // An unanswered renewal could extend the old claim after both leases have ended (G6).
@@ -56,13 +57,13 @@ function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): b
   return nowMs - previous.receivedMs <= HELD_MS_MAX && Number.isSafeInteger(previous.token + 1)
 }
 
-/** A lease whose renewals tell the store about the handover. Once one is confirmed, it acts like any other lease. */
+/** A lease whose renewals report the handover to the store. After the first confirmation it is an ordinary lease. */
 class HandedOverLease extends LeaseHandle {
   readonly #context: Context
   readonly #queue: LeaseQueue
   /** Cleared when the store has confirmed the handover. */
   #unconfirmed: HandoverRequest | undefined
-  /** The previous lease, whose `release()` resolves with the outcome of our first renewal. */
+  /** The previous lease. Its `release()` resolves with the outcome of this lease's first renewal. */
   #previous: LeaseHandle | undefined
   #outcome: Released = { is: 'unknown', cause: undefined }
 
@@ -112,7 +113,7 @@ class HandedOverLease extends LeaseHandle {
     this.finishRelease(this.#outcome)
   }
 
-  /** `adopt` will name the new claim, so the store must know it before this client has closed. */
+  /** `adopt` will use the new claim, so the store must confirm the handover before this client closes. */
   protected override async finishDetach(): Promise<void> {
     const { alarms, renewals, timeline } = this.#context
     while (this.#unconfirmed !== undefined && !this.#context.closed) {

@@ -10,9 +10,9 @@ import type { LeaseSettings } from './options.js'
 import { WaitList, type WaitListOwner } from './wait-list.js'
 import { type Callbacks, type Refusal, type Taken, Waiter } from './waiter.js'
 
-/** How long the key is left to other processes after `maxHandovers`, on a store without a queue. */
+/** On a store without a queue: the pause after `maxHandovers`, in which other processes can take the key. */
 const YIELD_MS = 50
-/** How many queues may be created between two sweeps, at least. */
+/** The minimum number of new queues between two sweeps for idle queues. */
 const SWEEP_EVERY = 256
 
 /** The local queues of all keys of one client. */
@@ -60,13 +60,13 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   readonly #context: Context
   readonly #key: string
   readonly #localHandover: LocalHandover
-  /** This client's leases on the key, each until its release is answered. Only a `limit` allows more than one. */
+  /** This client's leases on the key. A lease stays until its release is answered. Several need a `limit` above 1. */
   #leases: readonly LeaseHandle[] = []
   /** The loop of the caller that is asking the store. */
   #loop: AcquireLoop | undefined
   /** The other callers. Created on demand, because most keys never have any. */
   #waiting: WaitList | undefined
-  /** The store's latest refusal, which may have gone to a caller that has left since. */
+  /** The store's latest refusal. The caller that received it may have stopped waiting. */
   #lastRefusal: Refusal | undefined
   #handoversInARow = 0
 
@@ -81,7 +81,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   add(waiter: Waiter): void {
-    const refusal = this.knownRefusal(waiter) // This comes first, because it also ends leases that are overdue.
+    const refusal = this.knownRefusal(waiter) // This must come first: it also ends overdue leases.
     if (!this.#waiting?.size && this.#mayAsk(waiter, this.#leases)) void this.#acquire(waiter)
     else if (refusal !== undefined && waiter.settings.waitMs === 0) waiter.refuse(refusal)
     else {
@@ -91,7 +91,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
     }
   }
 
-  /** Ends a caller's wait. Without a refusal, the caller is not called back. */
+  /** Ends a caller's wait. Without `refusal`, neither of the caller's callbacks is called. */
   cancel(waiter: Waiter, refusal?: Refusal): void {
     const loop = this.#loop
     if (loop?.waiter === waiter) {
@@ -109,7 +109,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
     if (this.#loop !== undefined) this.cancel(this.#loop.waiter, refusal)
   }
 
-  /** Runs the acquire loop for one caller. Its request also releases `previous`. */
+  /** Runs the acquire loop for one caller. The acquire request also releases `previous`. */
   async #acquire(waiter: Waiter, previous?: LeaseHandle): Promise<void> {
     const pauseMs = previous === undefined && waiter.place !== undefined && this.#mustYield() ? YIELD_MS : 0
     this.#handoversInARow = previous === undefined ? 0 : this.#handoversInARow + 1
@@ -144,7 +144,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   handOver(lease: LeaseHandle, nowMs: number): boolean {
-    // An unanswered acquire could grant the old claim again. Only a withdrawal prevents that, and a handover is none.
+    // An unanswered acquire could grant the old claim again. Preventing that takes a withdrawal, not a handover.
     if (lease.claim.pendingAcquires > 0) return false
     const next = this.#waiting?.first()
     if (next === undefined || this.#mustYield()) return false
@@ -185,7 +185,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
     return !this.#context.store.capabilities.fair && this.#handoversInARow >= this.#context.maxHandovers
   }
 
-  /** No caller overtakes another, so whatever holds back the first waiter holds back all of them. */
+  /** Why the first waiter is blocked. Callers are served in order, so the same refusal applies to all waiters. */
   knownRefusal(newcomer?: Waiter): Refusal | undefined {
     const first = this.#waiting?.first() ?? newcomer
     if (first !== undefined && !hasRoom(this.#leases, first)) {

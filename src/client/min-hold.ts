@@ -22,7 +22,7 @@ interface ReleasedLease extends HeldLease, RenewableLease {
   reportRelease(released: Released): void
 }
 
-/** Retries the last renewal until the lease expires. `release()` waits for one call timeout, `close()` to the end. */
+/** Retries the last renewal until the lease expires. `release()` waits one call timeout; `close()` waits for all. */
 export async function keepTaken(context: Context, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
   const { key, token, grant, settings } = lease
@@ -44,7 +44,7 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
     return store.renew([{ key: grant.key, claim: grant.claim, ttlMs, last: true }], call)
   }
 
-  // A regular renewal that is in flight could arrive after the last one and extend the lease.
+  // A regular renewal that is in flight could arrive after the last renewal and extend the lease.
   await renewals.pending(lease)
   for (let attempt = 1; !context.closed; attempt++) {
     try {

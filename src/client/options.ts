@@ -76,7 +76,7 @@ export interface ClientOptions extends LeaseOptions {
   waitMs?: number | undefined
   /** As for `acquire`. */
   retry?: RetryPolicy | undefined
-  /** Receives events. What it throws is caught. */
+  /** Receives events. Errors that it throws are caught. */
   onEvent?: EventListener | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
@@ -107,7 +107,7 @@ export const LEASE_OPTIONS = [
   'meta',
 ] as const
 
-/** `limit` is no option of the client: as a default, it would silently make every lock a semaphore. */
+/** `limit` is not a client option: as a default, it would silently turn every lock into a semaphore. */
 export const CALL_OPTIONS = [...LEASE_OPTIONS, 'limit'] as const
 
 export const CLIENT_OPTIONS = [
@@ -148,7 +148,7 @@ const MARGIN_MS_MIN = 20
 const CALL_TIMEOUT_MS_MAX = 2_000
 const META_BYTES_MAX = 4_096
 
-/** Ten years: longer than any lease, and far from where whole ms lose precision. */
+/** Ten years: longer than any real lease, and small enough that sums of ms stay exact. */
 const TTL_MS_MAX = 10 * 366 * 86_400_000
 
 type DurationName = Extract<keyof AcquireOptions, `${string}Ms`>
@@ -207,10 +207,10 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   }
 }
 
-/** Unlike `??`, this passes null on, so that it is refused like any other value of the wrong type. */
+/** Unlike `??`, this keeps null, so that the checks refuse null like any other value of the wrong type. */
 const orDefault = <T>(value: T | undefined, byDefault: T): T => (value === undefined ? byDefault : value)
 
-/** The name of this process: the given one, or else `host:pid` as far as the platform knows them. */
+/** Returns `given`, or else `host:pid`. On platforms other than Node, the host or the pid may be unknown. */
 export function holderLabel(given: string | undefined): string {
   if (given !== undefined) {
     checkHolder(given)

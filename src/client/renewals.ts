@@ -13,12 +13,12 @@ import type { LeaseSettings } from './options.js'
 
 const BATCH_SIZE = 500
 const RETRY_MS_MIN = 20
-/** The largest share of its interval by which a renewal is moved forward at random. */
+/** Jitter makes a renewal earlier by at most this share of its interval. */
 const JITTER = 0.1
 /** A stalled process makes all its leases due at once. A larger jitter spreads them out again. */
 const JITTER_AFTER_STALL = 0.5
 
-/** `stopping` means that the lease was revoked, but the store keeps others out until it expires. */
+/** `stopping` means that the lease was revoked, but the store excludes other claims until it expires. */
 export type RenewalResult = RenewOutcome | { readonly is: 'stopping' }
 
 export interface RenewableLease {
@@ -54,7 +54,7 @@ export class Renewals {
     this.#context = context
   }
 
-  /** Renews the lease at the end of this turn, unless it has a pending renewal. */
+  /** Renews the lease at the end of this turn of the event loop, unless a renewal is already pending. */
   add(lease: RenewableLease): void {
     if (this.#pending.has(lease)) return
     this.#pending.set(lease, [])
@@ -90,7 +90,7 @@ export class Renewals {
     const onSettled = () => {
       for (const { claim } of leases) claim.pendingRenewals--
     }
-    // An answer that arrives after the timeout is still true.
+    // An answer that arrives after the timeout is still valid, so it is applied.
     const onLate = (outcomes: RenewOutcome[]) => {
       for (const [i, lease] of leases.entries())
         this.#interpret(lease, outcomes[i], (result) => result.is !== 'unknown' && lease.onRenewal(result, sentMs))
@@ -115,7 +115,7 @@ export class Renewals {
     }
   }
 
-  /** A store also answers `revoked` when the key was freed by force. Only its record tells the two cases apart. */
+  /** A store answers `revoked` for both plain and forced revocations. Only the record shows if the lease remains. */
   async #isStillStored(lease: RenewableLease): Promise<boolean> {
     const { caller, store, releases } = this.#context
     const send = (call: CallOptions) => store.inspect(lease.grant.key, call)
@@ -135,7 +135,7 @@ export class Renewals {
 /** Renewals and their retries are aligned to ticks of this length, so that they can share calls. */
 const tickMsOf = ({ renewEveryMs }: LeaseSettings) => Math.min(250, renewEveryMs / 20)
 
-/** When the next renewal is due. The previous one was sent at `sentMs`, which was `lateMs` behind its schedule. */
+/** When the next renewal is due. The previous renewal was sent at `sentMs`, `lateMs` behind its schedule. */
 export function renewalDueMs(settings: LeaseSettings, sentMs: number, lateMs: number, random: number): number {
   const tickMs = tickMsOf(settings)
   const jitter = lateMs > JITTER * settings.renewEveryMs ? JITTER_AFTER_STALL : JITTER

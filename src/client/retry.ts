@@ -91,8 +91,8 @@ export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 export const QUEUE_POLL_MS = 1_000
 
 /**
- * The store reserves a free key for the first waiter for `pollMs`. That is longer than the real interval, so that a
- * waiter whose wake-up was lost keeps its turn while its next request travels.
+ * The store reserves a free key for the first waiter for `pollMs`. This value exceeds `QUEUE_POLL_MS`, so that a waiter
+ * whose wake-up was lost keeps its reservation until its next request arrives.
  */
 export const QUEUE_REQUEST: QueueRequest = { pollMs: 1_500 }
 

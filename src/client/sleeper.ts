@@ -1,9 +1,9 @@
-// The sleep between two attempts to acquire a key, which the store cuts short when the key may have become free.
-// A lost wake-up only costs time, because the sleep also ends by itself (G8).
+// The sleep between two attempts to acquire a key. A wake-up from the store ends it early, when the key may be free. A
+// lost wake-up only costs time, because the sleep also has a timer (G8).
 
 import type { Context } from './context.js'
 
-/** How soon a failed watch is opened again. */
+/** The pause before a failed watch is reopened. */
 const REWATCH_MS = 1_000
 /** A shared abort reason. Without it, the platform builds an exception with a stack trace for every watch. */
 const WAIT_ENDED = new Error('the wait is over')

@@ -1,18 +1,18 @@
 // The callers that wait in a key's local queue, first in, first out. They send nothing to the store. Their timeouts and
-// retry policies still apply: each of their attempts is answered with what this client already knows about the key.
+// retry policies still apply: each attempt is answered from this client's leases and the store's last refusal.
 
 import { Fifo } from '../core/fifo.js'
 import type { Context } from './context.js'
 import { noRetry } from './retry.js'
 import type { Refusal, Waiter } from './waiter.js'
 
-/** What the list needs from its local queue. */
+/** The methods that the list calls on its local queue. */
 export interface WaitListOwner {
-  /** Lets the first waiter ask the store, if nothing holds it back. */
+  /** Lets the first waiter ask the store, unless a local lease or a running request blocks it. */
   startNext(): void
   /** Why the key is unavailable. Undefined while that depends on an answer that the store has yet to give. */
   knownRefusal(): Refusal | undefined
-  /** The best available reason, for a waiter that needs its answer at once. */
+  /** The best known reason why the key is unavailable, for a waiter that cannot wait for the store's answer. */
   bestRefusal(): Refusal
 }
 
@@ -20,7 +20,7 @@ export class WaitList {
   readonly #context: Context
   readonly #queue: WaitListOwner
   readonly #waiters = new Fifo<Waiter>()
-  /** Waiters that may give up after their first attempt, which has no answer yet. */
+  /** Waiters whose first attempt has no answer yet, and that may give up after that answer. */
   readonly #unanswered = new Set<Waiter>()
   #coalesced = 0
 
@@ -86,7 +86,7 @@ export class WaitList {
   }
 
   #attempt(waiter: Waiter, refusal: Refusal): void {
-    // Finding the refusal can reveal that a lease has expired, and then the first waiter has left to ask the store.
+    // Computing the refusal can end an expired lease. This waiter may then have left the list to ask the store.
     if (waiter.place === undefined) return
     const nowMs = this.#context.timeline.now()
     try {
@@ -101,6 +101,6 @@ export class WaitList {
   #refuse(waiter: Waiter, refusal: Refusal): void {
     this.remove(waiter)
     waiter.refuse(refusal)
-    this.#queue.startNext() // The waiter behind it may have a higher limit.
+    this.#queue.startNext() // The next waiter may have a higher limit.
   }
 }

@@ -74,7 +74,7 @@ export class Waiter {
     this.#stopListening?.()
   }
 
-  /** The time until the next attempt by the caller's policy, or else by `byDefault`. Null means: stop waiting. */
+  /** Returns the delay until the next attempt, from the caller's policy or from `byDefault`. Null ends the wait. */
   retryDelayMs(refusal: Refusal, nowMs: number, byDefault: RetryPolicy): number | null {
     if (nowMs >= this.untilMs) return null
     // An early request, after a wake-up or to stay in the store's queue, does not count as an attempt.

@@ -31,7 +31,7 @@ interface WithdrawalsContext {
 export class Withdrawals {
   readonly #context: WithdrawalsContext
   readonly #jobs = new JobQueue(IN_FLIGHT_MAX)
-  /** The number of withdrawals that are worth waiting for: all except those that pause after a permanent error. */
+  /** The number of withdrawals that `close()` waits for. Those that pause after a permanent error are not counted. */
   #open = 0
   #onSettled: (() => void) | undefined
 
@@ -44,7 +44,7 @@ export class Withdrawals {
     void this.#withdraw(key, claim, settings).finally(() => this.#count(-1))
   }
 
-  /** Resolves when no withdrawal is worth waiting for. It serves one caller, `close()`. */
+  /** Resolves when `#open` is 0. Supports only one caller, which is `close()`. */
   settled(): Promise<void> {
     return new Promise((resolve) => {
       if (this.#open === 0) resolve()

@@ -1,6 +1,6 @@
-// The rule of all fences (G7). A fence stores, beside the data, the highest token that has written to a resource and
-// the claim that had it, and refuses writes with a lower token. The fence of each database applies this rule in the
-// same atomic step as the write.
+// The rule of all fences (G7). Beside the data, a fence stores the token and the claim of the newest holder that has
+// written to a resource. It refuses writes with a lower token. The fence of each database applies this rule in the same
+// atomic step as the write.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
@@ -23,7 +23,8 @@ export interface AdmitOptions {
 
 /**
  * Whether a write is admitted: with a higher token, or with the same token and claim. Two claims have the same token
- * only after a store has lost data. The fence cannot know which of them holds the lease, and refuses the second.
+ * only after a store has lost data. The fence cannot know which of them holds the lease, so it refuses the claim that
+ * writes second.
  */
 export function admits(admitted: Admission | undefined, asked: Admission): boolean {
   if (admitted === undefined || asked.token > admitted.token) return true
@@ -61,8 +62,8 @@ export function resourceOf(grant: Grant, options: AdmitOptions = {}): string {
 }
 
 /**
- * One grant or several, in the order of their keys. Transactions that lock the rows of several keys in one order cannot
- * block each other for ever.
+ * Checks one grant or several, and returns them sorted by key. Transactions that lock their rows in the same order
+ * cannot deadlock.
  */
 export function inKeyOrder(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
   const list: readonly Grant[] = Array.isArray(grants) ? grants : [grants]

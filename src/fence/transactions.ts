@@ -1,13 +1,13 @@
 // The steps of `fence.transaction` that Postgres and MySQL share. A holder's first transaction locks the fence's row
-// exclusively and raises the token. Its later ones share the lock, so they run side by side, and the next holder waits
-// for all of them.
+// exclusively and raises the token. The holder's later transactions take a shared lock, so they run concurrently. The
+// next holder waits for all of them.
 import type { Grant } from '../protocol/contract.js'
 import { withGuardedConnection } from './connection-guard.js'
 import { inKeyOrder } from './fence.js'
 
 /**
- * How a transaction has locked the fence. `outdated`: exclusively, but its snapshot is older than the lock, and may
- * lack the last writes of the previous holder.
+ * How a transaction has locked the fence. `outdated` is an exclusive lock whose transaction has a snapshot from before
+ * the lock. That snapshot may lack the last writes of the previous holder.
  */
 export type FenceLock = 'shared' | 'exclusive' | 'outdated'
 
@@ -21,7 +21,7 @@ export interface FencedDatabase<Tx> {
 const ATTEMPTS_MAX = 5
 
 export class FencedTransactions {
-  /** For grants that a transaction is admitting: callbacks that start the other transactions with the same grants. */
+  /** For each set of grants being admitted: callbacks that start the other transactions with the same grants. */
   readonly #followers = new Map<string, (() => void)[]>()
 
   async run<Tx, Result>(
@@ -30,8 +30,8 @@ export class FencedTransactions {
     work: ((tx: Tx) => Result | PromiseLike<Result>) | undefined,
   ): Promise<Result> {
     const grants = inKeyOrder(grant)
-    // Transactions that start together would all find the old token, and lock exclusively one after the other. So the
-    // first of them raises the token in a transaction without work, and then all share the lock.
+    // Transactions that start together would all find the old token, and would each take the exclusive lock in turn. So
+    // the first transaction only raises the token, without running work. Then all of them take the shared lock.
     const id = JSON.stringify(grants.map(({ key, token }) => [key, token]))
     const followers: (() => void)[] = []
     const earlier = this.#followers.get(id)

@@ -27,7 +27,7 @@ export class BufferedResponse {
   readonly #bytesMax: number
   /** The original methods, including the wrappers of earlier middlewares. */
   readonly #real: Methods
-  /** The headers of middlewares before this one, such as CORS. */
+  /** The headers set by earlier middlewares, such as CORS. */
   readonly #outer: ReturnType<NodeResponse['getHeaders']>
   #chunks: Uint8Array[] = []
   #length = 0
@@ -65,7 +65,7 @@ export class BufferedResponse {
     return response !== this.#response
   }
 
-  /** Marks the coming response as that of an error handler. It has no effect once the response has ended. */
+  /** Marks the next response as written by an error handler. Has no effect once the response has ended. */
   markFailed(): void {
     this.#failed = true
   }
@@ -92,7 +92,7 @@ export class BufferedResponse {
     this.#freeSocket?.()
   }
 
-  /** Before the first byte Node calls writeHead, where middlewares such as sessions add their headers. */
+  /** Calls writeHead before the first byte, as Node does. Middlewares such as sessions add their headers there. */
   #begin(): void {
     if (!this.#begun) (this.#res.writeHead as (status: number) => void)(this.#res.statusCode)
   }
@@ -142,7 +142,7 @@ export class BufferedResponse {
     return this.#res
   }
 
-  /** Makes the response refuse changes, like one that has been sent. */
+  /** Makes the response refuse changes, as a sent response does. */
   #close(): void {
     const refuse = () => {
       const error = new Error('Cannot set headers after they are sent to the client')
@@ -152,7 +152,7 @@ export class BufferedResponse {
     Object.assign(this.#res, refused, { flushHeaders() {}, write: () => false, end: () => this.#res })
     const { socket } = this.#res
     if (!socket) return
-    // Express destroys the socket when an error follows the response. That must wait until the buffer is sent.
+    // Express destroys the socket when an error follows the response. Defer that until the buffer is sent.
     const { destroy } = socket
     let ends = false
     socket.destroy = () => {

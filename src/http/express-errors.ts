@@ -1,5 +1,6 @@
 // Detects that an Express handler has thrown. Express passes an error only to later error handlers, so a middleware
-// would take their 500 for the handler's own response. We append an error handler to the route, which passes it on.
+// would take their 500 for the handler's own response. So an error handler is appended to the route. It reports the
+// error and passes it on.
 import type { ExpressRequest } from './express-types.js'
 import { hasStatus } from './node-request.js'
 

@@ -1,5 +1,5 @@
-// The `Idempotency-Key` middleware for Express 4 and 5. It buffers the response until that is recorded, so a client
-// that has received a response can rely on the record. The types are structural: Express is not imported.
+// The `Idempotency-Key` middleware for Express 4 and 5. It buffers the response until the response is recorded, so a
+// client that has received a response can rely on the record. The types are structural: Express is not imported.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
@@ -55,7 +55,7 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
     } catch (error) {
       if (error instanceof NoResponse) return buffer?.restore() // the client has disconnected
       buffer?.drop()
-      return next(error) // Express 4 does not look at a middleware's promise
+      return next(error) // Express 4 ignores a middleware's rejected promise
     }
     if (result.is === 'pass') return next()
     if (buffer !== undefined && !buffer.isReplaced(result.response)) return buffer.release()

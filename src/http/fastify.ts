@@ -39,7 +39,7 @@ interface InFlight {
   captured(response: Captured): void
   /** Whether the handler threw. */
   failed(): boolean
-  /** The headers of hooks before this one, such as CORS. */
+  /** The headers set by earlier hooks, such as CORS. */
   readonly outer: ReturnType<FastifyReply['getHeaders']>
   /** Whether a response has reached this `onSend` hook. */
   answered: boolean
@@ -107,7 +107,7 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
     async onSend(request, reply, payload) {
       const current = inFlight.get(request)
       if (current === undefined) return payload
-      // A slow hook has delayed a second response, which must never be sent.
+      // This is a second response, which a slow hook has delayed. It must never be sent.
       if (current.answered) return await new Promise(() => {})
       current.answered = true
       const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())
@@ -125,8 +125,8 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
 }
 
 /**
- * After the first response, further responses and errors of the handler are only logged, as in plain Fastify. The
- * returned function says whether the handler threw an error without a status.
+ * Wraps `reply.send`. After the first response, further responses and errors of the handler are only logged, as in
+ * plain Fastify. The returned function says whether the handler threw an error without a status.
  */
 function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: () => boolean): () => boolean {
   const { send } = reply

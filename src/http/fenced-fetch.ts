@@ -1,4 +1,4 @@
-// `fencedFetch` adds the grant of a lease to requests, so that the server can refuse those of a former holder.
+// `fencedFetch` adds the grant of a lease to requests, so that the server can refuse a former holder.
 
 import type { Lease } from '../client/lease.js'
 import { checkMethods } from '../core/checks.js'

@@ -23,7 +23,7 @@ export interface FencedOptions {
   admit(grant: Grant, request: Request): unknown
   /** The name of the header. Default `Fencing-Grant`. */
   header?: string | undefined
-  /** The status of a request that has no grant; `pass` lets it through, with no grant. Default 428. */
+  /** The response status for a request without a grant. `pass` calls the handler without a grant. Default 428. */
   missing?: 428 | 400 | 401 | 403 | 'pass' | undefined
 }
 

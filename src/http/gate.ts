@@ -40,7 +40,7 @@ export interface IdempotentOptions<Incoming> {
   header?: string | undefined
   /**
    * Decides by its status whether a response is recorded. Default: `forget` from 400 to 499, else `record`. It is also
-   * called with 500 for a handler that threw, and with 504 for one that never responded. These two are `unknown` by
+   * called with 500 for a handler that threw, and with 504 for one that never responded. Both cases are `unknown` by
    * default, since there is no response to record.
    */
   decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
@@ -52,8 +52,8 @@ export interface IdempotentOptions<Incoming> {
   /** The longest request body that is buffered, in bytes. A longer one gets 413. Default 1 MiB. */
   bodyBytesMax?: number | undefined
   /**
-   * The longest response body that is recorded, in bytes. A longer one is sent, and leaves the outcome unknown for
-   * repeats. Default 1 MiB.
+   * The longest response body that is recorded, in bytes. A longer body is still sent, but leaves the outcome unknown
+   * for repeats. Default 1 MiB.
    */
   responseBytesMax?: number | undefined
   /** How long the response is kept, in ms. Default 24 hours. */
@@ -99,7 +99,7 @@ export interface Incoming extends RequestHead {
   onDisconnect(listener: () => void): void
 }
 
-/** Either the request needs no key, or there is a response to send. `replayed` marks the response of an earlier run. */
+/** `pass`: the request needs no key. `answer`: send this response. `replayed` marks the response of an earlier run. */
 export type GateResult =
   | { readonly is: 'pass' }
   | { readonly is: 'answer'; readonly response: Captured; readonly replayed: boolean }
@@ -341,8 +341,8 @@ const UNAVAILABLE: Problem = {
 }
 
 /**
- * Returns the key of the record. A long key is replaced by its digest. That form has three parts, so it cannot collide
- * with a short key.
+ * Returns the key of the record. A key that is too long is replaced by its digest. The digest form has three parts and
+ * the plain form has two, so they cannot collide.
  */
 function recordKeyOf(scope: string, key: string): string {
   checkScope(scope)
@@ -353,7 +353,7 @@ function recordKeyOf(scope: string, key: string): string {
   }
 }
 
-/** The room for the scope beside the digest of a key. */
+/** The bytes that are left for the scope in a record key that contains a digest. */
 const SCOPE_BYTES_MAX = KEY_BYTES_MAX - ':sha256:'.length - 64
 
 function checkScope(scope: unknown): asserts scope is string {

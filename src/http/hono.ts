@@ -58,8 +58,9 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       return undefined
     }
     const response = responseOf(withReplayHeader(result.response, result.replayed))
-    // Hono merges the headers of the previous `c.res` into a new one. That keeps the headers of earlier middlewares,
-    // such as CORS. If the handler ran, the response has them already.
+    // Hono merges the headers of the previous `c.res` into a new response, which keeps the headers of earlier
+    // middlewares such as CORS. If the handler ran, the response already has those headers, so `c.res` is cleared
+    // first.
     c.res = (ran ? undefined : c.res) as never
     c.res = response
     return undefined

@@ -1,5 +1,5 @@
-// Parses the `Idempotency-Key` header, a structured-field string. Many clients omit the quotes, which gives the same
-// key.
+// Parses the `Idempotency-Key` header, a structured-field string. Many clients omit the quotes, so both forms give the
+// same key.
 
 const KEY_LENGTH_MAX = 255
 

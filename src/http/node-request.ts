@@ -68,7 +68,7 @@ export function hasBody(request: { readonly headers: Headers }): boolean {
   return headerOf(request, 'transfer-encoding') !== undefined || Number(headerOf(request, 'content-length') ?? 0) > 0
 }
 
-/** Whether the request has a body that waits to be read. */
+/** Whether the request has a body that no parser has started to read. */
 export const isUnread = (request: unknown): request is NodeRequest =>
   hasBody(request as NodeRequest) && (request as NodeRequest).readableDidRead === false
 

@@ -28,7 +28,7 @@ export async function fingerprintOfRequest(
     target,
     type,
     body: fingerprintOfBody(parsed, type),
-    files: described.length === 0 ? undefined : described, // stored fingerprints have no empty list
+    files: described.length === 0 ? undefined : described, // stored fingerprints omit an empty list
   })
 }
 
@@ -158,7 +158,7 @@ async function plainField(value: unknown): Promise<unknown> {
     return [(value as { name?: string }).name ?? '', value.type, sha256(new Uint8Array(await value.arrayBuffer()))]
   }
   const part = value as Partial<Part> | null
-  // A function cannot come from a client: this is the parser's own object.
+  // A client cannot send a function, so an object with `toBuffer` must come from the parser.
   if (typeof part?.toBuffer === 'function') {
     const bytes = await part.toBuffer()
     const size = part.file?.bytesRead ?? 0

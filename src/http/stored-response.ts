@@ -1,5 +1,5 @@
 // The stored form of a response: status, headers and body. Hop-by-hop headers, the date and the length are left out,
-// because a replay is a new message. By default cookies are too, because their session may have ended.
+// because a replay is a new message. By default cookies are left out too, because their session may have ended.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Codec } from '../idempotency/codec.js'

@@ -24,11 +24,11 @@ export interface BeginRequest {
   readonly claim: string
   /** A label for people. Never compared. */
   readonly holder: string
-  /** How long the run may go on without `extend`. Whole ms. */
+  /** How long the run stays valid without `extend`, in whole ms. */
   readonly ttlMs: number
-  /** How long its outcome is kept, also when that is not known, in ms. */
+  /** How long the run's outcome is kept, in ms. This also applies to an unknown outcome. */
   readonly retentionMs: number
-  /** Whether to run after a run with an unknown outcome. If false, the answer is `unknown`. */
+  /** Whether to run again after a run with an unknown outcome. If false, such a key is answered with `unknown`. */
   readonly takeOver: boolean
 }
 
@@ -49,7 +49,7 @@ export type Begun =
     }
   /** The key is taken by a request with another fingerprint. */
   | { readonly is: 'reused'; readonly state: 'running' | 'unknown' | 'done' }
-  /** This claim was withdrawn, or has ended: it will not run. */
+  /** This claim was withdrawn or has ended, so it must not run. */
   | { readonly is: 'ended' }
 
 /** Identifies one run. */
@@ -92,7 +92,7 @@ export interface Records {
   readonly name: string
   readonly contract: 1
   readonly capabilities: RecordsCapabilities
-  /** Starts a run. A repeat by the running claim gets the same answer and the later of the two expiries. */
+  /** Starts a run. If the running claim repeats its request, it gets the same answer, and the later expiry applies. */
   begin(request: BeginRequest, call?: CallOptions): Promise<Begun>
   /** Extends a run to `ttlMs` from now. Returns `lost` if it has expired or was taken over. */
   extend(run: RunId, ttlMs: number, retentionMs: number, call?: CallOptions): Promise<'extended' | 'lost'>
@@ -101,7 +101,7 @@ export interface Records {
    * over. It is safe to repeat.
    */
   finish(run: RunId, end: End, retentionMs: number, call?: CallOptions): Promise<'recorded' | 'lost'>
-  /** Ends a claim whose `begin` may still be on its way: it is refused if it arrives later. */
+  /** Ends a claim whose `begin` may still be in flight. If that `begin` arrives later, it is refused. */
   withdraw(run: RunId, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<RecordView | null>
   /** Deletes records past their retention and returns their number. Stores also do this gradually by themselves. */

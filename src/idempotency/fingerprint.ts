@@ -45,7 +45,7 @@ export function fingerprintOfJson(json: string): string {
   return `${VERSION}t-${sha256(json)}`
 }
 
-/** 15 significant digits always survive; with more, two different numbers could become one. */
+/** A double keeps 15 significant digits exactly. With more digits, two different numbers could parse as equal. */
 const DIGITS_MAX = 15
 
 function keepsAllDigits(json: string): boolean {

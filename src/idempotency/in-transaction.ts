@@ -1,5 +1,6 @@
 // Commits the record and the effect in one transaction, so the outcome is never unknown. A concurrent repeat waits for
-// the row lock. It gets the result if the first transaction commits, and runs the work if that rolls back.
+// the row lock. If the first transaction commits, the repeat gets its result. After a rollback, the repeat runs the
+// work.
 
 import { checkFunction, checkMethods } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'

@@ -25,12 +25,12 @@ export interface OnceResult<T> {
   readonly value: T
   /** Whether the value comes from an earlier run. */
   readonly replayed: boolean
-  /** How many runs it took. */
+  /** The number of the run that produced the value, counted from 1. */
   readonly attempt: number
   readonly token: number
 }
 
-/** The least number of tries to record an outcome. */
+/** The minimum number of attempts to record an outcome. */
 const FINISH_TRIES_MIN = 3
 const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
 
@@ -68,7 +68,7 @@ export async function once<T>(
 }
 
 /**
- * As `once`, and says whether the result is that of an earlier run.
+ * Like `once`, but also says whether the result was replayed from an earlier run.
  *
  * @example
  * ```ts
@@ -273,7 +273,7 @@ class OneRun<T> {
   }
 
   async #leaveUnknown(): Promise<void> {
-    await this.#finish({ is: 'unknown' }).catch(() => {}) // It also becomes unknown by expiring.
+    await this.#finish({ is: 'unknown' }).catch(() => {}) // If this fails, expiry has the same effect.
   }
 
   async #record(end: End, outcome: Outcome): Promise<void> {
@@ -285,7 +285,7 @@ class OneRun<T> {
       if (end.is === 'forgotten' || end.is === 'unknown') return
       throw new NotRecordedError(key, outcome, cause)
     }
-    // Without a result to store, `lost` is harmless: an earlier try may have freed the key for another run.
+    // If there is no result to store, `lost` is harmless: an earlier attempt may have freed the key for another run.
     if (answer === 'recorded' || !('text' in end)) return
     const lost = new LeaseLostError(key, this.#begun.token, 'taken')
     lost.outcome = outcome
@@ -293,8 +293,8 @@ class OneRun<T> {
   }
 
   /**
-   * Records the outcome. A result is retried for a whole ttl while the run is renewed, because its effect has happened.
-   * `forgotten` and `unknown` get only the minimum of tries, so the caller receives its error soon.
+   * Records the outcome. A result is retried for a whole ttl, because the effect has happened; the run is renewed
+   * meanwhile. `forgotten` and `unknown` get only `FINISH_TRIES_MIN` attempts, so the caller receives its error soon.
    */
   async #finish(end: End): Promise<'recorded' | 'lost'> {
     const { callTimeoutMs, retentionMs, clock, ttlMs } = this.#settings

@@ -10,16 +10,16 @@ import { type Random, systemRandom } from '../core/random.js'
 import { type Codec, failureCodec, plainCodec } from './codec.js'
 import { FINGERPRINT_LENGTH_MAX, type Records } from './contract.js'
 
-/** The argument of the work. */
+/** The argument that the work function receives. */
 export interface RunInfo {
   readonly key: string
-  /** Bigger than that of every run of this key before it. */
+  /** Higher than the tokens of all earlier runs of this key. */
   readonly token: number
   /** 1 for the first run. */
   readonly attempt: number
-  /** Whether a run before this one may have had its effect. */
+  /** Whether an earlier run may already have had its effect. */
   readonly afterUnknown: boolean
-  /** Aborts when the run was taken over or cannot be renewed any more, and when the caller's own signal does. */
+  /** Aborts when the run is taken over, when it cannot be renewed in time, and when the caller's signal aborts. */
   readonly signal: AbortSignal
 }
 
@@ -28,7 +28,7 @@ export type FailureDecision = 'record' | 'forget' | 'unknown'
 
 /** The circumstances of a failure. */
 export interface FailureInfo {
-  /** The signal of the run had aborted before the work failed: it may have been stopped half-way. */
+  /** Whether the run's signal had aborted before the work failed. The work may then have stopped halfway. */
   readonly interrupted: boolean
 }
 
@@ -47,7 +47,7 @@ export interface RecordOptions<T> {
   codec?: Codec<T> | undefined
   /** The longest result as text, in bytes of UTF-8. Default 1 MiB. */
   resultBytesMax?: number | undefined
-  /** A label for people: which process runs. Default `host:pid`. */
+  /** The name of this process, for display only. Default `host:pid`. */
   holder?: string | undefined
 }
 
@@ -55,9 +55,9 @@ export interface RecordOptions<T> {
 export interface OnceOptions<T> extends RecordOptions<T> {
   /** How long to wait for the same request when it is running elsewhere. 0: InProgressError at once. Default 10,000. */
   waitMs?: number | undefined
-  /** Ends the wait; while the work runs, aborts its signal. */
+  /** Ends the wait. Once the work runs, it aborts the work's signal. */
   signal?: AbortSignal | undefined
-  /** How long a run goes on without a renewal before it counts as dead. Renewed at half of it. Default 30,000. */
+  /** How long a run stays valid without a renewal. It is renewed after half of this time. Default 30,000. */
   ttlMs?: number | undefined
   /** Timeout of one call to the records. Default an eighth of the ttl, at most 2,000. */
   callTimeoutMs?: number | undefined
@@ -130,7 +130,7 @@ const RESULT_BYTES_MAX = 2 ** 20
 
 /** A shorter ttl leaves no time for a renewal. */
 const TTL_MS_MIN = 100
-/** Ten years: far from where whole ms lose precision. */
+/** Ten years: small enough that sums of ms stay exact. */
 const MS_MAX = 10 * 366 * DAY_MS
 
 const forgetUnlessInterrupted = (_: unknown, { interrupted }: FailureInfo): FailureDecision =>
@@ -231,7 +231,7 @@ function checkFingerprint(fingerprint: unknown): void {
   )
 }
 
-/** A fraction is rounded up. */
+/** Checks a duration, and rounds a fraction up. */
 function wholeMs(option: string, value: unknown, min: number): number {
   return checkDuration(option, Math.ceil(checkDuration(option, value)), { min, max: MS_MAX, maxText: 'ten years' })
 }

@@ -3,7 +3,7 @@
 // are refused with their path.
 import { InvalidArgumentError } from '../core/errors.js'
 
-/** Options of `write`. */
+/** Options of `toPlainJson`. */
 export interface Form {
   /** The name of the value in error messages. */
   readonly what: string

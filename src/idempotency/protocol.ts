@@ -15,7 +15,7 @@ export interface RecordState {
   readonly holder: string
   readonly token: number
   readonly attempt: number
-  /** Whether a run before this one ended unknown. */
+  /** Whether an earlier run of this key ended with an unknown outcome. */
   readonly afterUnknown: boolean
   /** When the run expires; 0 unless the state is `running`. */
   readonly runEndsMs: number
@@ -33,7 +33,7 @@ export interface RecordStep<Answer> {
   readonly answer: Answer
 }
 
-/** `nextToken` gives a token bigger than the one given. */
+/** Starts a run, or says why the claim must not run. `nextToken` returns a token above its argument. */
 export function begin(
   before: RecordState | undefined,
   request: BeginRequest,

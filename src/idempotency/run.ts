@@ -11,7 +11,7 @@ import { type Alarm, Alarms } from '../core/timers.js'
 import type { Records } from './contract.js'
 import type { OnceSettings } from './options.js'
 
-/** The timers of one clock: all runs of a process share one timer. */
+/** The timers of one clock. All runs on that clock share one platform timer. */
 export interface Time {
   readonly timeline: Timeline
   readonly alarms: Alarms
@@ -30,7 +30,7 @@ export function timeOf(clock: Clock): Time {
   return time
 }
 
-/** How many requests of each kind are under way at once, so that renewals do not wait behind claims. */
+/** Separate limits for the requests in flight of each kind, so that renewals never wait behind claims. */
 export interface RequestLimits {
   readonly claims: RequestLimit
   readonly renewals: RequestLimit
@@ -48,7 +48,7 @@ export function limitsOf(records: Records, { timeline }: Time): RequestLimits {
   return made
 }
 
-/** The first delay before a failed renewal is retried. It doubles each time. */
+/** The pause after the first failed renewal. Later pauses double, and are capped at an eighth of the ttl. */
 const RETRY_MS_MIN = 50
 
 /** The renewals, the deadline and the signal of one run. */
@@ -97,7 +97,7 @@ export class RunLease {
     return this.#aborted !== undefined
   }
 
-  /** The work has ended: nothing is renewed any more. */
+  /** Stops the renewals, after the work has ended. */
   end(): void {
     this.#stop()
     this.#settings.signal?.removeEventListener('abort', this.#forward)

@@ -1,5 +1,5 @@
-// Computes SHA-256 (FIPS 180-4) with Node's module where it exists, otherwise in plain JavaScript. Web Crypto is no
-// option, because it is asynchronous and fingerprints are not.
+// Computes SHA-256 (FIPS 180-4) with Node's module where it exists, otherwise in plain JavaScript. Web Crypto cannot be
+// used: it is asynchronous, and `fingerprintOf` is synchronous.
 
 interface Hash {
   update(data: string | Uint8Array): Hash
@@ -20,7 +20,7 @@ export function sha256(data: string | Uint8Array): string {
   return node === undefined ? portableSha256(data) : node.createHash('sha256').update(data).digest('hex')
 }
 
-/** The digest of a file, which is read as a stream; undefined when there is no such file here. */
+/** Streams a file and returns its digest. Returns undefined if the file is missing, or the platform is not Node. */
 export async function sha256OfFile(path: string): Promise<string | undefined> {
   const hash = process?.getBuiltinModule?.('node:crypto')?.createHash('sha256')
   const chunks = process?.getBuiltinModule?.('node:fs')?.createReadStream(path)
@@ -47,7 +47,7 @@ const ROUNDS = Uint32Array.from(primes(64), (prime) => fraction(Math.cbrt(prime)
 const START = Uint32Array.from(primes(8), (prime) => fraction(Math.sqrt(prime)))
 const encoder = new TextEncoder()
 
-/** As `sha256`, on any platform. A test compares the two on random input. */
+/** `sha256` in plain JavaScript. A test compares the two on random input. */
 export function portableSha256(data: string | Uint8Array): string {
   const bytes = typeof data === 'string' ? encoder.encode(data) : data
   const blocks = new Uint8Array(((bytes.length + 72) >> 6) << 6)

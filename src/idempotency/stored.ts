@@ -1,4 +1,4 @@
-// Encodes and decodes stored outcomes. A result that the codec refuses thus fails in the first run, not in a repeat.
+// Encodes and decodes stored outcomes. A result that the codec refuses fails in the first run, not in a repeat.
 import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'
 import type { Codec } from './codec.js'

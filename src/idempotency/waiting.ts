@@ -1,5 +1,5 @@
-// Paces repeats that wait for another run. They poll with backoff, down to about twice a second. A run in this process
-// wakes them as soon as it ends.
+// Paces the repeats that wait for another run of their key. They poll with backoff, at the slowest about twice a
+// second. If the run is in this process, it wakes them as soon as it ends.
 import { backoffMs } from '../core/backoff.js'
 import type { Records } from './contract.js'
 import type { OnceSettings } from './options.js'
@@ -9,7 +9,7 @@ const POLL_BACKOFF = { minMs: 15, maxMs: 500 }
 
 const waiting = new WeakMap<Records, Map<string, Set<() => void>>>()
 
-/** Waits until it is time to ask again, `withinMs` at the latest. Rejects with the signal's reason. */
+/** Waits until the next poll is due, for at most `withinMs`. Rejects with the signal's reason if it aborts. */
 export async function waitForRun<T>(
   records: Records,
   { key, signal, clock, random }: OnceSettings<T>,

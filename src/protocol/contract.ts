@@ -32,7 +32,7 @@ export interface Grant {
   readonly claim: string
   /** A label for people. Never compared. */
   readonly holder: string
-  /** The `limit` of the request, if above 1. Fences refuse such a grant: its holders would shut each other out. */
+  /** The request's `limit`, if above 1. Fences refuse such a grant: the newest holder would fence out the others. */
   readonly limit?: number
 }
 
@@ -45,13 +45,13 @@ export interface AcquireRequest {
   readonly ttlMs: number
   /**
    * How many claims may hold the key while this one does: 1 to 1,000. Default 1. The holders, the waiters ahead of this
-   * claim and the claim itself are counted. It is granted if their number does not exceed the smallest of their limits.
-   * Needs the capability `limit`, and cannot be combined with `tokenFloor` or a local handover.
+   * claim and the claim itself are counted. The claim is granted if that number does not exceed the smallest of their
+   * limits. Needs the capability `limit`, and cannot be combined with `tokenFloor` or a local handover.
    */
   readonly limit?: number
   /**
-   * A claim that the caller knows, its own or one read with `inspect`. The store ends that claim in the same atomic
-   * step, whether or not it grants the request.
+   * A claim to end: the caller's previous claim, or one that it read with `inspect`. The store ends that claim in the
+   * same atomic step, whether or not it grants the request.
    */
   readonly replaces?: string
   /**
@@ -63,7 +63,7 @@ export interface AcquireRequest {
   readonly meta?: Json
   /** See `RenewRequest.shares`. */
   readonly shares?: boolean
-  /** If refused, join the key's queue in the same step. Needs the capability `fair`. */
+  /** If the request is refused, its claim joins the key's queue in the same step. Needs the capability `fair`. */
   readonly queue?: QueueRequest
 }
 
@@ -101,7 +101,7 @@ export interface Refused {
   readonly holder: string
   /** The highest token granted so far. */
   readonly token: number
-  /** The longest time until a holder expires, unless it renews, or until the reservation ends. */
+  /** The time until the first holder expires (unless it renews), or until the reservation ends. An upper bound. */
   readonly remainingMs: number
   /** With `replaces`: whether the replaced claim still held the key. It has ended despite the refusal. */
   readonly replaced?: boolean
@@ -138,7 +138,7 @@ export interface HandoverRequest {
   readonly token: number
 }
 
-/** Why a store says that a claim does not hold. `released` also stands for withdrawn and replaced. */
+/** Why a claim no longer holds the key. `released` also covers withdrawn and replaced claims. */
 export type StoreLostReason = 'expired' | 'taken' | 'revoked' | 'released'
 
 /** The result of one renewal. */
@@ -194,7 +194,7 @@ export interface HolderRecord {
 export interface ListOptions {
   /** Only keys that start with this. */
   readonly prefix?: string
-  /** Also keys that are free but remembered. Default false. */
+  /** Also lists free keys whose record still exists. Default false. */
   readonly free?: boolean
 }
 
@@ -224,7 +224,7 @@ export interface StoreCapabilities {
   readonly ttlMsGrain: number
   /**
    * How waiters learn that a key is free. `push`: the server notifies them. `look`: the store polls with a cheap read.
-   * `poll`: only by repeating their acquire.
+   * `poll`: waiters repeat their acquire.
    */
   readonly wakeUp: 'push' | 'look' | 'poll'
   /** Whether `queue` is honoured: first in, first out among processes. */
@@ -232,8 +232,8 @@ export interface StoreCapabilities {
   /** @deprecated Whether `queue.told` is honoured. It has no effect. */
   readonly tellsTurns?: boolean
   /**
-   * Whether the store supports local handovers (`succeeds`). It then skips one token after each grant, which the
-   * holder's process may give to its next waiter. Default false.
+   * Whether the store supports local handovers (`succeeds`). Such a store skips one token after each grant. The
+   * holder's process may give that token to its next waiter. Default false.
    */
   readonly successors?: boolean
   /** Whether `last` of a renewal is honoured. Default false. */
@@ -260,7 +260,7 @@ export interface LeaseStore {
   /** One outcome for each request, in order. */
   renew(leases: readonly RenewRequest[], call?: CallOptions): Promise<RenewOutcome[]>
   release(grant: Grant, call?: CallOptions): Promise<ReleaseOutcome>
-  /** Ends the claim if it holds, takes it out of the queue, and refuses it from now on (G6). */
+  /** Ends the claim's lease if it has one, removes the claim from the queue, and refuses it from then on (G6). */
   withdraw(key: string, claim: string, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<LeaseRecord | null>
   list(options?: ListOptions): AsyncIterable<LeaseRecord>
@@ -280,8 +280,8 @@ export interface LeaseStore {
    */
   serverId?(call?: CallOptions): Promise<string>
   /**
-   * For how many ms the server has certainly lost no write: its uptime, if a restart can lose data. A quorum checks
-   * this after a grant.
+   * The time in ms during which the server has certainly lost no write. If a restart can lose data, this is the uptime.
+   * A quorum checks it after a grant.
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /** Closes the connections that the store opened itself, never a client that was passed to it. */

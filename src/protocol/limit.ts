@@ -1,10 +1,10 @@
 // The rule of `limit`: which requests may hold one key together. With the same limit in all requests the key is a
-// semaphore. With a high limit for readers and none for writers it is a read/write lock.
+// semaphore. With a high limit for readers and a limit of 1 for writers, it is a read/write lock.
 import { isHeldExclusively, type KeyState, sharedHolders } from './state.js'
 
 /**
- * Whether a claim may enter now. The holders, the waiters ahead of the claim and the claim itself are counted, and
- * their number must not exceed the smallest of their limits. So a request never takes the room of an earlier one.
+ * Whether the claim can be granted. Counts the holders, the waiters ahead of the claim and the claim itself. That
+ * number must not exceed the smallest of their limits, so a request never displaces an earlier waiter.
  */
 export function hasRoom(state: KeyState, claim: string, limit: number, nowMs: number): boolean {
   if (isHeldExclusively(state, nowMs)) return false

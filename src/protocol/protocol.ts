@@ -137,7 +137,7 @@ export function revoke(state: KeyState, force: boolean, nowMs: number, rules: Ru
   return force ? freed(next, true, nowMs) : { state: next, answer: true }
 }
 
-/** Whether only the token still matters, so that the record can be pruned. */
+/** Whether the record can be pruned: it has no holder, waiter or remembered claim. Only its token must survive. */
 export function isForgettable(state: KeyState, nowMs: number): boolean {
   return (
     !isHeld(state, nowMs) &&
@@ -154,7 +154,7 @@ export function mayBeFree(state: KeyState, claim: string, nowMs: number): boolea
   return hasRoom(state, claim, limit, nowMs)
 }
 
-/** The fields that an exclusive holder, which is kept in the key's state itself, has in common with a shared one. */
+/** The fields that exclusive and shared holders have in common. An exclusive holder is stored in `KeyState` itself. */
 type Lease = Omit<SharedHolder, 'limit'>
 
 const holdersOf = (state: KeyState, nowMs: number): readonly Lease[] =>
@@ -172,7 +172,7 @@ function updateLease(state: KeyState, claim: string, change: Partial<Lease>): Ke
   }
 }
 
-/** Whether this claim released the key last. A repeated release or handover then gets the same answer again. */
+/** Whether this claim was the last to release the key. A repeated release or handover then gets the same answer. */
 const wasReleased = (state: KeyState, claim: string) =>
   state.lastEnded === claim && !state.ended.some((entry) => entry.claim === claim && entry.revoked)
 
@@ -195,7 +195,7 @@ function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
   return { ...next, shared: sharedHolders(next, nowMs).filter((holder) => holder.claim !== claim), lastEnded: claim }
 }
 
-/** Ends a claim and remembers it for the retention, so that a late acquire of it is refused (G6). */
+/** Ends a claim and remembers it for `endedRetentionMs` or longer, so that its late acquire is refused (G6). */
 function forget(state: KeyState, claim: string, nowMs: number, rules: Rules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
   const others = sweep(state.ended, nowMs).filter((entry) => entry.claim !== claim)
@@ -210,8 +210,8 @@ function leaveQueue(state: KeyState, claim: string): KeyState {
 }
 
 /**
- * Reserves a free key for the first waiter, for one of its poll intervals. Drops a waiter that has let its reservation
- * pass, and all waiters that have stopped polling.
+ * Reserves a free key for the first waiter, for one poll interval. Drops the first waiter if its reservation has
+ * expired, and drops all waiters that have stopped polling.
  */
 function passTurn(state: KeyState, nowMs: number): KeyState {
   if (state.queue.length === 0 || isHeld(state, nowMs)) return state
@@ -243,7 +243,7 @@ function handOver(state: KeyState, claim: string, handover: HandoverRequest, now
   }
 }
 
-/** Passes the turn after a claim has ended, and says which waiters to wake. */
+/** After a claim has ended, reserves the key for the first waiter and lists the waiters to wake. */
 function freed<Answer>(before: KeyState, answer: Answer, nowMs: number): Step<Answer> {
   if (isHeldExclusively(before, nowMs)) return { state: before, answer }
   const state = passTurn(before, nowMs)

@@ -17,7 +17,7 @@ export interface KeyState {
   readonly meta: Json | null
   /** The claim that released the key last. A late acquire of it is refused. */
   readonly lastEnded: string
-  /** Claims that were withdrawn: refused until the given time. */
+  /** Withdrawn claims. Each is refused until its `untilMs`. */
   readonly ended: readonly Ended[]
   /** The waiting clients, in the order of their arrival. */
   readonly queue: readonly Waiter[]
@@ -27,7 +27,7 @@ export interface KeyState {
   readonly shared: readonly SharedHolder[]
 }
 
-/** An entry that has expired counts as absent, so a store may delete it at any time. */
+/** A holder with a limit above 1. An expired holder counts as absent, so a store may delete it at any time. */
 export type SharedHolder = Pick<
   KeyState,
   'claim' | 'holder' | 'token' | 'grantedMs' | 'expiresMs' | 'revoked' | 'meta'
@@ -54,7 +54,7 @@ export interface Waiter {
 
 /** The parts of the protocol that differ between stores. */
 export interface Rules {
-  /** The token of a grant: above `previous`, at least `floor`. */
+  /** Returns the token for a new grant. It must be above `previous` and at least `floor`. */
   nextToken(previous: number, floor: number, nowMs: number): number
   /** A withdrawn claim is remembered for this time, or for two ttls of the key if that is longer. */
   readonly endedRetentionMs: number
@@ -70,7 +70,7 @@ export interface Step<Answer> {
   readonly wake?: readonly string[]
 }
 
-/** The least time for which a withdrawn claim is remembered. */
+/** The minimum time for which a withdrawn claim is remembered. */
 export const ENDED_RETENTION_MS = 60_000
 
 /** The state of a key without a record. `token` is the highest that the key may have had before it was pruned. */
@@ -91,12 +91,12 @@ export const unknownKey = (token = 0): KeyState => ({
   shared: [],
 })
 
-/** Token rule `counter`: one more than the last. */
+/** The token rule `counter`: the previous token plus one, and at least `floor`. */
 export const counterToken = (previous: number, floor: number): number => Math.max(previous + 1, floor)
 
 /**
- * Token rule `microseconds`: the time, so that tokens keep rising if the record is lost, and always above the last
- * token. A `floor` replaces the time, so that all nodes of a quorum grant the same token.
+ * The token rule `microseconds`: the clock's time, so that tokens keep rising if the record is lost. The token is
+ * always above `previous`. A `floor` replaces the time, so that all nodes of a quorum grant the same token.
  */
 export const microsecondToken = (previous: number, floor: number, clockMicroseconds: number): number =>
   Math.max(previous + 1, floor > 0 ? floor : clockMicroseconds)
@@ -113,8 +113,9 @@ export const sharedHolders = (state: KeyState, nowMs: number): readonly SharedHo
   state.shared.length === 0 ? state.shared : state.shared.filter((holder) => holder.expiresMs > nowMs)
 
 /**
- * The next fencing token. It skips one value, which the last holder's process may have used for a local handover that
- * never reached the store. Requests with a `floor` come from a quorum, which has no local handovers.
+ * Returns the next fencing token. With `localHandover` it skips one value, because the previous holder's process may
+ * have used that value in a handover that never reached the store. Requests with a `floor` skip nothing: they come from
+ * a quorum, which has no local handovers.
  */
 export function nextToken(previous: number, floor: number, nowMs: number, rules: Rules): number {
   const left = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0

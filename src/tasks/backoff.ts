@@ -7,7 +7,7 @@ export const PAUSE_MS_MAX = 60_000
 export class Backoff {
   #failures = 0
 
-  /** Returns the pause after a failure. A minute of success before the failure starts the doubling over. */
+  /** Returns the pause after a failure. After a minute of success, the pause starts from the minimum again. */
   next(succeededForMs = 0): number {
     if (succeededForMs >= PAUSE_MS_MAX) this.reset()
     return backoffMs(++this.#failures, { minMs: PAUSE_MS_MIN, maxMs: PAUSE_MS_MAX })

@@ -1,8 +1,8 @@
-// A note is a small JSON value that all processes share, kept as the `meta` of a lease that lasts ten years.
+// A compare-and-set register: a small JSON value that all processes share, kept as the `meta` of a ten-year lease.
 //
 // A write is an acquire that `replaces` the claim that was read, so the store refuses it if another process wrote in
-// between. That compare-and-set works only while the lease is held. This file therefore calls the store directly: the
-// client would withdraw its claim after a lost reply, and thereby free the lease.
+// between. This works only while the lease is held. The register therefore calls the store directly: the client would
+// withdraw its claim after a lost reply, and that would free the lease.
 
 import { isPermanent, StoreError } from '../core/errors.js'
 import { sleep } from '../core/sleep.js'
@@ -12,7 +12,7 @@ import type { TaskHost } from './task.js'
 const REGISTER_TTL_MS = 10 * 365 * 86_400_000
 const RETRY_MS = 100
 
-/** A note as it was read or written. A note that does not exist has the value null and an empty claim. */
+/** The register's content, as read or written. A register that does not exist has the value null and an empty claim. */
 export interface RegisterVersion {
   readonly value: Json
   readonly claim: string
@@ -30,7 +30,7 @@ export class CasRegister {
     this.#timeoutMs = timeoutMs
   }
 
-  /** A note whose lease an operator has freed still counts, for as long as the store keeps its record. */
+  /** If an operator has freed the lease, the value stays readable for as long as the store keeps the record. */
   async read(): Promise<RegisterVersion> {
     const { caller, store } = this.#host.context
     const record = await caller.run('an inspection', this.#timeoutMs, (call) => store.inspect(this.#key, call))
@@ -38,8 +38,8 @@ export class CasRegister {
   }
 
   /**
-   * Replaces `previous`. Returns undefined if another process has written since. A failed request is repeated with
-   * the same claim, which is harmless, while `mayRetry` returns true.
+   * Replaces `previous`. Returns undefined if another process has written since. Failed requests are retried while
+   * `mayRetry` returns true. Retries are idempotent, because they use the same claim.
    */
   async write(value: Json, previous: RegisterVersion, mayRetry: () => boolean): Promise<RegisterVersion | undefined> {
     const { context } = this.#host

@@ -1,5 +1,5 @@
-// The common part of elections, schedules and partitions: a background loop that can be stopped, that runs the
-// application's function under a lease, and that reports failures as events because no caller waits for them.
+// The base of elections, schedules and partitions: a background loop that can be stopped. It runs the application's
+// function under a lease. Failures are reported as events, because no caller awaits the loop.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import type { Lease } from '../client/lease.js'
 import { ClosedError, DrainTimeoutError, LeaseLostError } from '../core/errors.js'
@@ -25,7 +25,7 @@ export interface TaskHost extends ClientInternals {
   readonly tasks: Set<BackgroundTask>
 }
 
-/** The lease options that tasks accept. A task decides by itself how it waits. */
+/** The lease options that tasks accept. The wait options are missing, because each task controls its own waiting. */
 export const TASK_OPTIONS = [
   'ttlMs',
   'meta',
@@ -93,7 +93,7 @@ export class BackgroundTask implements Task {
     return this.stop()
   }
 
-  /** Runs the application's function. Returns its error, unless it threw only because its signal had aborted. */
+  /** Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error. */
   async runWork(lease: Lease, work: () => unknown): Promise<{ readonly cause: unknown } | undefined> {
     const { context, drainMs } = this.#host
     const { signal, key, token } = lease

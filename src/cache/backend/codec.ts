@@ -1,5 +1,6 @@
-// Turns values into text and back, exactly or not at all. Plain data is stored as JSON. If a value contains types that
-// JSON lacks, a list of their paths is stored with it, so that decoding is one JSON.parse and a few assignments.
+// Encodes values as text and decodes them. A value that would not come back exactly is refused. Plain data is stored as
+// JSON. If a value contains types that JSON lacks, their paths are stored with it, so decoding is one JSON.parse and a
+// few assignments.
 import { Buffer } from 'node:buffer'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
@@ -8,7 +9,7 @@ import type { CacheCodec } from '../types.js'
 type Path = (string | number)[]
 type Conversion = [type: keyof typeof RESTORE, ...path: Path]
 
-/** The first character of a text with conversions, and of a text from the user's codec. JSON begins with neither. */
+/** Prefixes that mark a text with conversions, and a text from the user's codec. JSON starts with neither. */
 const CONVERTED = '!'
 const CUSTOM = '~'
 const DEPTH_MAX = 200
@@ -93,7 +94,7 @@ class Encoder {
     return Object.getPrototypeOf(value) === null ? this.#converted('dictionary', json) : json
   }
 
-  /** Goes by names, because `instanceof` accepts subclasses and fails in the sandbox of a test runner. */
+  /** Compares class names, because `instanceof` accepts subclasses and fails in the sandbox of a test runner. */
   #instance(value: object): string {
     if (Buffer.isBuffer(value)) return this.#converted('Buffer', `"${value.toString('base64')}"`)
     const type = value.constructor?.name

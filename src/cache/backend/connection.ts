@@ -1,6 +1,6 @@
-// The way to the store, with a circuit breaker. After a failure the store counts as down: calls fail at once, and
-// invalidations are kept. It counts as up again only when all of them have been delivered, so a process never reads a
-// value that it has invalidated itself.
+// The cache's connection to its store, with a circuit breaker. After a failure the store counts as down: calls fail at
+// once, and invalidations are queued. The store counts as up again only when that queue is delivered. A process
+// therefore never reads a value that it has invalidated itself.
 import { messageOf } from '../../core/causes.js'
 import type { Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
@@ -12,9 +12,9 @@ import type { Backend, Invalidation } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
 const RETRY_MS = 100
-/** The most names in one call, so that the timeout suits every call. */
+/** The maximum number of names in one call, so that one timeout suits all calls. */
 export const BATCH_MAX = 1_000
-/** More delayed invalidations than this are replaced by one that clears the whole cache. */
+/** At this size, the queued invalidations are replaced by a single one that clears the whole cache. */
 const DELAYED_MAX = 100_000
 
 type Texts = Map<string, string | undefined>
@@ -46,7 +46,7 @@ export class Connection {
     return new Promise((resolve, reject) => this.#send(operation, resolve, reject))
   }
 
-  /** Reads of the same tick share a command. A read never joins one that was sent: its answer could be too old. */
+  /** Batches the reads of one tick. A read never joins a command that was sent, whose answer could be too old. */
   read(names: readonly string[]): Promise<ReadonlyMap<string, string | undefined>> {
     if (this.#nextRead === undefined || this.#nextRead.texts.size >= BATCH_MAX) {
       const texts: Texts = new Map()
@@ -56,15 +56,15 @@ export class Connection {
     return this.#nextRead.answer
   }
 
-  /** Ends tickets without waiting. If this fails, they expire. */
+  /** Releases tickets in the background. If the call fails, the tickets expire. */
   abandon(names: readonly string[], token: string): void {
     if (names.length > 0) this.#store.abandon(names, token).catch(() => {})
   }
 
-  /** Sends invalidations. If that fails, keeps them for later and throws the cause. */
+  /** Sends invalidations. If that fails, queues them for later and throws the cause. */
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
     try {
-      // Other processes may still read from a store that is down for this one, so a write tries as long as it can.
+      // Other processes may still read from the store, so invalidations are sent during an outage too.
       if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
       for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
     } catch (cause) {
@@ -83,12 +83,12 @@ export class Connection {
     })
   }
 
-  /** Whether the first retry has timed out too. More commands would only pile up in the client. */
+  /** Whether the first retry has timed out too. More commands would only pile up in the store's client. */
   get #isSilent(): boolean {
     return this.#watchdog.timeoutsInARow >= 2
   }
 
-  /** Every hit comes this way, so it takes callbacks and saves the promises of async functions. */
+  /** This runs for every hit. It takes callbacks, because async functions would allocate more promises. */
   #send<Answer>(
     operation: (store: Backend) => Promise<Answer>,
     resolve: (answer: Answer) => void,
@@ -130,7 +130,7 @@ export class Connection {
   async #sendDelayed(): Promise<void> {
     for (const part of chunks([...this.#delayed], BATCH_MAX)) {
       await this.#watchdog.watch(this.#store.invalidate(part.map(([, invalidation]) => invalidation)))
-      // A name that was invalidated again meanwhile has to be sent again.
+      // If a name was invalidated again during the call, it stays queued.
       for (const [id, sent] of part) if (this.#delayed.get(id) === sent) this.#delayed.delete(id)
     }
   }

@@ -1,6 +1,6 @@
-// The operations that the cache needs from a store. Each of them is atomic for one entry. The store keeps three things
-// for an entry: its text, a ticket while a process loads it, and a marker for each strong write that is running.
-// Whatever revokes a ticket or sets a marker also deletes the text, so a plain read needs to look at the text only.
+// The operations that the cache needs from a store. Each operation is atomic for one entry. For each entry the store
+// keeps its text, a ticket (the right to store a loaded value), and a marker for each running strong write. Revoking a
+// ticket or setting a marker also deletes the text, so a plain read only has to check the text.
 
 /** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
 export interface CacheStore {
@@ -8,33 +8,33 @@ export interface CacheStore {
 }
 
 export interface Backend extends CacheStore {
-  /** The texts of entries and checkpoints, and the versions of tags, in the order of their names. */
+  /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */
   read(names: readonly string[]): Promise<(string | undefined)[]>
-  /** Reads these epochs. A missing epoch gets a value that it never had before. */
+  /** Reads these epochs. A missing epoch is created with a value that was never used before. */
   status(epochNames: readonly string[]): Promise<StoreStatus>
-  /** Asks for the right to load and store entries. */
+  /** Requests a ticket for each entry: the right to load its value and store it. */
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]>
   /** Stores each entry whose ticket is still valid, and ends the ticket. Returns which entries were stored. */
   fill(fills: readonly Fill[]): Promise<boolean[]>
   /** Ends the tickets of this token, so that other processes can load at once. */
   abandon(names: readonly string[], token: string): Promise<void>
-  /** Reads tags and keeps them for at least `keepMs`. A missing tag gets the value of the counter as its version. */
+  /** Reads tag versions, and keeps the tags for at least `keepMs`. A missing tag starts at the global tag counter. */
   tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions>
-  /** Sets the marker of a strong write. Returns false if it asks for the lock and has to wait for another write. */
+  /** Sets the marker of a strong write. Returns false if the write needs the lock and another write holds it. */
   beginWrite(write: Write): Promise<boolean>
   /** Applies invalidations, and afterwards publishes their names in numbered messages. */
   invalidate(invalidations: readonly Invalidation[]): Promise<void>
-  /** Does the same, and moves a checkpoint in the same atomic step. A Cluster moves it afterwards. */
+  /** Invalidates and moves a checkpoint in one atomic step. A Redis Cluster moves the checkpoint afterwards. */
   advance(invalidations: readonly Invalidation[], move: CheckpointMove): Promise<void>
-  /** A word that changes when a node of a Cluster fails over, and may have lost invalidations. Else empty. */
+  /** Changes when a Redis Cluster node fails over, which can lose invalidations. Empty for other stores. */
   clusterEpoch(): Promise<string>
-  /** Receives these messages until the returned function is called. Messages can be lost. */
+  /** Receives invalidation messages until the returned function is called. Messages can be lost. */
   subscribe(onMessage: MessageListener): () => void
   /** Succeeds if the store accepts writes. */
   probe(): Promise<void>
 }
 
-/** Replaces the text of a follower's checkpoint if it still is `from`. A missing checkpoint counts as empty. */
+/** Compare-and-set on a follower's checkpoint: writes `to` if the text is `from`. A missing checkpoint is empty. */
 export interface CheckpointMove {
   readonly name: string
   readonly from: string
@@ -53,7 +53,7 @@ export interface StoreStatus {
 
 export interface Claim {
   readonly name: string
-  /** The first characters of a stored text that the caller cannot use. Empty if it has seen none. */
+  /** The start of a stored text that the caller has read and cannot use. Empty if the caller found no text. */
   readonly unusable: string
 }
 
@@ -63,7 +63,7 @@ export type ClaimAnswer =
   | { readonly is: 'loading'; readonly ticket: string }
   | { readonly is: 'writing' }
 
-/** A ticket contains its time, so that a claim that the network delivers twice cannot restore a revoked ticket. */
+/** A ticket includes its grant time, so that a duplicated claim cannot recreate a revoked ticket. */
 export const ticketOf = (token: string, grantedAtMs: number): string => `${token} ${grantedAtMs}`
 
 export interface Fill {
@@ -75,12 +75,12 @@ export interface Fill {
 }
 
 export interface TagVersions {
-  /** Grows with each invalidation of any tag. */
+  /** The global tag counter. It grows with each invalidation of any tag. */
   readonly counter: number
   readonly versions: readonly number[]
 }
 
-/** A counter that the store has lost starts again at a distant value. Two readings that are close belong together. */
+/** A counter that the store has lost restarts at a distant value, so two close readings are of the same counter. */
 export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < 1_000_000
 
 export interface Write {
@@ -90,13 +90,13 @@ export interface Write {
   readonly lock: boolean
 }
 
-/** A refused writer is first in the queue for this long, so that a busy process cannot keep a lock to itself. */
+/** A refused writer has priority for this long, so that a busy process cannot starve other writers. */
 export const NEXT_WRITER_MS = 100
 
 export type Invalidation =
   /** Deletes an entry and revokes its ticket. */
   | { readonly kind: 'entry'; readonly name: string }
-  /** Does the same, releases the lock of a strong write, and removes its marker unless that has to stay. */
+  /** Like `entry`, and releases a strong write's lock. Also removes the write's marker, unless `keepMarker`. */
   | { readonly kind: 'end-write'; readonly name: string; readonly token: string; readonly keepMarker: boolean }
   | Replacement
   /** Gives a tag a new version. */
@@ -105,8 +105,9 @@ export type Invalidation =
   | { readonly kind: 'epoch'; readonly name: string }
 
 /**
- * Revokes the ticket of an entry and overwrites a lower row version. The entry keeps its epoch, tag versions and
- * expiry. A higher version stays. Any other entry is deleted, as is one with other tags or more than `ttlMs` left.
+ * Revokes the ticket of an entry and compares row versions. A higher stored version is kept. A lower one is
+ * overwritten, and the entry keeps its epoch, tag versions and expiry. The entry is deleted instead if its tags differ,
+ * if it has more than `ttlMs` left, or if its version is missing or equal.
  */
 export interface Replacement {
   readonly kind: 'replace'

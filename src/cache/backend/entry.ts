@@ -2,7 +2,7 @@
 // and a text in any other format counts as a miss. The Redis script that replaces an entry reads the header too.
 
 export interface Entry {
-  /** The epochs of the cache and of the namespace from before the load. `clear` changes them. */
+  /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string
   /** The end of the ttl, on the store's clock. */
   readonly freshUntilMs: number
@@ -34,5 +34,5 @@ export function parseEntry(text: string | undefined): Entry | undefined {
   }
 }
 
-/** Enough of a stored text to tell it from the result of a later load. */
+/** A prefix of a stored text, long enough to distinguish that text from the result of a later load. */
 export const startOf = (text: string | undefined): string => /^[ -~]{0,80}/.exec(text ?? '')?.[0] ?? ''

@@ -1,11 +1,11 @@
-// Fails calls that the store does not answer. One timer serves all calls, and time is counted in its ticks. A blocked
-// event loop therefore counts as one tick, and is not mistaken for a store that is down.
+// Times out calls that the store does not answer. One timer serves all calls, and timeouts are counted in its ticks. A
+// blocked event loop counts as a single tick, so it is not mistaken for an outage of the store.
 import type { Clock, Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import { Fifo, type Place } from '../../core/fifo.js'
 
 const TICKS_PER_TIMEOUT = 5
-/** While the store works through a burst of earlier calls, a call may wait this many timeouts for its turn. */
+/** While the store is answering a backlog of earlier calls, a call may wait for this many timeouts. */
 const TIMEOUTS_IN_BURST = 4
 
 interface Call {
@@ -14,7 +14,7 @@ interface Call {
 }
 
 export class Watchdog {
-  /** How many times calls have timed out since the store last answered or refused one. */
+  /** The number of timeouts since the store last answered a call, with a value or with an error. */
   timeoutsInARow = 0
   readonly #clock: Clock
   readonly #timeoutMs: number
@@ -33,7 +33,7 @@ export class Watchdog {
     return new Promise((resolve, reject) => this.forward(answer, resolve, reject))
   }
 
-  /** Calls one of the two functions, once. */
+  /** Calls either `resolve` or `reject`, exactly once. */
   forward<Answer>(answer: Promise<Answer>, resolve: (answer: Answer) => void, reject: (error: unknown) => void): void {
     const place = this.#calls.push({ sentAtTick: this.#ticks, reject })
     answer.then(
@@ -43,7 +43,7 @@ export class Watchdog {
     if (this.#timer === undefined) this.#tick()
   }
 
-  /** Returns false if the call has timed out before. */
+  /** Returns false if the call has already timed out. */
   #end(place: Place<Call>): boolean {
     if (!place.isQueued) return false
     this.timeoutsInARow = 0

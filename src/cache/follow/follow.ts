@@ -6,7 +6,7 @@ import { LogFollower } from './log-follower.js'
 import { StreamFollower } from './stream-follower.js'
 import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
 
-/** After its iterable has ended, a follower repeats invalidations and notices lost ones for this long. */
+/** After its iterable has ended, a follower runs for this long to repeat invalidations and detect lost ones. */
 const AFTER_END_MS = 60_000
 
 export async function follow(context: Context, source: unknown, byTable: ChangeHandlers): Promise<Follower> {

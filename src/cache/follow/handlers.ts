@@ -26,7 +26,7 @@ export class Handlers {
     for (const [table, handler] of this.#byTable) checkFunction(`handlers.${table}`, handler)
   }
 
-  /** An error clears the cache. Skipping the row would leave an old value, and retrying could stall all later rows. */
+  /** If a handler throws, the cache is cleared. Skipping the row would leave a stale value; retries could stall. */
   async invalidationsFor(rows: () => readonly RowChange[]): Promise<Change[]> {
     const { transactions, events } = this.#context
     try {

@@ -1,7 +1,7 @@
-// Follows the change log of a database. The position is kept in the cache's store and moves in one step with the
-// invalidations. If the store goes back to a backup, so does the position, and the lost invalidations are repeated.
-// The process that wrote the position last goes on reading. The others join in when it stands still, and the first to
-// move it takes over. Two readers at once only repeat work, so no lock is needed.
+// Follows the change log of a database. The log position is kept in the cache's store, and is updated atomically with
+// the invalidations. If the store is restored from a backup, the position goes back too, and the lost invalidations are
+// repeated. The process that last wrote the position keeps reading. If the position stalls, the other processes start
+// to read, and the first to move it takes over. Two concurrent readers only repeat work, so no lock is needed.
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
 import { chunks } from '../lists.js'
@@ -14,13 +14,13 @@ const POLL_MS = 200
 const RETRY_MS = 1_000
 const TAKEOVER_MS = 2_000
 const MAINTAIN_MS = 30_000
-/** One Cluster node can lose invalidations while another keeps the position. A failover repeats this much. */
+/** One Cluster node can lose invalidations while another keeps the position. A failover replays this much log. */
 const REPLAY_MS = 60_000
 
-/** It is stored as these fields and a counter, separated by spaces. */
+/** Stored as these fields and a write counter, separated by spaces. */
 interface Checkpoint {
   readonly position: string
-  /** Empty after the reader has closed. */
+  /** The id of the follower that reads the log. Empty after that follower has closed. */
   readonly reader: string
   readonly ageMs: number
   readonly clusterEpoch: string
@@ -33,7 +33,7 @@ export class LogFollower {
   readonly #name: string
   readonly #id: string
   readonly #loop: Loop
-  /** The stored checkpoint as this process last saw it, and since when it has been the same. */
+  /** The stored checkpoint, as this process last read or wrote it. */
   #text = ''
   #unchangedSinceMs: number
   #maintainAtMs: number
@@ -102,7 +102,7 @@ export class LogFollower {
     const changes = await this.#handlers.invalidationsFor(() => batch.changes)
     const parts = chunks(changes, BATCH_MAX)
     const last = parts.pop() ?? []
-    // Every part changes the stored text, so the position moves only if the store still has all of them.
+    // Each part changes the checkpoint's text. If the store loses a part, the final compare-and-set therefore fails.
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
     if (!this.#loop.isStopped) await invalidator.reload(changes)

@@ -1,6 +1,7 @@
-// Follows an async iterable of change messages. The next message is requested only when the store has the invalidations
-// of this one, so a generator can acknowledge a message after its `yield`. An iterable cannot be read again, so the
-// follower counts its commands in the store, and clears the cache if the store has lost some.
+// Follows an async iterable of change messages. The next message is requested only after the store has applied the
+// invalidations of the current message, so a generator can acknowledge a message after its `yield`. An iterable cannot
+// be replayed. The follower therefore keeps a count of its commands in the store, and clears the cache if that count
+// drops.
 import { sleep } from '../../core/sleep.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
@@ -59,7 +60,7 @@ export class StreamFollower {
   async close(): Promise<void> {
     await this.#loop.stop()
     await this.#enqueue(() => this.#send([...this.#toRepeat, ...this.#recent].flat()))
-    // A generator that waits for its next message returns only when that has come.
+    // Not awaited: a generator that is waiting for a message returns only when the message arrives.
     Promise.resolve(this.#messages.return?.()).catch(() => {})
   }
 

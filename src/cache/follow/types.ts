@@ -9,7 +9,7 @@ export interface ChangeSource {
 // biome-ignore lint/suspicious/noExplicitAny: rows of any table
 export type ChangedRow = Readonly<Record<string, any>>
 
-/** By table name. A handler is called with each changed row; after an update, with the old and the new one. */
+/** Handlers by table name. A handler gets each changed row. After an update it gets both the old and the new row. */
 export interface ChangeHandlers {
   readonly [table: string]: (row: ChangedRow) => unknown
 }
@@ -40,13 +40,13 @@ export interface ChangeDatabase extends ChangeSource {
 }
 
 export interface ChangeLog {
-  /** The same in all processes that read this log. */
+  /** Identifies the log. All processes that read this log have the same id. */
   readonly id: string
-  /** A position after which all future changes will come. */
+  /** Returns the current end of the log. All future changes come after this position. */
   end(): Promise<string>
   /** The next committed changes. Undefined if the log does not contain the position. */
   read(position: string): Promise<ChangeBatch | undefined>
-  /** The position of this much earlier, or the oldest that the log has. */
+  /** Returns the position `byMs` earlier, or the oldest position of the log if that is later. */
   rewind(position: string, byMs: number): Promise<string>
   /** Deletes old batches, and restores triggers that a migration has removed. */
   maintain(): Promise<void>
@@ -54,7 +54,7 @@ export interface ChangeLog {
 
 export interface ChangeBatch {
   readonly changes: readonly RowChange[]
-  /** Unchanged at the end of the log. */
+  /** The position after these changes. At the end of the log, it equals the requested position. */
   readonly position: string
   readonly ageMs: number
 }

@@ -1,12 +1,12 @@
-// Finds the copies in this process by the names that invalidate them. It also remembers recent invalidations, so that
-// the answer to a read that one of them has overtaken does not become a copy.
+// Indexes the in-memory copies of entries by the entry and tag names that invalidate them. The index also remembers
+// recent invalidations, so that a value that was invalidated during its read is not kept as a copy.
 import type { Item, MemoryBudget } from './memory-budget.js'
 
-/** When more invalidations than this are remembered, they are forgotten, and no running read may keep a copy. */
+/** At this size the recent invalidations are forgotten, and reads that are running keep no copy. */
 const RECENT_MAX = 10_000
 
 export class Copies {
-  /** Counts invalidations. A read notes it before it asks the store. */
+  /** Counts invalidations. A read records this value before it asks the store. */
   generation = 0
   readonly #budget: MemoryBudget
   readonly #byName = new Map<string, Set<Item>>()

@@ -8,7 +8,7 @@ function refuseChange(): never {
 const refusing = (methods: readonly string[]): PropertyDescriptorMap =>
   Object.fromEntries(methods.map((name) => [name, { value: refuseChange }]))
 
-/** Object.freeze does not stop these methods, so each instance gets its own, which throw. */
+/** Object.freeze does not stop these methods, so each instance gets overrides that throw. */
 const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
   [Date.prototype, refusing(Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith('set')))],
   [Map.prototype, refusing(['set', 'delete', 'clear'])],
@@ -18,7 +18,7 @@ const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
 /** Freezes a value and its contents. Returns false if a part stays changeable: a buffer or a class instance. */
 export function deepFreeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
-  // The user's codec may return cycles, or objects that are frozen only at their top.
+  // The user's codec may return cycles, or shallowly frozen objects.
   if (Object.isFrozen(value)) return false
   const mutators = MUTATORS.get(Object.getPrototypeOf(value))
   if (mutators !== undefined) Object.defineProperties(value, mutators)

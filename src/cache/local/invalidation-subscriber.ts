@@ -1,11 +1,11 @@
-// Applies the invalidations of all processes to the copies in this one. Messages can be lost, so they are numbered, and
-// the process regularly asks the store for the last number. Copies are used only for a short time after a request whose
-// answer showed that no message was missing.
+// Applies the invalidation messages of all processes to the in-memory copies of this process. Messages can be lost, so
+// they are numbered, and the process regularly asks the store for the last number. If no message is missing, the copies
+// are trusted for `TRUST_MS` from that request.
 import { type Backend, isSameCounter } from '../backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
-/** After this many gaps without any message between them, the subscription counts as broken and is replaced. */
+/** After this many gaps with no message in between, the subscription counts as broken and is replaced. */
 const SILENT_GAPS_MAX = 3
 
 /** The number of the last message, and when the store was asked for it. */
@@ -21,7 +21,7 @@ export class InvalidationSubscriber {
   received = Number.NEGATIVE_INFINITY
   readonly #store: Backend
   readonly #copies: Copies
-  /** An answer that has overtaken its messages, which come over another connection. */
+  /** A message number that the store has reported. The message itself may arrive later, over another connection. */
   #awaited: LastMessage | undefined
   #unsubscribe: (() => void) | undefined
   #silentGaps = 0
@@ -42,7 +42,7 @@ export class InvalidationSubscriber {
     this.#copies.dropAll()
   }
 
-  /** Takes the store's last number. `receivedBefore` is the value that `received` had when the request was sent. */
+  /** Checks the store's last message number. `receivedBefore` is the value of `received` when the request was sent. */
   compare(answer: LastMessage, receivedBefore: number): void {
     const storeLostData = answer.sequence < receivedBefore || !isSameCounter(answer.sequence, this.received)
     const isOverdue = this.#awaited !== undefined && answer.askedMs - this.#awaited.askedMs >= REFRESH_MS / 2

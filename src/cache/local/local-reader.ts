@@ -1,5 +1,5 @@
-// Answers the reads of an 'eventual' namespace from copies in process memory, and makes copies of what it has to read
-// from the store. A copy never outlives the ttl of its entry.
+// Answers the reads of an 'eventual' namespace from copies in process memory. Values that are read from the store
+// become copies. A copy never outlives the ttl of its entry.
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { Epoch, Status } from '../read/epoch.js'
@@ -13,7 +13,7 @@ interface Copy<Value> {
   readonly item: Item
   readonly epoch: string
   readonly expiresAtMs: number
-  /** The value for all callers; or its text, if it cannot be frozen and each caller needs its own. */
+  /** The frozen value that all callers share. If the value cannot be frozen: its text, which each caller decodes. */
   readonly content: Promise<Value> | string
 }
 
@@ -22,7 +22,7 @@ export class LocalReader<Key extends CacheKey, Value> {
   readonly #source: Source<Key, Value>
   readonly #reader: Reader<Key, Value>
   readonly #epoch: Epoch
-  /** Simple keys are used as they are, because building a name takes longer than all the rest of a hit. */
+  /** Simple keys index this map directly, because building an entry name takes longer than the rest of a hit. */
   readonly #byKey = new Map<CacheKey, Copy<Value>>()
   readonly #byName = new Map<CacheKey, Copy<Value>>()
 
@@ -50,7 +50,7 @@ export class LocalReader<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { copies, subscriber, time } = this.#context
-    // After an idle time, the answer makes the copies usable again.
+    // After an idle period the copies are not trusted. A fresh status from the store makes them usable again.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const local = targets.map(({ key }) => this.get(key))

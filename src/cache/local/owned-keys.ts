@@ -1,5 +1,5 @@
 // The reads and writes of a namespace with `owners`. The owner of a key answers from its memory, and other processes
-// read the database. A copy is valid only under the lease that was held before its load began: during any break in the
+// read the database. A copy is valid only while the lease from before its load is still held. During a gap in the
 // ownership, another process may have written the row.
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
@@ -12,7 +12,7 @@ import type { Loader, Source, Target } from '../read/source.js'
 import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
-/** The commit of a failed write can still land, until the database ends the idle `fence.transaction`. */
+/** The commit of a failed write can still be applied, until the database ends the idle `fence.transaction`. */
 const FAILED_WRITE_MS = 30_000
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
@@ -31,7 +31,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   readonly #owners: KeyOwners
   readonly #epoch: Epoch
   readonly #copies = new Map<string, Copy>()
-  /** The running loads that have not been invalidated. Each gives the text of its value. */
+  /** The running loads that have not been invalidated, by entry name. Each resolves to the encoded value. */
   readonly #loads = new Map<string, Promise<string>>()
   /** How many writes of each entry are running. */
   readonly #writes = new Map<string, number>()
@@ -59,7 +59,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as string) }))
   }
 
-  /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it stops owning one. */
+  /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it loses any of them. */
   async checkOwner(keys: readonly Key[]): Promise<AbortSignal> {
     const signals = new Set<AbortSignal>()
     for (const id of keys.map(idOf)) {
@@ -69,7 +69,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals])
   }
 
-  /** Keeps entries out of memory until the caller's transaction has ended. Other processes see its commit at once. */
+  /** Stops caching these entries until the caller's transaction ends: other processes see the commit at once. */
   suspend(names: readonly string[]): void {
     const { copies, time, transactions } = this.#context
     const count = (change: number): void => {
@@ -94,7 +94,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return copy.payload
   }
 
-  /** A load that began before this read counts only if it leaves a valid copy. Any later load can be shared. */
+  /** A load that began before this read is used only if it produced a valid copy. Later loads are shared. */
   async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<string[]> {
     if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
     await Promise.all(misses.map(({ name }) => this.#loads.get(name)))

@@ -1,6 +1,6 @@
-// The epoch of a namespace, as this process knows it. An entry is valid only in the epoch in which its load began, and
-// `clear` begins a new one. A process trusts an answer for a limited time, and `clear` waits for longer than that, so
-// most reads need no command for the epoch. Only reads cause requests: an idle cache sends nothing.
+// Tracks the epoch of a namespace: a version that `clear` changes. An entry is valid only in the epoch in which its
+// load began. A process trusts the epoch for `TRUST_MS`, and `clear` waits longer than that, so most reads need no
+// command for the epoch. Only reads trigger a refresh: an idle cache sends nothing.
 
 import type { Connection } from '../backend/connection.js'
 import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
@@ -35,7 +35,7 @@ export class Epoch {
     this.#name = name
   }
 
-  /** The status for a read that begins now, if it is known. */
+  /** Returns the last status if it is still trusted. Refreshes an aging status in the background. */
   known(nowMs: number): Status | undefined {
     const status = this.#status
     if (status === undefined || nowMs - status.askedMs >= TRUST_MS) return undefined
@@ -43,7 +43,7 @@ export class Epoch {
     return status
   }
 
-  /** Gets the status for a read that begins now from the store. */
+  /** Fetches the status from the store. Joins a running request if that is recent enough to be trusted. */
   ask(): Promise<Status> {
     const askedMs = this.#context.time.now()
     if (this.#request !== undefined && askedMs - this.#request.askedMs < TRUST_MS) return this.#request.answer

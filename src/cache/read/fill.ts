@@ -1,5 +1,6 @@
-// Stores loaded values, unless an invalidation has overtaken their load. For a key, the store checks the ticket. Tags
-// come from the value and are unknown before the load, so they are compared with the counter of all tags from then.
+// Stores loaded values, unless they were invalidated during their load. For a key, the store detects that by the
+// ticket. Tags come from the value, so they are unknown before the load. Their versions are therefore compared with the
+// global tag counter, which is read before the load.
 
 import { isSameCounter } from '../backend/contract.js'
 import { type Entry, formatEntry } from '../backend/entry.js'
@@ -10,7 +11,7 @@ import type { Prepared, Source } from './source.js'
 
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
 const JITTER = 0.1
-/** A tag outlives its entries by this long. The next load then finds it, even if other tags change all the time. */
+/** A tag outlives its entries by this long. A reload then finds its version, however often other tags change. */
 const TAG_EXTRA_MS = 600_000
 
 export interface Loaded extends Prepared {
@@ -25,7 +26,7 @@ interface Before {
   readonly tagCounter: number
 }
 
-/** Returns the entries that were stored, by name. Returns none if the store fails. */
+/** Returns the stored entries by name. The map is empty if the store fails. */
 export async function storeLoaded<Key extends CacheKey, Value>(
   context: Context,
   { staleMs, stats }: Source<Key, Value>,
@@ -41,7 +42,7 @@ export async function storeLoaded<Key extends CacheKey, Value>(
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
         const entry: Entry = { epoch, freshUntilMs, version, tags, tagVersions, payload }
-        // A value that must not be cached expires at once, and so still removes the expired value before it.
+        // With a ttl of 0, the fill expires at once. It is still sent, because it removes the previous, expired value.
         if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
         return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleMs }
       })
@@ -54,7 +55,7 @@ export async function storeLoaded<Key extends CacheKey, Value>(
   }
 }
 
-/** The versions of those tags that were certainly not invalidated since the counter had the value `before`. */
+/** Returns the versions of the tags that are certainly unchanged since the global tag counter was `before`. */
 async function unchangedTags(
   { connection }: Context,
   loaded: readonly Loaded[],

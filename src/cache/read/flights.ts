@@ -1,8 +1,8 @@
 // Resolves misses with one load for all processes (single-flight). In each process, the reads of a key share a flight.
 // The flight asks the store for a ticket, and either loads the value or waits for the process that has the ticket.
 //
-// A read that joins a flight may have begun after a write that the flight's value does not contain. Each outcome says
-// which reads may use it: those that began before the load, or before the command that proved the value valid.
+// A read that joins a flight may have begun after a write that the flight's value lacks. So an outcome is valid only
+// for reads that began before the load, or before the store confirmed the value.
 
 import { sleep } from '../../core/sleep.js'
 import { type ClaimAnswer, ticketOf } from '../backend/contract.js'
@@ -16,7 +16,7 @@ import type { Outcome } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
 const POLL_MS = 20
-/** After waiting in vain for this many loads of other processes, a flight loads without a ticket. */
+/** After this many loads of other processes have left no usable value, a flight loads without a ticket. */
 const OTHER_LOADS_MAX = 2
 
 export interface Miss<Key> extends Target<Key> {
@@ -25,7 +25,7 @@ export interface Miss<Key> extends Target<Key> {
 }
 
 interface Flight<Key> extends Miss<Key> {
-  /** The tickets of other processes that it has seen. */
+  /** The tickets of other processes that this flight has waited for. */
   readonly otherTickets: Set<string>
   unusableTexts: number
   grantedAtMs?: number
@@ -33,7 +33,7 @@ interface Flight<Key> extends Miss<Key> {
   reject(error: unknown): void
 }
 
-/** What the flights that one read has started have in common. */
+/** The state shared by all flights that one read has started. */
 interface Group<Key, Value> {
   readonly loader: Loader<Key, Value>
   readonly token: string
@@ -52,7 +52,7 @@ export class Flights<Key extends CacheKey, Value> {
     this.#lookup = lookup
   }
 
-  /** Joins the flight of each key, and starts the flights that are missing. */
+  /** Joins the running flight of each key, or starts a new flight. */
   join(misses: readonly Miss<Key>[], loader: Loader<Key, Value>, status: Status | undefined): Promise<Outcome>[] {
     const started: Flight<Key>[] = []
     const outcomes = misses.map((miss) => this.#context.flights.get(miss.name) ?? this.#create(miss, started))
@@ -159,10 +159,10 @@ export class Flights<Key extends CacheKey, Value> {
 
 const namesOf = (items: readonly { readonly name: string }[]): string[] => items.map(({ name }) => name)
 
-/** Whether the load of another process has ended without a value, perhaps because the database is in trouble. */
+/** Whether the flight has waited for another process that stored no value. The database may then be overloaded. */
 const hasWaited = (flight: Flight<unknown>): boolean => flight.otherTickets.size > 0
 
-/** Records an answer that brought no usable value. Returns false if the flight has to load now. */
+/** Records an answer without a usable value. Returns true if the flight should poll again, false if it must load. */
 function mustWait(flight: Flight<unknown>, answer: ClaimAnswer): boolean {
   switch (answer.is) {
     case 'granted':

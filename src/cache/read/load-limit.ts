@@ -1,4 +1,4 @@
-// Protects the database while the cache cannot: only `maxFallbackLoads` loads run at once, and the others wait.
+// Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once.
 
 import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
 import { Fifo } from '../../core/fifo.js'
@@ -6,7 +6,7 @@ import { AsyncSlot } from '../async-slot.js'
 import type { Time } from '../time.js'
 
 const WAITING_MAX = 1_000
-/** How long the limit stays after an outage or a loss of all entries, when nearly every read is a miss. */
+/** How long the limit applies after an outage or a loss of all entries, when nearly every read is a miss. */
 const WARM_UP_MS = 10_000
 
 export class LoadLimit {
@@ -22,7 +22,7 @@ export class LoadLimit {
     this.#time = time
   }
 
-  /** Whether the caller is a limited load. It must not wait for other loads, which may be waiting for it to end. */
+  /** Whether the caller runs inside a limited load. Waiting for another load could then deadlock on the limit. */
   get isInsideLoad(): boolean {
     return this.#running > 0 && this.#current.get()?.running === true
   }
@@ -35,7 +35,7 @@ export class LoadLimit {
     this.#warmAtMs = this.#time.now() + WARM_UP_MS
   }
 
-  /** Runs a load when it is its turn. Loads are refused only during an outage, whose error is `failure`. */
+  /** Runs a load once a slot is free. `failure` is the error of the current outage; only then can a load be refused. */
   async run<Result>(name: string, failure: StoreError | undefined, load: () => Promise<Result>): Promise<Result> {
     if (this.#max === 0) return failure === undefined ? load() : Promise.reject(failure)
     if (failure !== undefined && this.#waiting.size >= WAITING_MAX) {

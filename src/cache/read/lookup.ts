@@ -1,5 +1,5 @@
-// Reads entries from the store and decides which of them are valid: those of the current epoch whose tags still have
-// the versions that were stored with them.
+// Reads entries from the store and validates them. An entry is valid if it has the current epoch, and if the versions
+// of its tags are unchanged.
 
 import { type Entry, parseEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
@@ -29,7 +29,7 @@ export class Lookup<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>
   readonly #epoch: Epoch
-  /** The names of the tags that recent entries had. Reading them with the entry saves a second round trip. */
+  /** The tag names of recently read entries. Reading the tags together with their entry saves a round trip. */
   readonly #knownTags = new Map<string, readonly string[]>()
 
   constructor(context: Context, source: Source<Key, Value>) {
@@ -86,7 +86,7 @@ export class Lookup<Key extends CacheKey, Value> {
     if (this.#knownTags.has(name) && tags.every((tag) => texts.has(tag))) return
     for (const tag of tags) if (!texts.has(tag)) unread.push(tag)
     if (this.#knownTags.size >= KNOWN_TAGS_MAX) this.#knownTags.clear()
-    // A substring would keep the whole text of the entry in memory.
+    // The tags are cloned, because V8 would keep the entry's whole text alive for a substring.
     this.#knownTags.set(name, structuredClone(tags))
   }
 }

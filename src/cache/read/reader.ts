@@ -26,7 +26,7 @@ interface Read<Key, Value> {
   readonly answers: Answer<Value>[]
 }
 
-/** A miss, and the place of its answer. */
+/** A miss, and its index in `answers`. */
 type Unanswered<Key> = Miss<Key> & { readonly index: number }
 
 export class Reader<Key extends CacheKey, Value> {
@@ -81,7 +81,7 @@ export class Reader<Key extends CacheKey, Value> {
     return read.answers
   }
 
-  /** Loads values for one caller, without the store. They pass through the codec like cached ones. */
+  /** Loads values for one caller, bypassing the store. The values pass through the codec, as cached values do. */
   async loadUncached(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const source = this.#source
     const values: Value[] = []
@@ -97,7 +97,8 @@ export class Reader<Key extends CacheKey, Value> {
       for (const [i, { index }] of misses.entries()) read.answers[index] = answers[i] as Answer<Value>
       return
     }
-    // A flight that was too early for this read is followed by one that begins after the read, so the loop ends.
+    // If a flight began too early for this read, the read joins the next flight. That one begins later, so the loop
+    // ends.
     for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
       const outcomes = this.#flights.join(left, read.loader, read.status)
       await Promise.all(
@@ -120,7 +121,7 @@ export class Reader<Key extends CacheKey, Value> {
     return read.number <= loadedAfter ? { value: this.#source.decode(payload) } : undefined
   }
 
-  /** Reads the entry again, because it may have been invalidated while the load was running. */
+  /** Returns a stale value or throws `error`. Rereads the entry, which may have been invalidated during the load. */
   async #staleInsteadOf(error: unknown, { key, name }: Target<Key>): Promise<Answer<Value>> {
     const { staleIfErrorMs = 0 } = this.#source.options
     const hit = staleIfErrorMs > 0 ? (await this.#lookup.find([name]).catch(() => undefined))?.hits[0] : undefined
@@ -131,7 +132,7 @@ export class Reader<Key extends CacheKey, Value> {
   }
 
   #revalidate(expired: readonly Miss<Key>[], { loader, status }: Read<Key, Value>): void {
-    // Keys beyond the first part are left to a later read.
+    // Only one batch is revalidated. Later reads revalidate the other keys.
     const [misses = []] = partsFor(
       loader,
       expired.filter(({ name }) => !this.#context.flights.has(name)),

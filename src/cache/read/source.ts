@@ -1,5 +1,5 @@
-// The user's side of a namespace: its settings, and the calls of its loaders and other functions, with their results
-// checked and counted.
+// Calls the functions that the user gave to a namespace, such as its loaders. Checks their results and counts the
+// loads.
 
 import { Buffer } from 'node:buffer'
 import { checkDuration, checkFunction } from '../../core/checks.js'
@@ -65,12 +65,12 @@ export class Source<Key extends CacheKey, Value> {
     this.staleMs = Math.floor(Math.max(options.staleWhileRevalidateMs ?? 0, options.staleIfErrorMs ?? 0))
   }
 
-  /** Copies a key of several parts, because the caller may change the object before the loader gets it. */
+  /** Copies an object key, because the caller may change the object before the loader gets it. */
   target(key: Key): Target<Key> {
     return { name: this.nameOf(key), key: typeof key === 'object' ? Object.assign({}, key) : key }
   }
 
-  /** The loader for one key: the given one, or one of the options. */
+  /** Returns the loader for a single key: `load` if given, otherwise the namespace's `load` or `loadMany`. */
   loaderForOne(load = this.options.load): Loader<Key, Value> {
     if (load === undefined && this.options.loadMany !== undefined) return this.loaderForMany()
     if (load === undefined) {
@@ -132,7 +132,7 @@ export class Source<Key extends CacheKey, Value> {
     return decode(payload, this.options.codec) as Value
   }
 
-  /** Reports an error that no caller gets. */
+  /** Emits `load-failed` for an error that is not thrown to any caller. */
   reportFailure(key: Key, cause: unknown): void {
     this.#context.events.emit({ type: 'load-failed', namespace: this.namespace, key, cause })
   }

@@ -1,5 +1,5 @@
-// Carries out invalidations: in the store first, then in this process. They never fail, because the write that caused
-// them has already happened. If the store is down, the connection delivers them later.
+// Applies invalidations: first in the store, then in this process. Sending never rejects, because the database write
+// has already happened. If the store is down, the connection delivers the invalidations later.
 
 import type { Timer } from '../../core/clock.js'
 import type { Events } from '../../core/events.js'
@@ -11,17 +11,17 @@ import type { Copies } from '../local/copies.js'
 import { CLEAR_MS, type Time } from '../time.js'
 import type { CacheEvent, CacheKey } from '../types.js'
 
-/** A commit whose connection broke can still land, so the invalidations of a failed write are repeated after this. */
+/** A commit can still be applied after its connection broke. So a failed write invalidates again after this delay. */
 const REPEAT_MS = 10_000
 
-/** An invalidation, with what the user has asked for. */
+/** An invalidation, with the namespace and key that the user named. */
 export interface Change {
   readonly invalidation: Invalidation
   /** Empty for a tag. */
   readonly namespace: string
   /** The key or the tag. */
   readonly key?: CacheKey
-  /** Loads keys again, and never rejects. All changes of a namespace have the same function. */
+  /** Reloads keys, and never rejects. All changes of a namespace share this function, so they can be grouped by it. */
   readonly reload?: ((keys: readonly CacheKey[]) => Promise<void>) | undefined
   wasCached?: boolean
 }
@@ -63,7 +63,7 @@ export class Invalidator {
     this.#applyLocally(invalidations)
   }
 
-  /** Notes which of the keys that are to be reloaded have an entry. It has to run before they are deleted. */
+  /** Sets `wasCached` on the changes that ask for a reload. Call it before their entries are deleted. */
   async markCached(changes: readonly Change[]): Promise<void> {
     const unknown = changes.filter(({ reload, wasCached }) => reload !== undefined && !wasCached)
     for (const part of chunks(unknown, BATCH_MAX)) {
@@ -84,7 +84,7 @@ export class Invalidator {
     this.#repeats.set(timer, changes)
   }
 
-  /** Sends the repeats early, and waits for all invalidations that are under way. */
+  /** Sends the scheduled repeats at once, and waits for all invalidations in flight. */
   async flush(): Promise<void> {
     for (const timer of this.#repeats.keys()) this.#repeat(timer)
     await Promise.all(this.#sending)
@@ -119,7 +119,7 @@ export class Invalidator {
     for (const { kind, name } of invalidations) {
       if (kind === 'epoch') this.#context.forgetEpochs()
       copies.drop(name)
-      flights.delete(name) // later reads could not use its outcome, so they should not wait for it
+      flights.delete(name) // later reads cannot use this flight's value, so they must not join it
     }
   }
 }

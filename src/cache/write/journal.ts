@@ -10,11 +10,11 @@ export interface JournalBackend<Key, Value> extends Journal<Key, Value> {
   readonly everyMs: number
   readonly maxEntries: number
   append(namespace: string, entries: readonly JournalEntry[]): Promise<void>
-  /** The newest entry of each name that has one. */
+  /** Returns the newest journal entry for each name. Names without an entry are left out. */
   newest(names: readonly string[]): Promise<JournalEntry[]>
   /**
-   * Deletes the oldest entries and calls `use` with them, in one transaction. One process at a time does so for a
-   * namespace. Returns whether more entries may be waiting.
+   * Deletes the oldest entries and calls `use` with them, in one transaction. Only one process at a time can take the
+   * entries of a namespace. Returns whether more entries may be waiting.
    */
   take(request: Take, use: (tx: never, entries: readonly JournalEntry[]) => Promise<void>): Promise<boolean>
 }

@@ -1,17 +1,17 @@
-// Holds invalidations back until the database transaction around them has ended. Before the commit they would be
-// useless: another request could read the old row and cache it again. Each call of `transaction`, `update` and `set` is
-// a scope. An inner scope may be a savepoint or a transaction of its own, so its invalidations are sent when it ends,
-// and again when the scope around it ends.
+// Defers invalidations until the enclosing database transaction has ended. Before the commit they would be useless:
+// another request could read the old row and cache it again. Each call of `transaction`, `update` or `set` opens a
+// scope. An inner scope may be a savepoint or a separate transaction, so its invalidations are sent twice: when it
+// ends, and when the enclosing scope ends.
 import { AsyncSlot } from '../async-slot.js'
 import type { Change, Invalidator } from './invalidator.js'
 import type { Hold, WriteLocks } from './write-locks.js'
 
-/** What an outermost scope shares with all scopes inside it. */
+/** The state that an outermost scope shares with all scopes inside it. */
 interface ScopeTree {
   openScopes: number
-  /** Whether a write has failed, so that its commit may still land. */
+  /** Whether a write has failed. Its commit may still be applied later. */
   hasFailed: boolean
-  /** By the name of the entry. They are kept until the last scope has ended. */
+  /** Locks and markers by entry name. They are held until the last scope has ended. */
   readonly locks: Map<string, Promise<Hold[]>>
   readonly markers: Map<string, Promise<Hold[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
@@ -49,7 +49,7 @@ export class Transactions {
     return this.#collection.get()?.isOpen === true
   }
 
-  /** Returns the invalidations that `work` asks for outside of transactions, instead of carrying them out. */
+  /** Collects and returns the invalidations that `work` requests outside of transactions. They are not sent. */
   async collect(work: () => Promise<void>): Promise<Change[]> {
     const collection: Collection = { changes: new Map(), isOpen: true }
     try {
@@ -60,7 +60,7 @@ export class Transactions {
     }
   }
 
-  /** Calls back when the outermost scope has ended. Outside of a scope, at once. */
+  /** Calls `callback` when the outermost scope has ended, or at once if the caller is in no scope. */
   atEnd(callback: (hasFailed: boolean) => void): void {
     const tree = this.#scope()?.tree
     if (tree === undefined) callback(false)
@@ -90,7 +90,7 @@ export class Transactions {
     }
   }
 
-  /** Leaves changes to the scope of the caller. Outside of a scope, carries them out. */
+  /** Adds changes to the caller's scope. Outside of a scope, sends them at once. */
   async submit(changes: readonly Change[]): Promise<void> {
     const scope = this.#scope()
     if (scope !== undefined) return addTo(scope, changes)
@@ -139,12 +139,12 @@ export class Transactions {
   }
 }
 
-/** Code that was not awaited can outlive its scope. It then belongs to the scope around that one, or to none. */
+/** Code that was not awaited can outlive its scope. It then belongs to the nearest enclosing scope that is open. */
 function nearestOpen(scope: Scope | undefined): Scope | undefined {
   return scope === undefined || scope.isOpen ? scope : nearestOpen(scope.parent)
 }
 
-/** The last change of a name counts, unless an earlier one asks for a reload. */
+/** A later change of a name replaces an earlier change, unless the earlier change asks for a reload. */
 function addTo(scope: Collection, changes: readonly Change[]): void {
   for (const change of changes) {
     const { name } = change.invalidation

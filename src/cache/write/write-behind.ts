@@ -1,4 +1,5 @@
-// Write-behind: `set` appends to a journal, loads look there first, and a background loop saves the entries in batches.
+// Write-behind: `set` appends to a journal, loads read the journal first, and a background loop saves the entries in
+// batches.
 import { decode, encode } from '../backend/codec.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
@@ -8,10 +9,10 @@ import type { CacheKey } from '../types.js'
 import type { JournalBackend, JournalEntry } from './journal.js'
 
 const APPEND_CHARACTERS = 4 * 2 ** 20
-/** A refused entry is tried again after this many times `everyMs`. */
+/** An entry that `save` rejected is retried after this many intervals of `everyMs`. */
 const RETRY_ROUNDS = 10
 const REFUSALS_PER_ROUND = 100
-/** `close` starts no further batch after this time. The rest stays in the journal. */
+/** `close` starts no further batch after this time. Unsaved entries stay in the journal. */
 const CLOSE_MS = 5_000
 
 /** Runs a write and then invalidates its keys. */
@@ -31,7 +32,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
   readonly #update: Update<Key>
   /** When to try a refused entry again, by its name. */
   readonly #refused = new Map<string, number>()
-  /** Retries wait for a full or a last batch. Refused entries are the oldest, and many would take all the time. */
+  /** True after a full or a last batch. Refused entries are the oldest, so constant retries would starve the others. */
   #mayRetry = true
   #nextAppend: Append<Key> | undefined
   #appended: Promise<void> = Promise.resolve()
@@ -52,11 +53,11 @@ export class WriteBehind<Key extends CacheKey, Value> {
     })
   }
 
-  /** Calls that arrive while an append is running share the next one: one commit, and one command to the store. */
+  /** Calls that arrive during an append are batched into the next append: one commit and one command to the store. */
   set({ key, name }: Target<Key>, value: Value): Promise<void> {
     const { namespace, options } = this.#source
     const entry = { name, text: JSON.stringify([encode(key), this.#source.prepare(key, value).payload]) }
-    // Locks and transactions belong to one caller.
+    // A lock or a transaction belongs to one caller, so such a write cannot be batched.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {
       return this.#update([key], () => this.#journal.append(namespace, [entry]))
     }
@@ -91,7 +92,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
     return append
   }
 
-  /** A batch that fails is halved until the refused entry is found. Only the key of that entry has to wait. */
+  /** A failing batch is halved until the refused entry is found. Only that entry's key waits for a retry. */
   async #saveAll({ wait }: { readonly wait: boolean }): Promise<void> {
     const { time, events, transactions } = this.#context
     const { namespace } = this.#source

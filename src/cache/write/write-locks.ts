@@ -1,6 +1,6 @@
 // The markers and locks of strong writes. While a key has a marker, its reads go to the database. A lock is a marker
-// that also excludes other locks. It is taken in two stages: writers queue in their own process, and only the first of
-// each process asks the store.
+// that also excludes other locks. Writers queue for a lock in their own process, and only the first writer in that
+// queue asks the store.
 import { backoffMs } from '../../core/backoff.js'
 import { StoreError } from '../../core/errors.js'
 import type { Random } from '../../core/random.js'
@@ -16,7 +16,7 @@ const ATTEMPTS_MAX = 3
 /** A marker or a lock that this process has set. */
 export interface Hold extends Write {
   readonly sinceMs: number
-  /** Aborts when the store may have let it expire. */
+  /** Aborts when the marker or lock may have expired in the store. */
   readonly signal: AbortSignal
   /** Lets the next writer of this process ask the store. */
   leaveQueue(): void
@@ -38,7 +38,7 @@ export class WriteLocks {
     this.#context = context
   }
 
-  /** Marks or locks all of these entries, or none. The fixed order keeps two calls from waiting for each other. */
+  /** Marks or locks all of these entries, or none. Names are taken in sorted order, which prevents deadlocks. */
   async acquire(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
     for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
       const holds: Hold[] = []
@@ -48,7 +48,7 @@ export class WriteLocks {
         void this.release(holds)
         throw error
       }
-      // Waiting for a later key uses up the time of the first. The write gets at least half of its timeout.
+      // The first lock ages while later keys are awaited. Start over unless half of the timeout is left for the write.
       const nowMs = this.#context.time.now()
       if (holds.every(({ sinceMs }) => nowMs - sinceMs <= timeoutMs / 2)) return holds
       await this.release(holds)
@@ -57,7 +57,7 @@ export class WriteLocks {
     throw new StoreError(message, { outcome: 'none' })
   }
 
-  /** Ends holds, in one call to the store with the invalidations of their write. */
+  /** Releases markers and locks. The same call to the store carries the invalidations of their write. */
   async release(holds: readonly Hold[], changes: readonly Change[] = [], keepMarker = false): Promise<void> {
     await this.#context.invalidator.send([...changes, ...holds.map((hold) => endOf(hold, keepMarker))])
     for (const hold of holds) hold.leaveQueue()
@@ -75,7 +75,7 @@ export class WriteLocks {
         await sleep(time.clock, backoffMs(attempt, POLL_BACKOFF))
       }
     } catch (cause) {
-      if (!wasDown) void invalidator.send([endOf(write, false)]) // the store may have set it without answering
+      if (!wasDown) void invalidator.send([endOf(write, false)]) // the marker may be set despite the error
       leave()
       throw connection.failure ?? cause
     }

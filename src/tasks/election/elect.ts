@@ -16,7 +16,7 @@ export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLik
 const POLL_MS = 1_000
 /** Candidates poll at multiples of this, so that a store can batch the requests of many elections. */
 const POLL_TICK_MS = 50
-/** A function that returns sooner has most likely left its work running in the background. */
+/** A leader function that returns sooner than this has probably left its work running in the background. */
 const SHORTEST_TERM_MS = 1_000
 
 export function elect(host: TaskHost, name: string, options: LeaseOptions, work: LeaderWork): Task {
@@ -27,7 +27,7 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
   return new BackgroundTask(host, name, (task) => campaign(host, task, options, (lease) => lead(host, lease, work)))
 }
 
-/** Runs `work` each time that this process gets the lease of the task's key. `onFailure` receives the pause. */
+/** Runs `work` whenever this process gets the lease of the task's key. `onFailure` gets the pause before the retry. */
 export async function campaign(
   host: TaskHost,
   task: BackgroundTask,
@@ -50,7 +50,7 @@ export async function campaign(
     } catch (cause) {
       if (!task.stopped) failure = { cause }
     }
-    // The shortest pause lets another candidate in, also on stores that keep no queue.
+    // Even after a success, a short pause lets another candidate acquire the lease on a store without a queue.
     let pauseMs = PAUSE_MS_MIN
     if (failure === undefined) backoff.reset()
     else {
@@ -62,7 +62,7 @@ export async function campaign(
   }
 }
 
-/** Calls `work`, and throws if it returns at once: `() => { setInterval(…) }` would soon run in every process. */
+/** Calls `work`, and throws if it returns at once. A timer that it left running would outlive the lease. */
 export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work: LeaderWork<Held>): Promise<void> {
   const { timeline } = host.context
   const startedMs = timeline.now()
@@ -78,7 +78,7 @@ export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work
   )
 }
 
-/** A retry policy that never gives up. While the store fails, it reports that once a minute. */
+/** A retry policy that never gives up. It reports failures of the store at most once a minute. */
 function keepPolling({ context }: TaskHost, task: BackgroundTask): RetryPolicy {
   let reportedMs = Number.NEGATIVE_INFINITY
   return ({ error }) => {

@@ -19,7 +19,7 @@ export interface Group {
   readonly settleMs: number
   /** How often a process reads the plan and the list of members. */
   readonly pollMs: number
-  /** Every live process holds this key, side by side with the others. */
+  /** Every live process holds a shared lease on this key, so its holders are the list of members. */
   readonly membersKey: string
   readonly planRegister: CasRegister
   readonly leaseOptions: LeaseOptions

@@ -14,7 +14,7 @@ export class Member {
   readonly #task: BackgroundTask
   readonly #planner: Planner
   readonly #backoff = new Backoff()
-  /** How long a partition is served while its next owner has not noticed the new plan. */
+  /** How long an outgoing partition is still served while waiting for its next owner to notice the new plan. */
   readonly #handoverMs: number
   #membership: Lease | undefined
   #workingSinceMs: number | undefined
@@ -51,14 +51,14 @@ export class Member {
     const { token } = await this.#join()
     const plan = await this.#planner.refresh()
     if (this.#task.stopped) return
-    // After a forced revoke or a loss of data, the list shows that the membership has ended before a renewal would.
+    // After a forced revoke or a data loss, the member list reveals a lost membership sooner than a renewal would.
     if (!this.#planner.members.includes(token)) await this.#membership?.release()
     for (const partition of this.#partitions) {
       if (plan[partition.number] === token) partition.assign()
       else void partition.unassign(this.#handoverMs)
     }
 
-    // A process in which most partitions fail leaves for a while, so that the plan gives them to the others.
+    // If most of its partitions fail, this process leaves for a while, so that the plan moves them to other members.
     const assigned = this.#partitions.filter(({ number }) => plan[number] === token)
     if (assigned.length === 0) return
     const nowMs = host.context.timeline.now()
@@ -72,11 +72,11 @@ export class Member {
     }
   }
 
-  /** Returns the lease on the list of members. A process that has lost it joins again, as a new member. */
+  /** Returns the membership lease. A process that has lost its membership joins again as a new member. */
   async #join(): Promise<Lease> {
     const { host, membersKey, leaseOptions, count } = this.#group
     if (this.#membership?.signal.aborted === false) return this.#membership
-    // Assignments end with the membership: by now the group may even have another count.
+    // Assignments end with the membership, because the group may have changed since, even its `count`.
     for (const partition of this.#partitions) void partition.unassign(this.#handoverMs)
     await this.#membership?.release()
     this.#membership = await host.client.acquire(membersKey, {

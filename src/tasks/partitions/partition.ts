@@ -1,4 +1,4 @@
-// One partition as this process sees it. While the plan assigns it here, the process runs an election for its lease.
+// One partition in this process. While the plan assigns the partition to this process, it campaigns for the lease.
 
 import type { Holder } from '../../client/inspect.js'
 import { sleep } from '../../core/sleep.js'
@@ -25,12 +25,12 @@ export class Partition {
     this.number = number
   }
 
-  /** The lease while calls are accepted. Reading `signal` checks the deadline, so a process that was frozen sees none. */
+  /** The lease, while new calls are accepted. Reading `signal` checks the deadline, in case the process froze. */
   get lease(): PartitionLease | undefined {
     return this.#prepared?.signal.aborted === false ? this.#prepared : undefined
   }
 
-  /** The lease while calls are accepted, and after that while it is held for the calls that have started. */
+  /** Like `lease`, but also defined during a handover, while the lease is held for calls that are still running. */
   get leaseOfCalls(): PartitionLease | undefined {
     const lease = this.#election?.lease as PartitionLease | undefined
     return this.calls.size > 0 && lease?.held === true ? lease : this.lease
@@ -41,7 +41,7 @@ export class Partition {
     return this.#group.host.context.timeline.now() < this.#failingUntilMs
   }
 
-  /** Starts to wait for the lease. If an earlier election is still ending, the call after the next poll does. */
+  /** Starts to campaign for the lease. Does nothing while an earlier election is ending; the next poll calls again. */
   assign(): void {
     const { host, keyOf, leaseOptions, pollMs } = this.#group
     this.#isAssigned = true
@@ -60,7 +60,7 @@ export class Partition {
     })
   }
 
-  /** Gives the partition up. It is served for up to `waitMs` more, until the next owner is in the lease's queue. */
+  /** Gives the partition up once the next owner is queued for the lease, or after `waitMs`. Serves it until then. */
   async unassign(waitMs: number): Promise<void> {
     this.#isAssigned = false
     while (this.#election !== undefined && !this.#isAssigned) {
@@ -71,7 +71,7 @@ export class Partition {
     }
   }
 
-  /** The other process that holds the lease. It is cached, because every misrouted request asks for it. */
+  /** Looks up the other process that holds the lease. The result is cached, because every misrouted call needs it. */
   otherOwner(): Promise<Holder | undefined> | undefined {
     const { host, keyOf, pollMs } = this.#group
     if (this.#election?.lease?.held === true) return undefined

@@ -67,7 +67,7 @@ export class LocalPartitions implements KeyOwners {
   }
 }
 
-/** Returns undefined if the partition has moved while the call waited for its turn. */
+/** Returns undefined if the partition moved to another process while the call was queued. */
 async function callAsOwner(partition: Partition, work: Call<unknown>): Promise<Outcome | undefined> {
   const { lease, calls } = partition
   if (lease === undefined) return undefined
@@ -90,7 +90,7 @@ async function outcomeUnder(lease: PartitionLease, work: Call<unknown>): Promise
     lease.assertHeld()
     return outcome
   } catch (lost) {
-    // Many calls share the lease, so each gets its own error for its own outcome.
+    // Many calls share the lease, so each call gets a new error that carries its outcome.
     const error = new LeaseLostError(lease.key, lease.token, (lost as LeaseLostError).reason)
     error.outcome = outcome
     return { is: 'threw', error }

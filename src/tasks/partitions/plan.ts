@@ -2,16 +2,17 @@
 // so a late or wrong plan costs time and never gives a partition two owners. Everything here is a pure function.
 import type { Json } from '../../protocol/contract.js'
 
-/** For each partition, the member that should own it. A member is the token of its lease on `<name>#members`. */
+/** For each partition, the member that should own it. A member is identified by its token on `<name>#members`. */
 export type Plan = readonly number[]
 
-/** With these limits a stored plan fits into the 4 KiB of a note. Further members stand by without partitions. */
+/** With these limits a plan fits into the register's 4 KiB. Members beyond `OWNERS_MAX` get no partitions. */
 export const PARTITIONS_MAX = 1_000
 export const OWNERS_MAX = 100
 
 /**
- * Gives each partition without a live owner to the member with the fewest. With `rebalance` it then moves as few
- * partitions as possible until all shares differ by one at most. `members` is not empty, and has the oldest first.
+ * Assigns each partition without a live owner to the member with the fewest partitions. With `rebalance`, it then moves
+ * as few partitions as possible until all shares differ by at most one. `members` must be non-empty and sorted oldest
+ * first.
  */
 export function nextPlan(previous: Plan, count: number, members: readonly number[], rebalance: boolean): Plan {
   const shares = members.slice(0, OWNERS_MAX).map((member) => ({ member, partitions: [] as number[] }))
@@ -36,7 +37,7 @@ export function isSamePlan(a: Plan, b: Plan): boolean {
   return a.length === b.length && a.every((member, partition) => member === b[partition])
 }
 
-/** The stored format: `members` has tokens in base 36, and `owners` two digits for each partition that index it. */
+/** The stored format. `members` lists tokens in base 36. `owners` has a two-digit index into it for each partition. */
 export function encodePlan(plan: Plan): Json {
   const members = [...new Set(plan)]
   return {
@@ -46,7 +47,7 @@ export function encodePlan(plan: Plan): Json {
   }
 }
 
-/** Returns an empty plan if the note is missing. */
+/** Returns an empty plan if the register is missing. */
 export function decodePlan(value: Json): Plan {
   const { members, owners } = Object(value) as Record<string, unknown>
   if (typeof members !== 'string' || typeof owners !== 'string') return []

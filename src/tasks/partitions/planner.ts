@@ -1,11 +1,11 @@
-// Keeps the stored plan in step with the live processes. Every process does this. They compute the same plan from the
-// same members, and the note lets only one of them write it, so no process has to be chosen as the planner.
+// Keeps the stored plan up to date with the live members. Every process runs a planner, so none has to be elected.
+// Planners compute the same plan from the same members, and the register's compare-and-set lets only one of them write.
 import type { Holder } from '../../client/inspect.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { Group } from './group.js'
 import { decodePlan, encodePlan, isSamePlan, nextPlan, type Plan } from './plan.js'
 
-/** While processes keep joining and leaving, rebalancing waits for this many times `settleMs` at most. */
+/** While processes keep joining and leaving, rebalancing is delayed by at most this multiple of `settleMs`. */
 const SETTLE_TIMES_MAX = 6
 
 const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count
@@ -24,7 +24,7 @@ export class Planner {
   /** Returns the current plan, after updating it if needed. It is empty while no process may own a partition. */
   async refresh(): Promise<Plan> {
     const { host, planRegister, membersKey, count } = this.#group
-    // In this order, the list of members is at least as new as the one that the plan was made from.
+    // Read the plan first, so that the member list is never older than the list that the plan was made from.
     const version = await planRegister.read()
     const { holders } = await host.client.inspect(membersKey)
     const stored = decodePlan(version.value)
@@ -41,7 +41,7 @@ export class Planner {
     return winner.length === count ? winner : []
   }
 
-  /** Partitions without an owner are assigned at once. Moves for balance wait until the members have settled. */
+  /** Assigns unowned partitions at once. Rebalances only after the member list has been stable for `settleMs`. */
   #improve(stored: Plan): Plan {
     const { host, count, settleMs } = this.#group
     const nowMs = host.context.timeline.now()
@@ -54,7 +54,7 @@ export class Planner {
     return balanced
   }
 
-  /** Under another count an id has another partition. So the old owners must all be gone before a new one starts. */
+  /** A new `count` maps ids to other partitions. So all old owners must be gone before the first new owner starts. */
   async #mayChangeCount(storedCount: number, members: readonly Holder[]): Promise<boolean> {
     const { host, count, name, keyOf } = this.#group
     const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])

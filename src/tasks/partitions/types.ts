@@ -11,8 +11,8 @@ export interface PartitionOptions extends LeaseOptions {
   /** Runs when this process becomes the owner, before `work` starts and before `run` accepts calls. Default none. */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * Partitions move for balance once no process has joined or left for this long, or after six times as long.
-   * Default 10,000.
+   * Partitions are rebalanced once no process has joined or left for this long, and at the latest after six times as
+   * long. Default 10,000.
    */
   settleMs?: number | undefined
 }
@@ -40,17 +40,17 @@ export interface Partitions {
    */
   run<T>(id: string, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over and leaves. Each is served until its next owner waits for it, which takes up to two
-   * seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over and leaves. Each partition is served until its next owner is waiting for the lease, which
+   * takes up to two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */
   [Symbol.asyncDispose](): Promise<void>
 }
 
-/** What a cache with `owners` needs besides the public methods. */
+/** The methods that a cache with `owners` needs, in addition to the public methods. */
 export interface KeyOwners extends Partitions {
-  /** Like `leaseOf`, but a partition that is moving still counts while a call of `run` for this id is running. */
+  /** Like `leaseOf`, but also returns the lease during a handover, as long as a `run` for this id is in progress. */
   leaseForWrite(id: string): PartitionLease | undefined
 }
 

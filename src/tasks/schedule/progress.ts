@@ -1,4 +1,4 @@
-// The stored progress of a job, in the note `<name>#last`, and the pure decision what to do about it.
+// The stored progress of a job, in the register `<name>#last`, and the pure function that decides the next step.
 import type { Json } from '../../protocol/contract.js'
 import { latestTime, type NextTime } from './times.js'
 
@@ -29,17 +29,17 @@ export type Decision =
 const STARTS_MAX = 3
 /** A process that was up at the scheduled time has this long to start the run, however small `maxLateMs` is. */
 const ON_TIME_MS = 5_000
-/** Progress further ahead is ignored. Otherwise a machine whose clock is years ahead would stop the job for years. */
+/** Progress that is further in the future is ignored. Otherwise one fast clock could stop the job for years. */
 export const AHEAD_MS_MAX = 3_600_000
 
-/** Returns undefined if the note is missing or cannot be trusted. */
+/** Returns undefined if the register is missing or cannot be trusted. */
 export function parseProgress(value: Json, nowMs: number): Progress | undefined {
   const { last, unfinished } = Object(value) as Partial<Progress>
   if (typeof last !== 'number' || last > nowMs + AHEAD_MS_MAX) return undefined
   return typeof unfinished?.time === 'number' ? { last, unfinished } : { last }
 }
 
-/** An unfinished run counts as interrupted. That is true for a process that holds the job's lease. */
+/** Treats an unfinished run as interrupted. That is only certain if the caller holds the job's lease. */
 export function decide({ last, unfinished }: Progress, nowMs: number, rules: Rules): Decision {
   if (rules.restartInterrupted && unfinished !== undefined && unfinished.starts < STARTS_MAX) {
     return { is: 'start', run: { time: unfinished.time, starts: unfinished.starts + 1 } }

@@ -12,8 +12,8 @@ import { nextTimeOf, type Schedule } from './times.js'
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
   /**
-   * How late a run may start. With 0, a time at which no process was up is skipped. A process that was up always has
-   * 5 seconds. Default 3,600,000 (an hour).
+   * How late a run may start. With 0, a time at which no process was up is skipped. If a process was up, at least 5
+   * seconds are allowed. Default 3,600,000 (an hour).
    */
   maxLateMs?: number | undefined
   /**

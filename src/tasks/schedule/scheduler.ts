@@ -1,5 +1,5 @@
-// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's note records
-// each scheduled time before its run starts, so that no process starts that time again.
+// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's register
+// records each scheduled time before its run starts, so that no process starts that time again.
 
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
@@ -21,9 +21,9 @@ export interface Job extends Rules {
   work(lease: Lease, scheduledFor: Date): unknown
 }
 
-/** While another process has the lease and a run is still due, the pause between checks doubles within these limits. */
+/** The pause between checks while a run is due and another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
-/** Timers stand still while a machine sleeps, and ignore changes of the clock. So we read the clock this often. */
+/** Timers stop during a suspension and ignore clock changes, so the wall clock is read at this interval. */
 const CLOCK_CHECK_MS = 30_000
 const SKIP_EVENTS_MAX = 100
 
@@ -36,13 +36,13 @@ export class Scheduler {
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
-  /** The latest `last` that this process has seen. It stands in for a missing note. */
+  /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number
   /** Skipped times up to this one have been reported. */
   #reportedUntil = Number.NEGATIVE_INFINITY
-  /** The reason to report for times that turn out to be missed. */
+  /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
-  /** Counts the calls of the job's function. `minHoldMs` applies only to a lease under which it was called. */
+  /** Counts the calls of the job's function. `minHoldMs` applies only to a lease under which the function ran. */
   #runs = 0
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
@@ -78,7 +78,7 @@ export class Scheduler {
 
   /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
   async #check(): Promise<boolean> {
-    // Reading first keeps a process with a slow clock from holding the lease when another needs it for the next run.
+    // Read before acquiring. Otherwise a process with a slow clock could hold the lease when the next run is due.
     const before = await this.#read()
     if (before.exists && before.run === undefined) return true
     const { key, signal } = this.#task
@@ -89,14 +89,14 @@ export class Scheduler {
       const { version, progress, exists, run } = await this.#read()
       if (lease.signal.aborted) return false
       if (run !== undefined) return await this.#start(lease, run, progress, version)
-      // A new job records when it began, so that its first run is made up for after downtime like any other.
+      // A new job records its start time, so that a first run that is missed during downtime is caught up.
       return exists || (await this.#write(lease, progress, version)) !== undefined
     } finally {
       await (this.#runs > runsBefore ? lease.release() : (lease as LeaseHandle).releaseUnused())
     }
   }
 
-  /** Reads the note, and finds the run that is due. */
+  /** Reads the register, and finds the run that is due. */
   async #read(): Promise<{ version: RegisterVersion; progress: Progress; exists: boolean; run: Run | undefined }> {
     const version = await this.#job.register.read()
     const nowMs = this.#now()
@@ -108,7 +108,7 @@ export class Scheduler {
     return { version, progress, exists: stored !== undefined, run: decision.is === 'start' ? decision.run : undefined }
   }
 
-  /** Records the run, runs it, and records its end. Returns the same as `#check`. */
+  /** Records the run, runs it, and records its end. Returns true if nothing else is due, as `#check` does. */
   async #start(lease: Lease, run: Run, progress: Progress, version: RegisterVersion): Promise<boolean> {
     const { restartInterrupted, next, work } = this.#job
     const last = Math.max(progress.last, run.time)
@@ -138,10 +138,10 @@ export class Scheduler {
     if (passed === undefined && !restartInterrupted) return true
     if ((await this.#write(lease, { last: passed ?? last }, started)) === undefined) return false
     if (passed !== undefined) this.#reportSkipped(last, passed, 'still-running')
-    return run.starts === 1 // After a restarted run, a time that came before the restart may be due.
+    return run.starts === 1 // After a restarted run, an earlier scheduled time may be due.
   }
 
-  /** Writes the note. Failed requests are repeated for one ttl at most, and only while the lease is held. */
+  /** Writes the register. Failed requests are repeated for one ttl at most, and only while the lease is held. */
   async #write(lease: Lease, progress: Progress, previous: RegisterVersion): Promise<RegisterVersion | undefined> {
     const { timeline } = this.#host.context
     const untilMs = timeline.now() + this.#job.ttlMs

@@ -10,7 +10,7 @@ export type Schedule = number | { nextRun(after: Date): Date | null }
 /** Returns the first scheduled time after `afterMs`, or Infinity if the schedule has ended. */
 export type NextTime = (afterMs: number) => number
 
-/** In the hour that repeats when daylight saving ends, a cron library can return a past time. We then ask again. */
+/** When daylight saving ends, a cron library can return a past time. It is then asked again with these offsets. */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
 export function nextTimeOf(when: Schedule): NextTime {
@@ -34,7 +34,7 @@ export function nextTimeOf(when: Schedule): NextTime {
   }
 }
 
-/** The latest scheduled time in (afterMs, untilMs]. It bisects, because the span can have millions of times. */
+/** Returns the latest scheduled time in (afterMs, untilMs]. It bisects, because the span can hold millions of times. */
 export function latestTime(next: NextTime, afterMs: number, untilMs: number): number | undefined {
   let latest: number | undefined
   let upperMs = untilMs
