@@ -41,7 +41,7 @@ export class Planner {
     return winner.length === count ? winner : []
   }
 
-  /** Assigns unowned partitions at once. Rebalances only after the member list has been stable for `settleMs`. */
+  /** Assigns unowned partitions at once. Rebalancing waits until the member list is stable (`settleMs`). */
   #improve(stored: Plan): Plan {
     const { host, count, settleMs } = this.#group
     const nowMs = host.context.timeline.now()
