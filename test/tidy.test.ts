@@ -123,6 +123,31 @@ describe('layers', () => {
   })
 })
 
+describe('folders', () => {
+  it('every engine keeps its files in the common subfolders', () => {
+    const common = /^(index\.ts$|(driver|leases|fence|idempotency|cache|changes|journal)\/)/
+    // A second entry of the package.
+    const exceptions = ['src/stores/kubernetes/in-cluster.ts']
+    const wrong = stores.flatMap((name) => {
+      const folder = `src/stores/${name}/`
+      return sources.filter((path) => path.startsWith(folder) && !common.test(path.slice(folder.length)))
+    })
+    expect(wrong).toEqual(exceptions)
+    for (const name of stores) expect(sources, name).toContain(`src/stores/${name}/leases/store.ts`)
+  })
+
+  it('every test file is in a folder that mirrors a folder of src', () => {
+    // Tests of the whole product, and of the tools that run the tests and their servers.
+    const acrossSources = /^test\/(clients|everyday|faults|runner|servers)\//
+    // These may be inside any mirrored folder.
+    const kindsOfTest = /\/(cases|model|patterns|simulation)$/
+    const wrong = tracked
+      .filter((path) => /^test\/.*\.test\.ts$/.test(path) && !acrossSources.test(path))
+      .filter((path) => !existsSync(join(root, dirname(path).replace(/^test/, 'src').replace(kindsOfTest, ''))))
+    expect(wrong).toEqual([])
+  })
+})
+
 describe('files', () => {
   it('every file of the library is reached from an entry', () => {
     const reached = new Set<string>()
