@@ -1,10 +1,11 @@
-// `holdfast doctor` reports the SQLite version of the application that uses a file, which may be older than its own.
+// `holdfast doctor` reports lost tables, and the SQLite version of the application, which may be older than its own.
 import { DatabaseSync } from '@photostructure/sqlite'
 import type { LeaseStore } from 'holdfast'
 import { type SqliteDatabaseClass, sqliteStore } from 'holdfast/sqlite'
 import Libsql from 'libsql'
 import { expect, it } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
+import { findLostTables } from '../../../src/stores/sqlite/leases/schema.js'
 import { place } from '../harness.js'
 
 /** Makes the file grow. */
@@ -27,3 +28,19 @@ it.each<[string, SqliteDatabaseClass, Partial<Finding>]>([
   const { findings } = JSON.parse(stdout) as { findings: Finding[] }
   expect(findings.find(({ what }) => what === 'version')).toMatchObject(finding)
 })
+
+it.each(['DELETE FROM holdfast_file', 'DROP TABLE holdfast_file; DROP TABLE holdfast_lease'])(
+  'doctor reports the loss after "%s", and leaves the repair to the application',
+  async (damage) => {
+    const here = place()
+    const path = here.file('leases.db')
+    await sqliteStore({ path, Database: DatabaseSync }).close()
+    const db = new DatabaseSync(path)
+    db.exec(damage)
+    const { stdout, stderr } = await here.holdfast('doctor', '--store', `sqlite:${path}`)
+    expect(stderr).toBe('')
+    expect(stdout).toMatch(/warning +tables +dropped or emptied: .*holdfast_file/)
+    expect(findLostTables(db)).toContain('holdfast_file')
+    db.close()
+  },
+)

@@ -5,16 +5,20 @@ import { fileURLToPath } from 'node:url'
 import { beforeAll, describe, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../src/stores/sqlite/index.js'
 import { busyCases } from './driver/busy-cases.js'
+import { healingCases } from './driver/healing-cases.js'
 import { checkClients, loadDriver, newerNode } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'
 import { fastPathCases } from './leases/fast-path-cases.js'
+import { pruningCases } from './leases/pruning-cases.js'
 import { storeCases } from './leases/store-cases.js'
 
 const suites = [
   ['store', storeCases],
   ['refused as busy', busyCases],
   ['fence', fenceCases],
+  ['healing', healingCases],
+  ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const
 

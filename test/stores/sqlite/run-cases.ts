@@ -2,10 +2,12 @@
 // each case its name and what went wrong, as JSON.
 
 import { busyCases } from './driver/busy-cases.js'
+import { healingCases } from './driver/healing-cases.js'
 import { type DriverName, loadDriver } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'
 import { fastPathCases } from './leases/fast-path-cases.js'
+import { pruningCases } from './leases/pruning-cases.js'
 import { storeCases } from './leases/store-cases.js'
 
 const Database = await loadDriver(process.argv[2] as DriverName)
@@ -17,6 +19,8 @@ for (const [suite, cases] of [
   ['store', storeCases],
   ['refused as busy', busyCases],
   ['fence', fenceCases],
+  ['healing', healingCases],
+  ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const) {
   for (const one of cases) {

@@ -1,12 +1,28 @@
 // `doctor` on SQLite: checks the version, the journal mode, this user's permissions and the file system.
+
 import { execFileSync } from 'node:child_process'
 import { accessSync, constants, existsSync, readFileSync, realpathSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { type SqliteDatabaseClass, sqliteCanLoseWrites } from '../../../stores/sqlite/index.js'
+import { lossOf } from '../../../stores/sqlite/leases/schema.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 
-/** `isEmpty`: the file is missing or has no tables. */
-export function doctorOfSqlite(path: string, isEmpty: boolean, Database: SqliteDatabaseClass): Finding[] {
+export interface FileState {
+  /** The file is missing or has no tables. */
+  readonly isEmpty: boolean
+  readonly lostTables: readonly string[]
+}
+
+export function doctorOfSqlite(
+  path: string,
+  { isEmpty, lostTables }: FileState,
+  Database: SqliteDatabaseClass,
+): Finding[] {
+  const repair = `data was lost, and the next call repairs the tables. ${lossOf(lostTables)}`
+  const tables =
+    lostTables.length === 0
+      ? []
+      : [finding('tables', `dropped or emptied: ${lostTables.join(', ')}`, ['G1', 'G2', 'A3'], warning(repair))]
   // Opening a missing file would create it.
   const database = new Database(isEmpty ? ':memory:' : path)
   try {
@@ -14,11 +30,12 @@ export function doctorOfSqlite(path: string, isEmpty: boolean, Database: SqliteD
     const version = read('select sqlite_version()')
     if (isEmpty) {
       const file = finding('file', existsSync(path) ? 'empty' : 'not there yet', [], note('the first run prepares it'))
-      return [versionFinding(version), file, ...(existsSync(dirname(path)) ? [fileSystemFinding(path)] : [])]
+      return [versionFinding(version), file, ...tables, ...(existsSync(dirname(path)) ? [fileSystemFinding(path)] : [])]
     }
     const advice = 'a power cut can lose the latest leases, but also stops their holders; a killed process loses none'
     return [
       versionFinding(version, lastVersion(path)),
+      ...tables,
       journalFinding(read('pragma journal_mode')),
       finding('synchronous', 'normal', ['A3', 'holdSurvives'], note(advice)),
       rightsFinding(path),

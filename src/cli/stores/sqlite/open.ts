@@ -6,12 +6,13 @@ import { messageOf } from '../../../core/causes.js'
 import type { LeaseStore } from '../../../index.js'
 import { memoryStore } from '../../../stores/memory/index.js'
 import { type SqliteDatabaseClass, type SqliteStore, sqliteStore } from '../../../stores/sqlite/index.js'
+import { findLostTables } from '../../../stores/sqlite/leases/schema.js'
 import { importClient } from '../../clients.js'
 import { CliError, EXIT } from '../../exit.js'
 import { printable } from '../../text.js'
 import type { Open } from '../scheme.js'
 import { sqliteRegisters } from './demo.js'
-import { doctorOfSqlite } from './doctor.js'
+import { doctorOfSqlite, type FileState } from './doctor.js'
 import { defaultPath, sqlitePath } from './url.js'
 
 export const open: Open = async (url, _openOther, { reads = false } = {}) => {
@@ -21,9 +22,9 @@ export const open: Open = async (url, _openOther, { reads = false } = {}) => {
     if (!existsSync(dirname(path)) && !(reads && path === defaultPath()))
       throw new Error('its folder does not exist; make it first')
     return {
-      store: reads && isEmpty(path, Database) ? emptyStore(path, Database) : sqliteStore({ path, Database }),
+      store: reads && needsTables(path, Database) ? lazyStore(path, Database) : sqliteStore({ path, Database }),
       shown: `sqlite:${printable(path)}`,
-      doctor: async () => doctorOfSqlite(path, isEmpty(path, Database), Database),
+      doctor: async () => doctorOfSqlite(path, examine(path, Database), Database),
       registers: async ({ folder }) => sqliteRegisters(join(folder, 'application.db'), Database),
     }
   } catch (cause) {
@@ -38,34 +39,38 @@ async function importSqlite(): Promise<SqliteDatabaseClass> {
   return 'DatabaseSync' in module ? module.DatabaseSync : module.default
 }
 
-/**
- * Lets a read-only command treat a missing or empty file as an empty store, until another process creates the tables.
- */
-function emptyStore(path: string, Database: SqliteDatabaseClass): LeaseStore {
+/** For read-only commands: opens the file at the first call that finds tables in it. Until then the store is empty. */
+function lazyStore(path: string, Database: SqliteDatabaseClass): LeaseStore {
   let store: SqliteStore | undefined
-  const made = () => {
-    if (store === undefined && !isEmpty(path, Database)) store = sqliteStore({ path, Database })
+  const opened = () => {
+    if (store === undefined && !examine(path, Database).isEmpty) store = sqliteStore({ path, Database })
     return store
   }
   return {
     ...memoryStore(),
-    inspect: async (...args) => (await made()?.inspect(...args)) ?? null,
-    revoke: async (...args) => (await made()?.revoke(...args)) ?? null,
+    inspect: async (...args) => (await opened()?.inspect(...args)) ?? null,
+    revoke: async (...args) => (await opened()?.revoke(...args)) ?? null,
     async *list(options) {
-      yield* made()?.list(options) ?? []
+      yield* opened()?.list(options) ?? []
     },
     close: async () => store?.close(),
   }
 }
 
-/** Whether the file is missing or has no tables. `sqliteStore` would create them. */
-function isEmpty(path: string, Database: SqliteDatabaseClass): boolean {
-  if (!existsSync(path)) return true
+/** Whether opening a store would create or repair tables. */
+function needsTables(path: string, Database: SqliteDatabaseClass): boolean {
+  const { isEmpty, lostTables } = examine(path, Database)
+  return isEmpty || lostTables.length > 0
+}
+
+function examine(path: string, Database: SqliteDatabaseClass): FileState {
+  if (!existsSync(path)) return { isEmpty: true, lostTables: [] }
   const database = new Database(path)
   try {
-    return database.prepare('select 1 from sqlite_schema').get() === undefined
+    const isEmpty = database.prepare('select 1 from sqlite_schema').get() === undefined
+    return { isEmpty, lostTables: findLostTables(database) }
   } catch {
-    return false // the store says what is wrong with it
+    return { isEmpty: false, lostTables: [] } // Opening the store reports the error.
   } finally {
     database.close()
   }

@@ -26,7 +26,7 @@ export interface Condition {
   readonly wasInstalled: boolean
 }
 
-export const repairTrouble = ({ name, loss }: Schema, missing: readonly string[]): Trouble => ({
+export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, missing: readonly string[]): Trouble => ({
   code: 'HOLDFAST_TABLES_REPAIRED',
   key: missing.join(),
   summary: `data was lost: ${missing.join(', ')} had been dropped or emptied, so Holdfast repaired ${name}`,

@@ -1,6 +1,12 @@
 // Helpers for fences and idempotency records that run inside a transaction of the application's own connection.
+
+import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import type { SqliteDatabase } from './client.js'
+import { warn } from '../../../core/warnings.js'
+import { repairTrouble } from '../../shared/sql/schema.js'
+import { prepareReader, type SqliteDatabase } from './client.js'
+import { isMissingTable } from './failure.js'
+import { warnOfLostWrites } from './version.js'
 
 /** The application's connection, of any supported driver. */
 export type SqliteTransactionDatabase = Omit<SqliteDatabase, 'close'>
@@ -18,7 +24,7 @@ export function identifier(option: string, name: unknown): string {
 }
 
 /** Checks first that the connection is open: libsql crashes the process if `inTransaction` of a closed one is read. */
-export function inTransaction(db: SqliteTransactionDatabase): boolean {
+function inTransaction(db: SqliteTransactionDatabase): boolean {
   if (db.open === false || db.isOpen === false) throw new InvalidArgumentError('db', db, 'must be an open connection')
   const answer = db.inTransaction ?? db.isTransaction
   if (answer !== undefined) return answer
@@ -29,4 +35,46 @@ export function inTransaction(db: SqliteTransactionDatabase): boolean {
   }
   db.exec('ROLLBACK')
   return false
+}
+
+/** Throws InvalidArgumentError outside a transaction. `what` must be atomic with the application's writes. */
+export function checkInTransaction(db: SqliteTransactionDatabase, what: string): void {
+  if (!inTransaction(db)) {
+    const expected = `must be inside a transaction, so that ${what} and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)`
+    throw new InvalidArgumentError('db', db, expected)
+  }
+  warnOfLostWrites(db)
+}
+
+/** A table of Holdfast in the application's database. */
+interface ApplicationTable {
+  readonly name: string
+  readonly create: string
+  /** The consequence of dropping the table, for the warning. */
+  readonly loss: string
+  readonly clock: Clock
+}
+
+type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => Result
+
+/** Returns a function that calls `run`. If the table is missing, it creates the table and calls `run` again. */
+export function creatingTable({ name, create, loss, clock }: ApplicationTable): WithTable {
+  /** A schema version at which the table existed. A DROP raises the version; a rollback of the CREATE lowers it. */
+  const existedAt = new WeakMap<SqliteTransactionDatabase, number>()
+  const schemaVersion = (db: SqliteTransactionDatabase) =>
+    Number(prepareReader(db, 'PRAGMA schema_version').first()?.[0])
+  return (db, run) => {
+    try {
+      const result = run()
+      if (!existedAt.has(db)) existedAt.set(db, schemaVersion(db))
+      return result
+    } catch (error) {
+      if (!isMissingTable(error)) throw error
+      const wasDropped = schemaVersion(db) > (existedAt.get(db) ?? Number.POSITIVE_INFINITY)
+      db.exec(create)
+      existedAt.set(db, schemaVersion(db))
+      if (wasDropped) warn(clock, repairTrouble({ name: 'the table', loss }, [name]))
+      return run()
+    }
+  }
 }

@@ -1,10 +1,13 @@
 // The store's connection to its file. It is reopened when the file has been replaced, and after any error, because a
 // connection with a half-finished statement may never commit again.
+
 import { statSync } from 'node:fs'
 import type { Clock } from '../../../core/clock.js'
+import { warn } from '../../../core/warnings.js'
 import type { KeyState, Step } from '../../../protocol/protocol.js'
+import { repairTrouble } from '../../shared/sql/schema.js'
 import { FastPath, type FastPathTime } from '../leases/fast-path.js'
-import { prepareFile } from '../leases/schema.js'
+import { lossOf, prepareFile } from '../leases/schema.js'
 import * as sql from '../leases/sql.js'
 import { lockedCheckpoints } from './checkpoint.js'
 import {
@@ -18,7 +21,7 @@ import {
   type SqliteStatement,
   type SqliteValue,
 } from './client.js'
-import { isOutOfRange } from './failure.js'
+import { isOutOfRange, NO_FILE_ROW } from './failure.js'
 import { sqliteCanLoseWrites, versionOf } from './version.js'
 
 export interface FileOptions {
@@ -89,7 +92,7 @@ export class Connection {
   /** Prepared statements by their SQL. The store has a fixed set of them. */
   readonly #readers = new Map<string, Reader>()
   readonly #writers = new Map<string, SqliteStatement>()
-  readonly #tables = new Set<string>()
+  readonly #ensured = new Set<string>()
   #inTransaction = false
   #offsetMs: number // as last read; another process may have raised it since
 
@@ -100,7 +103,8 @@ export class Connection {
     try {
       this.#db.exec('PRAGMA busy_timeout = 0') // first of all: SQLite's own waiting blocks the event loop
       checkSynchronous(this.#db, Database)
-      prepareFile(this.#db, path, synchronous)
+      const lost = prepareFile(this.#db, path, synchronous)
+      if (lost.length > 0) warn(clock, repairTrouble({ name: `the tables in ${path}`, loss: lossOf(lost) }, lost))
       this.checkpoint = sqliteCanLoseWrites(versionOf(this.#db))
         ? lockedCheckpoints(this.#db, path, Database)
         : () => {}
@@ -167,7 +171,7 @@ export class Connection {
       if (isOutOfRange(error)) throw sql.unsafeInteger(error)
       throw error
     }
-    if (cells === undefined) throw new Error('the table holdfast_file is empty')
+    if (cells === undefined) throw new Error(NO_FILE_ROW)
     return sql.decode(cells)
   }
 
@@ -181,7 +185,9 @@ export class Connection {
   }
 
   #readOffsetMs(): number {
-    return this.read(sql.OFFSET)[0]?.[0] as number
+    const [row] = this.read(sql.OFFSET)
+    if (row === undefined) throw new Error(NO_FILE_ROW)
+    return row[0] as number
   }
 
   /** The file's time by the cached offset. The statements of the fast path check that the offset is still current. */
@@ -213,11 +219,11 @@ export class Connection {
     return Number(statement.run(...values).changes)
   }
 
-  /** Runs a CREATE TABLE IF NOT EXISTS, once for each connection. */
-  ensureTable(text: string): void {
-    if (this.#tables.has(text)) return
+  /** Runs repeatable statements that create a table or an index, once per connection. */
+  ensureSchema(text: string): void {
+    if (this.#ensured.has(text)) return
     this.#db.exec(text)
-    this.#tables.add(text)
+    this.#ensured.add(text)
   }
 
   /** Whether the path leads to another file by now, or to none. */

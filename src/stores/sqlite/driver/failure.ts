@@ -42,6 +42,15 @@ export function isBusy(error: unknown): boolean {
   return code === 'BUSY' || code === 'LOCKED'
 }
 
+/** The message of the error for a `holdfast_file` without its row. */
+export const NO_FILE_ROW = 'the table holdfast_file is empty'
+
+export const isMissingTable = (error: unknown): boolean => messageOf(error).includes('no such table')
+
+/** Whether the operation wrote nothing and can succeed on a new connection. Opening a connection repairs the tables. */
+export const isRetryable = (error: unknown): boolean =>
+  isBusy(error) || isMissingTable(error) || messageOf(error) === NO_FILE_ROW
+
 /** The outcome of a failed statement outside a transaction. After the other known codes SQLite has rolled it back. */
 export function outcomeOf(error: unknown): 'none' | 'unknown' {
   const code = codeOf(error)

@@ -11,7 +11,7 @@ import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Connection, Connections } from './connection.js'
-import { failure, isBusy, outcomeOf } from './failure.js'
+import { failure, isBusy, isRetryable, outcomeOf } from './failure.js'
 
 /** How long a call without a timeout waits for the lock. */
 export const LOCK_WAIT_MS = 5_000
@@ -126,7 +126,7 @@ export class WriteQueue {
       } catch (error) {
         if (error instanceof HoldfastError) throw error
         this.#connections.discard()
-        if (!isBusy(error) || this.#clock.monoMs() >= deadlineMonoMs) throw failure(error, this.#path, 'none')
+        if (!isRetryable(error) || this.#clock.monoMs() >= deadlineMonoMs) throw failure(error, this.#path, 'none')
       }
       await sleep(this.#clock, this.#retryMs())
       if (call?.signal?.aborted) throw aborted(call.signal)
@@ -219,7 +219,7 @@ export class WriteQueue {
       this.#busyError = undefined
       return true
     } catch (error) {
-      if (isBusy(error)) this.#retryWhenBusy(error, nowMonoMs)
+      if (isBusy(error)) this.#retryLater(error, nowMonoMs)
       else this.#handleError(error, nowMonoMs, 'none')
       return false
     }
@@ -241,8 +241,8 @@ export class WriteQueue {
 
   #handleError(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
     this.#connections.discard()
-    if (isBusy(error)) {
-      this.#retryWhenBusy(error, nowMonoMs)
+    if (isRetryable(error)) {
+      this.#retryLater(error, nowMonoMs)
       return
     }
     const jobs = this.#jobs
@@ -265,7 +265,7 @@ export class WriteQueue {
     return nowMonoMs < this.#contendedUntilMonoMs
   }
 
-  #retryWhenBusy(error: unknown, nowMonoMs: number): void {
+  #retryLater(error: unknown, nowMonoMs: number): void {
     this.#busyError = error
     this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
     this.#afterMs(this.#retryMs())
@@ -309,8 +309,8 @@ export class WriteQueue {
   /** Returns the jobs to repeat after a rollback. They run separately, so that a bad job cannot fail the others. */
   #rolledBack(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
     this.#connections.discard()
-    if (isBusy(error)) {
-      this.#retryWhenBusy(error, nowMonoMs)
+    if (isRetryable(error)) {
+      this.#retryLater(error, nowMonoMs)
       return jobs
     }
     if (jobs.length > 1) {

@@ -1,13 +1,14 @@
 // A fence for the application's own SQLite database. The check runs in the transaction of the writes, so both are one
 // atomic step (G7). It is synchronous like the drivers, whose transactions would commit at the first `await`.
 
+import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { identifier, inTransaction, type SqliteTransactionDatabase } from '../driver/application.js'
+import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { checkInTransaction, creatingTable, identifier, type SqliteTransactionDatabase } from '../driver/application.js'
 import { rollbackQuietly, type SqliteStatement } from '../driver/client.js'
-import { warnOfLostWrites } from '../driver/version.js'
 
 /** The application's connection, of any supported driver. */
 export type SqliteFenceDatabase = SqliteTransactionDatabase
@@ -125,28 +126,14 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
     return statement
   }
 
-  /** The table is made at the first use, and again when the transaction that made it was rolled back. */
-  function raise(db: SqliteFenceDatabase, resource: string, { token, claim }: Grant): boolean {
-    try {
-      return Number(prepared(db).run(resource, token, claim).changes) > 0
-    } catch (error) {
-      if (!(error instanceof Error) || !error.message.includes('no such table')) throw error
-      db.exec(schema)
-      return Number(prepared(db).run(resource, token, claim).changes) > 0
-    }
-  }
+  const loss = 'The fence admits any token for a resource until a newer holder has written'
+  const withTable = creatingTable({ name: table, create: schema, loss, clock: systemClock })
 
   function admit(db: SqliteFenceDatabase, grant: Grant, options?: AdmitOptions): void {
     const resource = resourceOf(grant, options)
-    if (!inTransaction(db)) {
-      throw new InvalidArgumentError(
-        'db',
-        db,
-        'must be inside a transaction, so that the check and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)',
-      )
-    }
-    warnOfLostWrites(db)
-    if (raise(db, resource, grant)) return
+    checkInTransaction(db, 'the check')
+    const { changes } = withTable(db, () => prepared(db).run(resource, grant.token, grant.claim))
+    if (Number(changes) > 0) return
     const row = db.prepare(`SELECT token FROM ${name} WHERE resource = ?`).get(resource) as
       | { token: number }
       | undefined
@@ -191,37 +178,18 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
       return { sql: statementText, params: [resourceOf(grant, options), token, claim, token, token, claim] }
     },
 
-    verify(rows) {
-      const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as unknown) : undefined
-      if (typeof row !== 'object' || row === null) {
-        throw new InvalidArgumentError('rows', rows, 'must be the one row that fence.statement returned')
-      }
-      const [resource, admitted, asked, ok] = Array.isArray(row)
-        ? row
-        : ['resource', 'admitted', 'asked', 'ok'].map((column) => (row as Record<string, unknown>)[column])
-      if (typeof resource !== 'string' || ok === undefined) {
-        throw new InvalidArgumentError('rows', rows, 'must be the one row that fence.statement returned')
-      }
-      if (Number(ok) !== 1) throw new StaleTokenError(resource, Number(asked), Number(admitted))
-    },
+    verify: (rows) => verifyAdmission(rows, 'must be the one row that fence.statement returned'),
 
     predicate(grant, predicateOptions = {}) {
       checkOptions(predicateOptions, ['column'])
       const { column = 'fence' } = predicateOptions
       checkGrant(grant)
       const quoted = identifier('column', column)
-      const { key, token } = grant
       return {
         set: `${quoted} = ?`,
         where: `(${quoted} IS NULL OR CAST(${quoted} AS INTEGER) <= ?)`,
-        value: token,
-        verify(changes, read) {
-          if (Number(changes) > 0) return 'written'
-          const seen = read()
-          if (seen === undefined) return 'no such row'
-          if (seen !== null && seen > token) throw new StaleTokenError(key, token, Number(seen))
-          return 'not matched'
-        },
+        value: grant.token,
+        verify: (changes, read) => (Number(changes) > 0 ? 'written' : whyUnchanged(grant, read())),
       }
     },
 

@@ -1,13 +1,11 @@
 // Idempotency records in the application's own SQLite transaction, so that a record is committed with its effect.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import type { SyncTransactionRecords } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
-import { identifier, inTransaction, type SqliteTransactionDatabase } from '../driver/application.js'
+import { checkInTransaction, creatingTable, type SqliteTransactionDatabase } from '../driver/application.js'
 import { prepareReader } from '../driver/client.js'
-import { warnOfLostWrites } from '../driver/version.js'
 import { decodeRecord, encodeRecord, recordsSql } from './sql.js'
 
 /** The options of `sqliteTransactionRecords`. */
@@ -28,6 +26,12 @@ export interface SqliteTransactionRecords extends SyncTransactionRecords<SqliteT
 
 /** `prune` deletes all old records at once, since the application chooses when to call it. */
 const NO_LIMIT = -1
+
+/**
+ * Each recorded run deletes up to this many expired records, in the transaction that holds the write lock already.
+ * A background pass would be unsafe on the application's connection, which may be closed or in another transaction.
+ */
+const PRUNED_PER_RUN = 100
 
 /**
  * Keeps the records of `onceInTransaction` in the application's database, through the application's connection. A
@@ -53,17 +57,16 @@ const NO_LIMIT = -1
 export function sqliteTransactionRecords(options: SqliteTransactionRecordsOptions = {}): SqliteTransactionRecords {
   checkOptions(options, ['table', 'clock'])
   const { table = 'holdfast_record', clock = systemClock } = options
-  const sql = recordsSql(identifier('table', table))
+  const sql = recordsSql(table)
+  const loss = 'A repeated `onceInTransaction` runs its function again'
+  const withTable = creatingTable({ name: table, create: sql.table, loss, clock })
 
-  function check(db: SqliteTransactionDatabase): void {
-    if (!inTransaction(db)) {
-      throw new InvalidArgumentError(
-        'db',
-        db,
-        'must be inside a transaction, so that the record and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)',
-      )
-    }
-    warnOfLostWrites(db)
+  function deleteExpired(db: SqliteTransactionDatabase, limit: number): number {
+    db.exec(sql.index)
+    const rowids = prepareReader(db, sql.expired)
+      .all(Math.floor(clock.wallMs()), limit)
+      .map(([rowid]) => Number(rowid))
+    return rowids.length === 0 ? 0 : Number(db.prepare(sql.forget).run(JSON.stringify(rowids)).changes)
   }
 
   function step<Answer>(
@@ -71,9 +74,8 @@ export function sqliteTransactionRecords(options: SqliteTransactionRecordsOption
     key: string,
     run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Answer>,
   ): Answer {
-    check(db)
-    db.exec(sql.table)
-    const before = decodeRecord(prepareReader(db, sql.load).first(key))
+    checkInTransaction(db, 'the record')
+    const before = decodeRecord(withTable(db, () => prepareReader(db, sql.load).first(key)))
     const { record, answer } = run(before, Math.floor(clock.wallMs()))
     if (record !== before && record !== undefined) db.prepare(sql.save).run(...encodeRecord(key, record))
     return answer
@@ -87,14 +89,13 @@ export function sqliteTransactionRecords(options: SqliteTransactionRecordsOption
         step(db, request.key, (record, nowMs) =>
           protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, nowMs * 1_000)),
         ),
-      finish: (db, { key, claim }, end, retentionMs) =>
-        step(db, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+      finish(db, { key, claim }, end, retentionMs) {
+        const outcome = step(db, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs))
+        deleteExpired(db, PRUNED_PER_RUN)
+        return outcome
+      },
     },
 
-    prune(db) {
-      db.exec(sql.table)
-      const rows = prepareReader(db, sql.old).all(Math.floor(clock.wallMs()), NO_LIMIT)
-      return Number(db.prepare(sql.forget).run(JSON.stringify(rows.map(([rowid]) => rowid))).changes)
-    },
+    prune: (db) => withTable(db, () => deleteExpired(db, NO_LIMIT)),
   }
 }

@@ -4,13 +4,16 @@
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
-import type { Records, RecordsCapabilities } from '../../../idempotency/contract.js'
+import type { Begun, Records, RecordsCapabilities } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
+import { type Prunable, Pruning, pruneAll } from '../../shared/pruning.js'
 import type { SqliteDatabaseClass } from '../driver/client.js'
 import type { Connection } from '../driver/connection.js'
 import { openFile } from '../driver/opening.js'
+import type { WriteQueue } from '../driver/write-queue.js'
 import { microsecondClock } from '../leases/microseconds.js'
+import { MARK_HAS_RECORDS } from '../leases/schema.js'
 import { RAISE_PRUNED_TOKEN } from '../leases/sql.js'
 import { decodeRecord, END_NUMBER, encodeRecord, recordsSql } from './sql.js'
 
@@ -40,8 +43,8 @@ const SQL = recordsSql('holdfast_record')
 const PRUNED_TOKEN = 'SELECT pruned_token FROM holdfast_file'
 const EXISTS = "SELECT 1 FROM sqlite_schema WHERE name = 'holdfast_record'"
 
-/** Once in this many runs, up to the same number of old records is deleted. */
-const RUNS_PER_PRUNE = 512
+const CREATE = `${SQL.table}; ${MARK_HAS_RECORDS}`
+const RECORDS_PER_PASS = 512
 
 /**
  * Keeps the records of `once` in an SQLite file, for the processes of one machine. It opens its own connection, and
@@ -64,7 +67,7 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
   const { clock = systemClock, synchronous = 'full' } = options
   const microseconds = microsecondClock()
   const { connections, writes } = openFile(options, { synchronous, clock })
-  let runs = 0
+  const pruning = new Pruning(pruningOf(writes), { clock, name: 'the idempotency records in SQLite' })
 
   const load = (connection: Connection, key: string) => decodeRecord(connection.read(SQL.load, key)[0])
 
@@ -87,7 +90,7 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
     return writes.write(
       {
         run(connection) {
-          connection.ensureTable(SQL.table)
+          connection.ensureSchema(CREATE)
           const before = load(connection, key)
           const { record, answer } = run(before, connection.nowMs(), connection)
           if (record !== before && record !== undefined) connection.write(SQL.save, ...encodeRecord(key, record))
@@ -95,7 +98,7 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
         },
         ...(fastPath && {
           fastPath(connection: Connection) {
-            connection.ensureTable(SQL.table)
+            connection.ensureSchema(CREATE)
             return fastPath(connection, connection.fastPathTime().nowMs)
           },
         }),
@@ -104,20 +107,14 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
     )
   }
 
-  /** Prunes from time to time. Errors are ignored, since the next pass finds the same records. */
-  function pruneSome(): void {
-    if (++runs % RUNS_PER_PRUNE === 0) writes.write({ run: prunePass }).catch(() => {})
-  }
-
   return {
     name: 'sqlite',
     contract: 1,
     capabilities: sqliteRecordsCapabilities,
 
-    begin(request, call) {
-      pruneSome()
+    async begin(request, call) {
       const { key, fingerprint, claim, holder, ttlMs, retentionMs } = request
-      return step(
+      const begun = await step<Begun>(
         key,
         (record, nowMs, connection) => protocol.begin(record, request, nowMs, nextToken(connection, nowMs)),
         call,
@@ -131,6 +128,8 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
           return inserted === 0 ? undefined : { is: 'run', token, attempt: 1, afterUnknown: false }
         },
       )
+      pruning.countWrite()
+      return begun
     },
 
     extend: ({ key, claim }, ttlMs, retentionMs, call) =>
@@ -162,28 +161,32 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
         return protocol.view(key, load(connection, key), connection.nowMs())
       }, call),
 
-    async prune(call) {
-      let forgotten = 0
-      while (true) {
-        const some = await writes.write({ run: prunePass }, call)
-        if (some === 0) return forgotten
-        forgotten += some
-      }
-    },
+    prune: (call) => pruneAll(pruningOf(writes, call)),
 
     async close() {
+      await pruning.close()
       writes.close()
       connections.discard()
     },
   }
 }
 
-/** Forgets some of the records that are past their retention, within a write transaction. */
-function prunePass(connection: Connection): number {
-  connection.ensureTable(SQL.table)
-  const old = connection.read(SQL.old, connection.nowMs(), RUNS_PER_PRUNE)
-  if (old.length === 0) return 0
-  connection.write(RAISE_PRUNED_TOKEN, Math.max(...old.map(([, token]) => Number(token))))
-  connection.write(SQL.forget, JSON.stringify(old.map(([rowid]) => rowid)))
-  return old.length
+/** The index finds the expired records, so a position only says whether more may be left. */
+const pruningOf = (writes: WriteQueue, call?: CallOptions): Prunable<true> => ({
+  start: true,
+  rowsPerPass: RECORDS_PER_PASS,
+  async pass(limit) {
+    const forgotten = await writes.write({ run: (connection) => deleteExpired(connection, limit) }, call)
+    return { forgotten, last: forgotten === limit ? true : undefined }
+  },
+})
+
+function deleteExpired(connection: Connection, limit: number): number {
+  connection.ensureSchema(CREATE)
+  connection.ensureSchema(SQL.index)
+  const expired = connection.read(SQL.expired, connection.nowMs(), limit)
+  if (expired.length === 0) return 0
+  connection.write(RAISE_PRUNED_TOKEN, Math.max(...expired.map(([, token]) => Number(token))))
+  connection.write(SQL.forget, JSON.stringify(expired.map(([rowid]) => rowid)))
+  return expired.length
 }

@@ -1,5 +1,7 @@
 // The table of idempotency records, its statements, and the conversion between a record and its row.
+
 import type { RecordState } from '../../../idempotency/protocol.js'
+import { identifier } from '../driver/application.js'
 import type { Cells, SqliteValue } from '../driver/client.js'
 
 /** `state`: 0 free, 1 running, 2 done. `end_is`: 0 none, 1 returned, 2 threw. Times are ms of the file's clock. */
@@ -23,6 +25,8 @@ const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknow
 /** The statements on a table of that name. */
 export interface RecordsSql {
   readonly table: string
+  /** Creates the index for pruning. Tables of earlier releases lack it. */
+  readonly index: string
   /** (key) → the record. */
   readonly load: string
   /** (key, record) */
@@ -32,13 +36,14 @@ export interface RecordsSql {
   /** (keep, end_is, text, key, claim, now): the run of this claim is done. */
   readonly done: string
   /** (now, limit) → rowid and token of rows past their retention. */
-  readonly old: string
+  readonly expired: string
   /** (rowids as a JSON array) */
   readonly forget: string
 }
 
-export const recordsSql = (table: string): RecordsSql => ({
+export const recordsSql = (name: string, table = identifier('table', name)): RecordsSql => ({
   table: recordsTable(table),
+  index: `CREATE INDEX IF NOT EXISTS ${identifier('table', `${name}_keep`)} ON ${table} (keep_ms)`,
   load: `SELECT ${COLUMNS} FROM ${table} WHERE key = ?`,
   save: `REPLACE INTO ${table} (key, ${COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
   insert: `INSERT INTO ${table} (key, ${COLUMNS})
@@ -46,7 +51,7 @@ export const recordsSql = (table: string): RecordsSql => ({
     ON CONFLICT (key) DO NOTHING`,
   done: `UPDATE ${table} SET state = 2, term_ms = 0, keep_ms = ?, end_is = ?, end_text = ?
     WHERE key = ? AND claim = ? AND state = 1 AND keep_ms > ?`,
-  old: `SELECT rowid, token FROM ${table} WHERE keep_ms <= ? LIMIT ?`,
+  expired: `SELECT rowid, token FROM ${table} WHERE keep_ms <= ? LIMIT ?`,
   forget: `DELETE FROM ${table} WHERE rowid IN (SELECT value FROM json_each(?))`,
 })
 

@@ -1,41 +1,44 @@
 // Deletes the rows of unused keys. The file remembers the highest deleted token, and a key without a row starts above
 // it. So tokens keep rising (G2), even if the machine's clock is set back.
+
 import type { CallOptions } from '../../../protocol/contract.js'
 import { isForgettable } from '../../../protocol/protocol.js'
 import type { Pass, Prunable } from '../../shared/pruning.js'
 import type { Connection } from '../driver/connection.js'
 import type { WriteQueue } from '../driver/write-queue.js'
+import { META_TABLE } from './schema.js'
 import * as sql from './sql.js'
 
-const KEYS_PER_PASS = 512
+const KEYS_PER_PASS = 256
 
-/** The pruning of keys last used more than `olderThanMs` ago. */
+/** Prunes the keys that were last used more than `olderThanMs` ago. */
 export const pruningOf = (writes: WriteQueue, olderThanMs: number, call?: CallOptions): Prunable<string> => ({
   start: '',
   rowsPerPass: KEYS_PER_PASS,
-  pass: (limit, after) => {
-    const run = (connection: Connection): Pass<string> => {
-      if (after !== undefined) return prunePass(connection, limit, after, olderThanMs)
-      connection.ensureTable(POSITION_TABLE)
-      const pass = prunePass(connection, limit, String(connection.read(LOAD_POSITION)[0]?.[0] ?? ''), olderThanMs)
-      connection.write(SAVE_POSITION, pass.last ?? '')
-      return pass
-    }
+  pass(limit, after) {
+    const run = (connection: Connection) =>
+      after === undefined
+        ? pruneNextPage(connection, limit, olderThanMs)
+        : prunePage(connection, limit, after, olderThanMs)
     return writes.write({ run }, call)
   },
 })
 
-/** Background passes of all processes share one position. */
-const POSITION_TABLE =
-  'CREATE TABLE IF NOT EXISTS holdfast_pruning (id INTEGER PRIMARY KEY, after TEXT NOT NULL) STRICT'
-const LOAD_POSITION = 'SELECT after FROM holdfast_pruning'
-const SAVE_POSITION = 'REPLACE INTO holdfast_pruning VALUES (1, ?)'
+/** Continues at the position in the file. An index on the time of use would slow down every write instead. */
+function pruneNextPage(connection: Connection, limit: number, olderThanMs: number): Pass<string> {
+  connection.ensureSchema(META_TABLE)
+  const after = String(connection.read(sql.LOAD_POSITION)[0]?.[0] ?? '')
+  const pass = prunePage(connection, limit, after, olderThanMs)
+  const next = pass.last ?? ''
+  if (next !== after) connection.write(sql.SAVE_POSITION, next)
+  return pass
+}
 
-/**
- * Runs in a write transaction. Keeps rows whose token is ahead of the clock, which would raise the tokens of all keys.
- */
-function prunePass(connection: Connection, limit: number, after: string, olderThanMs: number): Pass<string> {
+/** Keeps a row whose token is ahead of the clock, because deleting it would raise the tokens of all new keys. */
+function prunePage(connection: Connection, limit: number, after: string, olderThanMs: number): Pass<string> {
   const nowMs = connection.nowMs()
+  // Read before the delete, which would move the end of the page beyond the examined rows.
+  const last = connection.read(sql.PAGE_END, after, limit - 1)[0]?.[0] as string | undefined
   const old = connection
     .read(sql.PRUNE_CANDIDATES, after, limit, nowMs - olderThanMs)
     .map((row) => ({ key: row[sql.KEY_CELL] as string, state: sql.decode(row).state }))
@@ -44,6 +47,5 @@ function prunePass(connection: Connection, limit: number, after: string, olderTh
     connection.write(sql.RAISE_PRUNED_TOKEN, Math.max(...old.map(({ state }) => state.token)))
     connection.write(sql.FORGET, JSON.stringify(old.map(({ key }) => key)))
   }
-  const last = connection.read(sql.PRUNE_CURSOR, after, limit)[0]?.[0]
-  return { forgotten: old.length, last: typeof last === 'string' ? last : undefined }
+  return { forgotten: old.length, last }
 }

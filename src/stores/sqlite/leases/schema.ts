@@ -28,7 +28,7 @@ export const LOG_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
  * `pruned_token` is the biggest token of a row that was forgotten: a key without a row starts above it.
  */
 export const SCHEMA = `\
-CREATE TABLE holdfast_lease (
+CREATE TABLE IF NOT EXISTS holdfast_lease (
   key TEXT NOT NULL COLLATE BINARY PRIMARY KEY,
   token INTEGER NOT NULL,
   claim TEXT NOT NULL,
@@ -45,21 +45,51 @@ CREATE TABLE holdfast_lease (
   reserved_until_ms INTEGER NOT NULL,
   at_ms INTEGER NOT NULL
 ) WITHOUT ROWID, STRICT;
-CREATE TABLE holdfast_file (
+CREATE TABLE IF NOT EXISTS holdfast_file (
   id INTEGER NOT NULL PRIMARY KEY CHECK (id = 1),
   offset_ms INTEGER NOT NULL,
   pruned_token INTEGER NOT NULL
 ) STRICT;
-INSERT INTO holdfast_file (id, offset_ms, pruned_token) VALUES (1, 0, 0);
+INSERT OR IGNORE INTO holdfast_file (id, offset_ms, pruned_token) VALUES (1, 0, 0);
 PRAGMA application_id = ${APPLICATION_ID};
 PRAGMA user_version = ${FORMAT_VERSION};
 `
 
 /**
- * Configures a new connection and creates the tables if they are missing. Several processes may do this at once. It
- * throws the driver's BUSY while another has the lock; the caller must then discard the connection and retry.
+ * `holdfast_meta` is created on demand, so files of earlier releases need no migration. The row `pruned_up_to` is the
+ * key after which the next background pass starts. The row `has_records` says that `holdfast_record` should exist.
  */
-export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'normal' | 'full'): void {
+export const META_TABLE = 'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
+export const MARK_HAS_RECORDS = `${META_TABLE}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
+const HAS_RECORDS = "FROM holdfast_meta WHERE name = 'has_records'"
+
+/** The consequence of losing each table. */
+const LOSSES: Readonly<Record<string, string>> = {
+  holdfast_lease: 'Holders lose their leases at their next renewal',
+  holdfast_file: "Tokens of deleted keys rise only by this machine's clock",
+  holdfast_record: 'A repeated `once` runs its function again',
+}
+
+export const lossOf = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
+
+/** Returns the tables that were dropped or lack their required row. A file that Holdfast never used has none. */
+export function findLostTables(db: SqliteDatabase): string[] {
+  if (pragma(db, 'application_id') !== APPLICATION_ID) return []
+  const hasRow = (from: string) => prepareReader(db, `SELECT 1 ${from}`).all().length > 0
+  const exists = (table: string) => hasRow(`FROM sqlite_schema WHERE name = '${table}'`)
+  const lost: string[] = []
+  if (!exists('holdfast_lease')) lost.push('holdfast_lease')
+  if (!exists('holdfast_file') || !hasRow('FROM holdfast_file')) lost.push('holdfast_file')
+  // The marker is read first, because it is written after its table.
+  if (exists('holdfast_meta') && hasRow(HAS_RECORDS) && !exists('holdfast_record')) lost.push('holdfast_record')
+  return lost
+}
+
+/**
+ * Configures a new connection, and creates or repairs the tables. Returns the repaired tables. Several processes may
+ * call it at once. While another process has the lock it throws BUSY, and the caller must discard the connection.
+ */
+export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'normal' | 'full'): string[] {
   const found = identify(db)
   checkIdentity(found, path)
   if (found.tables === 0) db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
@@ -67,13 +97,11 @@ export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'norm
   if (pragma(db, 'journal_mode') !== 'wal') {
     throw new StoreError(
       `${path} cannot have a write-ahead log: put it on a local file system that supports shared memory`,
-      {
-        outcome: 'none',
-      },
+      { outcome: 'none' },
     )
   }
   db.exec(`PRAGMA synchronous = ${synchronous}; PRAGMA wal_autocheckpoint = ${CHECKPOINT_PAGES}`)
-  if (found.tables === 0) create(db, path)
+  return found.tables === 0 || findLostTables(db).length > 0 ? install(db, path) : []
 }
 
 interface Identity {
@@ -107,13 +135,17 @@ function checkIdentity({ applicationId, version, tables }: Identity, path: strin
   )
 }
 
-function create(db: SqliteDatabase, path: string): void {
+function install(db: SqliteDatabase, path: string): string[] {
   db.exec('BEGIN IMMEDIATE')
   try {
-    const found = identify(db) // another process may have created the tables meanwhile
-    checkIdentity(found, path)
-    if (found.tables === 0) db.exec(SCHEMA)
+    // Another process may have created or repaired the tables before this one got the lock.
+    checkIdentity(identify(db), path)
+    const lost = findLostTables(db)
+    db.exec(SCHEMA)
+    // The next write of a record creates the table and the marker again.
+    if (lost.includes('holdfast_record')) db.exec(`DELETE ${HAS_RECORDS}`)
     db.exec('COMMIT')
+    return lost
   } catch (error) {
     rollbackQuietly(db)
     throw error

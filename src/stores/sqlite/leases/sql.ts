@@ -25,8 +25,12 @@ export const PAGE = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key FROM 
 export const PRUNE_CANDIDATES = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key
   FROM holdfast_file, (SELECT * FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT ?) WHERE at_ms <= ?`
 
-/** (after, limit) → the last of the next few keys; NULL at the end. */
-export const PRUNE_CURSOR = 'SELECT max(key) FROM (SELECT key FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT ?)'
+/** (after, offset) → the last key of a page. No row if the page reaches the end of the table. */
+export const PAGE_END = 'SELECT key FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT 1 OFFSET ?'
+
+/** The position that the background passes of all processes share. */
+export const LOAD_POSITION = "SELECT value FROM holdfast_meta WHERE name = 'pruned_up_to'"
+export const SAVE_POSITION = "REPLACE INTO holdfast_meta VALUES ('pruned_up_to', ?)"
 
 /** (keys as a JSON array) */
 export const FORGET = 'DELETE FROM holdfast_lease WHERE key IN (SELECT value FROM json_each(?))'

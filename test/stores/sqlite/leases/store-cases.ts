@@ -100,6 +100,7 @@ const waiting: Case[] = [
         }
       }
       const store = open({ Database: Counting, clock: new VirtualClock() })
+      await store.acquire(request('first', 'a')) // The first write is followed by a transaction that prunes.
       transactions = 0
       begun = false
       const answers = await Promise.all(
