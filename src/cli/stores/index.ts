@@ -51,7 +51,7 @@ export async function openUrl(url: string, options: OpenOptions = {}): Promise<C
   const kind = SCHEMES.find(({ names }) => names.includes(name))
   if (kind !== undefined) return (await kind.load()).open(url, (other) => openUrl(other, options), options)
   const known = SCHEMES.map(({ names: [first] }) => `${first}:`).join(', ')
-  // Without the slashes, the text before the colon may be the user in `user:password@host`, so it is not printed.
+  // Without the slashes, the "scheme" may be the user of `user:password@host`, so it is not printed.
   const scheme = url.slice(name.length).startsWith('://') ? ` ${name}:` : ''
   throw usageError(
     `unknown store scheme${scheme}; the URL of a store begins with one of ${known} (see holdfast --help)`,

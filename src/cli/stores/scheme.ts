@@ -1,4 +1,4 @@
-// The interface between the commands and the files of this folder, each of which opens one kind of store from a URL.
+// The interface between the commands and the engines. Each engine's open.ts opens a store from a URL.
 import type { LeaseStore } from '../../index.js'
 import type { Registers } from '../demo/registers.js'
 import type { ClockReading } from '../doctor/clock.js'
@@ -31,7 +31,7 @@ export interface OpenOptions {
 
 /** A store as the command line uses it. */
 export interface Connection {
-  /** `close` also closes the clients that were opened for it. */
+  /** The store. Its `close` also closes the database clients. */
   readonly store: LeaseStore
   /** The URL without secrets, for messages. */
   readonly shown: string
@@ -58,9 +58,7 @@ export interface RegisterPlace {
   readonly folder: string
 }
 
-/**
- * Wraps a store so that `close` also calls `end`, which closes the database client, even if the store fails to close.
- */
+/** Wraps a store so that `close` also calls `end`, even after an error. `end` closes the database client. */
 export function owning<Store extends LeaseStore>(store: Store, end: () => Promise<void> | void): Store {
   let closed: Promise<void> | undefined
   const close = async () => {

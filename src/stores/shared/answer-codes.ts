@@ -1,4 +1,4 @@
-// The numbers with which the scripts and procedures of Redis, Postgres and MySQL answer, and their outcomes.
+// Converts the numeric codes of the Redis scripts and SQL procedures to outcomes.
 import { StoreError } from '../../core/errors.js'
 import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } from '../../protocol/contract.js'
 
@@ -16,7 +16,7 @@ export interface AcquireAnswer {
   /** For a refusal: the holder or the first waiter, and how long it keeps the key. */
   readonly holder: string
   readonly remainingMs: number
-  /** Whether the claim that this one replaces held the key: 1 or 0, and -1 if it replaces none. */
+  /** 1 if the replaced claim held the key, 0 if it did not, and -1 if the request replaces no claim. */
   readonly replaced: number
 }
 

@@ -1,13 +1,13 @@
-// Sends concurrent operations of a process together. While a statement is being executed, further operations of the
-// same kind are collected, and go into the next one: one round trip and one commit for all of them. When no statement
-// is running, an operation is sent in the same turn of the event loop.
+// Batches the concurrent operations of a process. While a statement runs, further operations of the same kind are
+// collected for the next statement. They then share one round trip and one commit. When no statement is running, an
+// operation is sent in the same turn of the event loop.
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
 
 const BATCH_MAX = 500
 
-/** A statement that takes longer than this no longer holds up the next one. */
+/** After this time, a running statement stops blocking the next statement. */
 const SLOW_MS = 50
 const SLOW_STATEMENTS_MAX = 4
 /** A resolved promise: in Node `then` takes less than half the time of `queueMicrotask`. */
@@ -15,20 +15,20 @@ const END_OF_TURN = Promise.resolve()
 
 export interface BatcherOptions<Op, Answer> {
   /**
-   * Sends one statement and returns an answer for each operation, in order. `timeoutMs`: after this time no caller
-   * waits any more; undefined if some caller waits without a limit.
+   * Sends one statement and returns an answer for each operation, in order. `timeoutMs` is the longest remaining
+   * timeout of the callers, or undefined if a caller has none.
    */
   send(ops: readonly Op[], timeoutMs: number | undefined): Promise<readonly Answer[]>
   /**
-   * Operations with the same key go into different statements, in the order of the calls: a statement can then lock its
-   * rows in one order.
+   * Operations with the same key go into different statements, in the order of the calls. So every statement can lock
+   * its rows in the same order.
    */
   keyOf(op: Op): string
   /** If given, only operations of the same group share a statement. */
   groupOf?(op: Op): string
   /**
-   * Whether one operation may have made a statement fail that was not applied. The batch is then sent in halves, to
-   * isolate it.
+   * Whether a single operation may have caused this error. If the statement was not applied, the batch is then resent
+   * in halves to isolate that operation.
    */
   blamesOne(error: StoreError): boolean
   /** How many statements may run at the same time. Default 1. */
@@ -52,7 +52,7 @@ interface Pending<Op, Answer> {
 
 interface Running {
   readonly sentMonoMs: number
-  /** Whether it takes one of the `statements` places. A slow one gives up its place. */
+  /** Whether the statement counts towards the limit `statements`. A slow statement stops counting. */
   takesPlace: boolean
 }
 
@@ -72,9 +72,9 @@ export class Batcher<Op, Answer> {
   }
 
   /**
-   * Resolves to the operation's answer, or to what `read` makes of it, which saves a promise for each operation.
-   * Rejects with the error of its statement; and with a StoreError of outcome `none` if the call timed out, or was
-   * aborted, before it was sent.
+   * Resolves to the operation's answer, converted by `read` if given. `read` saves one promise per operation. Rejects
+   * with the statement's error. If the call times out or is aborted before it is sent, rejects with a StoreError of
+   * outcome `none`.
    */
   run(op: Op, call?: CallOptions): Promise<Answer>
   run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
@@ -149,8 +149,8 @@ export class Batcher<Op, Answer> {
   }
 
   /**
-   * Calls `done` when all operations of the batch are settled. Callbacks, since an async function costs garbage for
-   * each statement.
+   * Calls `done` when all operations of the batch are settled. Uses callbacks, because an async function would allocate
+   * more for each statement.
    */
   #send(batch: readonly Pending<Op, Answer>[], nowMonoMs: number, done: () => void): void {
     const failed = (error: unknown) => {
@@ -179,7 +179,7 @@ export class Batcher<Op, Answer> {
     }
   }
 
-  /** Lets pending operations go ahead, in a statement of their own, when the running one has become slow. */
+  /** Starts another statement for the pending operations if the running statement becomes slow. */
   #watchSlow(): void {
     if (this.#isWatchingSlow) return
     this.#isWatchingSlow = true
@@ -200,7 +200,7 @@ export class Batcher<Op, Answer> {
   }
 }
 
-/** A `keyOf` for renewals and releases, with which the holders of one key share a statement. */
+/** A `keyOf` for renewals and releases. It lets the holders of one key share a statement. */
 export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly claim: string }): string => claim + key
 
 const unchanged = (answer: unknown) => answer
@@ -214,9 +214,6 @@ function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, ans
   }
 }
 
-/**
- * The client's call creates its signal when the property is read, which costs time: so it is read only if it exists
- * already.
- */
+/** The client creates a call's signal lazily in a getter. Only a plain property is read, to avoid that cost. */
 const hasAborted = (call: CallOptions | undefined) =>
   call !== undefined && Object.hasOwn(call, 'signal') && call.signal?.aborted === true

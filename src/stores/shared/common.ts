@@ -1,4 +1,4 @@
-// Option checks, errors and constants that every store needs.
+// Errors, constants and helpers that all stores share.
 import { ClosedError, StoreError } from '../../core/errors.js'
 import type { RenewOutcome, RenewRequest } from '../../protocol/contract.js'
 
@@ -8,7 +8,7 @@ export const DAY_MS = 86_400_000
 export const closedError = (storeName: string): StoreError =>
   new StoreError(`the ${storeName} store is closed`, { outcome: 'none', cause: new ClosedError() })
 
-/** The same for idempotency records. */
+/** The error of every call to idempotency records after `close()`. */
 export const recordsClosedError = (): StoreError =>
   new StoreError('these records are closed', { outcome: 'none', cause: new ClosedError('these records are closed') })
 

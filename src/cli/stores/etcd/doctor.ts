@@ -21,7 +21,7 @@ interface Status {
   readonly header?: { readonly cluster_id?: string; readonly member_id?: string }
 }
 
-/** One request to one member. */
+/** Sends one request to one member. */
 export async function askEtcd<Answer>(endpoint: string, path: string, body: unknown): Promise<Answer> {
   const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_MS) }
   const response = await fetch(endpoint + path, init)
@@ -70,7 +70,7 @@ function endpointsFinding({ length }: readonly string[], answered: number): Find
   return finding('endpoints', `${answered} of ${length} answer`, [], answered < length && warning(advice))
 }
 
-/** These releases can lose acknowledged writes in a crash, and etcd advises against them. */
+/** Whether this release can lose acknowledged writes in a crash. etcd advises against such releases. */
 const losesWrites = (version: string): boolean => isOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
 
 export function versionFinding(answered: readonly Status[]): Finding {

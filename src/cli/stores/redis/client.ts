@@ -1,5 +1,5 @@
-// A common interface for ioredis and node-redis, on one server, with Sentinel and in a Cluster. Both clients retry for
-// ever, so this file adds a timeout for the first connection, and turns its error into one line.
+// Connects to one Redis server, Sentinel or a Cluster, through ioredis or node-redis. Both clients retry forever, so
+// this file adds a timeout for the first connection. A failure becomes a one-line message.
 
 import { driverOf } from '../../../stores/redis/driver/client.js'
 import type { Command } from '../../../stores/redis/driver/driver.js'
@@ -16,7 +16,7 @@ export type Send = (...command: Command) => Promise<unknown>
 
 export interface RedisConnection {
   readonly client: RedisClient
-  /** Resolves when commands can be sent. Throws `CliError` 69. The client goes on connecting. */
+  /** Resolves when commands can be sent. Throws `CliError` 69. The client keeps trying in the background. */
   ready(shown: string): Promise<void>
   /** Sends a command to the server that has the key. */
   send(key: string, ...command: Command): Promise<unknown>
@@ -104,7 +104,7 @@ const ADVICE: readonly Advice[] = [
   [/sentinel/i, 'check the addresses of the sentinels and the name of the primary'],
 ]
 
-/** With TLS two of these errors can have further causes. */
+/** With TLS, two of the errors in ADVICE have additional causes. */
 const TLS_ADVICE: readonly Advice[] = [
   [
     /^ETIMEDOUT/,

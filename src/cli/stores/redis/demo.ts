@@ -24,7 +24,7 @@ export async function redisRegisters(connection: RedisConnection, name: string):
     read: async (register) => String((await connection.send(keyOf(register), 'get', keyOf(register))) ?? ''),
     async close() {
       const keys = [keyOf('plain'), keyOf('fenced')]
-      // Only the prefix of the fence's keys is known here.
+      // The fence's keys are found by their prefix.
       for (const { send } of servers) {
         let cursor = '0'
         do {

@@ -1,4 +1,4 @@
-// Reads INFO and the relevant settings of a Redis server, any of which may be forbidden. Settings are read by name,
+// Reads INFO and the relevant settings of a Redis server. The server may forbid each read. Settings are read by name,
 // because `CONFIG GET *` would return passwords.
 import type { Send } from './client.js'
 
@@ -34,7 +34,7 @@ export async function readServer(send: Send): Promise<ServerReading> {
 
 const readInfo = (send: Send) => ifAllowed(async () => linesOf(String(await send('info'))))
 
-/** `name:value` lines, as INFO and CLUSTER INFO have them. */
+/** Parses the `name:value` lines of INFO and CLUSTER INFO. */
 export function linesOf(text: string): Map<string, string> {
   const lines = text.split(/\r?\n/).flatMap((line) => {
     const colon = line.indexOf(':')

@@ -52,7 +52,7 @@ export async function doctorOfRedis(
   return findings
 }
 
-/** The clock of the server, or of the first of a Cluster. */
+/** Reads the server's clock. In a Cluster, reads the first master's. */
 export async function clockOfRedis(connection: RedisConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
   if (first === undefined) throw new Error('no server is known')

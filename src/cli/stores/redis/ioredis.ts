@@ -1,10 +1,10 @@
-// The driver for ioredis.
+// Connects to Redis through ioredis.
 import type { Cluster, Redis, RedisOptions } from 'ioredis'
 import { CONNECT_MS } from '../unreachable.js'
 import { defined } from '../url.js'
 import { COMMAND_MS, type Connector, type RedisTarget, reconnectMs } from './connector.js'
 
-/** How long a connection that does not close may delay the exit of this process. */
+/** How long a hung connection may delay the exit of this process. */
 const CLOSE_MS = 100
 
 export function ioredisConnector(module: typeof import('ioredis'), target: RedisTarget): Connector {

@@ -1,4 +1,4 @@
-// The driver for node-redis, which is the package redis.
+// Connects to Redis through node-redis, the package `redis`.
 
 import { CONNECT_MS } from '../unreachable.js'
 import { defined } from '../url.js'

@@ -57,7 +57,7 @@ function rightsFinding(path: string): Finding {
   }
 }
 
-/** `own` is the version of this command. `last` is the one that last grew the file, usually the application's. */
+/** `own` is this command's SQLite version. `last` is the version that last grew the file, usually the application's. */
 function versionFinding(own: string, last?: string): Finding {
   const read = `SQLite ${own} here${last === undefined ? '' : `, ${last} when the file last grew`}`
   const old = [own, last ?? own].find(sqliteCanLoseWrites)

@@ -24,15 +24,15 @@ export interface EtcdConnection {
    */
   readonly endpoints: readonly string[]
   /**
-   * Default: the platform's. For client certificates, pass a `fetch` with its own dispatcher or agent. It must not
-   * retry requests, or a fenced transaction could run twice.
+   * Default: the platform's `fetch`. For client certificates, pass a `fetch` with its own dispatcher or agent. It must
+   * not retry requests, or a fenced transaction could run twice.
    */
   readonly fetch?: EtcdFetch
   readonly user?: string
   readonly password?: string
 }
 
-/** The options as requests use them. */
+/** The checked options. */
 export interface Connection {
   /** The URL of the API at each endpoint. */
   readonly urls: readonly string[]

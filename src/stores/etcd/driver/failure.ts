@@ -1,4 +1,4 @@
-// Turns a failed request into a StoreError that says whether anything may have been done, and what to do.
+// Turns a failed request into a StoreError that says whether the request may have been applied, and what to do.
 
 import { causesOf, messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
@@ -6,7 +6,7 @@ import { wasNeverSent } from '../../../core/socket-errors.js'
 
 interface Advice {
   readonly serverMessage: RegExp
-  /** `none`: etcd says this before it proposes anything to the cluster. */
+  /** `none` if etcd returns this error before it proposes the request to the cluster. */
   readonly outcome: 'none' | 'unknown'
   readonly advice: string
   /** The error is permanent: a setting, a user or the request must be changed. */
@@ -88,7 +88,7 @@ const ADVICE: readonly Advice[] = [
 
 /** The gRPC code with which the gateway reports a failure of its own connection to etcd. */
 const UNAVAILABLE = 14
-/** The gateway could not connect. Its other failures can occur after the request was applied. */
+/** The gateway could not connect to etcd. The gateway's other failures can occur after the request was applied. */
 const NOT_CONNECTED =
   /"(transport: (Error while dialing|authentication handshake failed|failed to write client preface)|error reading server preface)/
 

@@ -15,7 +15,7 @@ import { type Header, parsed } from './wire.js'
 const TIMEOUT_MS = 5_000
 /**
  * A starting server or a reloading proxy can look misconfigured for a moment. A SetupError therefore becomes permanent
- * only after every endpoint has failed with one for this long.
+ * only after every endpoint has kept failing with SetupError for this long.
  */
 const SETUP_MS = 15_000
 
@@ -23,7 +23,9 @@ export class Gateway {
   readonly #connection: Connection
   readonly #clock: Clock
   readonly #closing = new AbortController()
-  /** Aborts each request in flight. A single signal would get a listener per request, and Node would warn. */
+  /**
+   * One abort function per request in flight. A shared signal would get a listener per request, and Node would warn.
+   */
   readonly #open = new Set<() => void>()
   /** For each endpoint that keeps failing with SetupError, the times of the first and the latest failure. */
   readonly #unusable = new Map<string, { readonly sinceMs: number; readonly latestMs: number }>()
@@ -48,7 +50,9 @@ export class Gateway {
     return new SharedCall(work({ untilMonoMs, signal: undefined }))
   }
 
-  /** Waits for a shared call. It only prepares the caller's operation, so a failure has the outcome `none`. */
+  /**
+   * Waits for a shared call. A shared call only prepares the caller's operation, so a failure has the outcome `none`.
+   */
   async join<Value>(what: string, sharedCall: SharedCall<Value>, deadline: Deadline): Promise<Value> {
     const { endpoint } = this
     const timeoutError = () => (deadline.signal?.aborted === true ? abortedError(what) : this.timedOut(endpoint, what))
@@ -77,7 +81,7 @@ export class Gateway {
     return this.#raftTerm
   }
 
-  /** The URL of the API at the endpoint that is asked next. */
+  /** The URL of the API at the current endpoint. */
   get endpoint(): string {
     const { urls } = this.#connection
     return urls[this.#current % urls.length] as string
@@ -117,7 +121,9 @@ export class Gateway {
     }
   }
 
-  /** Like `text`, with one endpoint. If the auth token is refused, logs in and resends the request. */
+  /**
+   * Like `post`, but tries only the current endpoint. If the auth token is refused, logs in and resends the request.
+   */
   async postOnce(what: string, path: string, body: string, deadline: Deadline): Promise<string> {
     const token = await this.#login(deadline)
     try {
@@ -134,7 +140,7 @@ export class Gateway {
     return new StoreError(`etcd at ${endpoint} did not answer ${what} in time`, { outcome: 'unknown', cause })
   }
 
-  /** A stream of JSON answers, one a line, until it ends or `signal` aborts. Throws StoreError. */
+  /** Yields one JSON value per line, until the stream ends or `signal` aborts. Throws StoreError. */
   async *stream(what: string, path: string, body: string, signal: AbortSignal): AsyncGenerator<unknown> {
     const token = await this.#login(this.deadline(undefined))
     const { endpoint } = this
@@ -232,7 +238,7 @@ export class Gateway {
       : error
   }
 
-  /** The token of the user, which all requests share; undefined without a user. */
+  /** Returns the auth token that all requests share, or undefined without a user. */
   async #login(deadline: Deadline): Promise<string | undefined> {
     if (!this.hasUser) return undefined
     if (this.#token === undefined || this.#token.hasFailed)
@@ -270,7 +276,7 @@ const isTokenRefused = (error: unknown): boolean =>
   error instanceof EtcdError &&
   /invalid auth token|user name is empty|revision of auth store is old/.test(error.serverMessage)
 
-/** Without `accept`, which not every `fetch` sends, etcd would take the name in its own certificate for the user. */
+/** Some implementations of `fetch` omit `accept`. etcd would then use the name in its own certificate as the user. */
 const headersFor = (token: string | undefined): Record<string, string> => ({
   accept: 'application/json',
   ...(token === undefined || token === '' ? {} : { authorization: token }),

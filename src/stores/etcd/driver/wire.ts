@@ -47,7 +47,7 @@ export function valueIn<Value extends object>({ key, value }: KeyValue): Value {
   )
 }
 
-/** A key with its value, as etcd gives it. Fields that are zero or empty are left out. */
+/** A key with its value, as etcd returns it. Fields that are zero or empty are left out. */
 export interface KeyValue {
   readonly key: string
   readonly value?: string
@@ -83,7 +83,7 @@ export interface TxnAnswer {
   readonly responses?: readonly OpAnswer[]
 }
 
-/** One condition of a transaction; without `result` one of equality. */
+/** One condition of a transaction. Without `result` it tests for equality. */
 export type Compare = Readonly<Record<string, string>>
 /** One step of a transaction. */
 export type Op = Readonly<Record<string, unknown>>
@@ -133,7 +133,7 @@ export const get = (range: Range, more: Readonly<Record<string, unknown>> = {}):
 export const del = (range: Range): Op => ({ request_delete_range: range })
 export const nested = (txn: Txn): Op => ({ request_txn: txn })
 
-/** In the order in which they were created. */
+/** Sorts keys by their create revision. */
 export const OLDEST_FIRST = { sort_order: 'ASCEND', sort_target: 'CREATE' } as const
 export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as const
 
@@ -141,7 +141,7 @@ export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as 
 export const before = (revision: string): string => String(BigInt(revision) - 1n)
 export const after = (revision: string): string => String(BigInt(revision) + 1n)
 
-/** A revision as a token: a safe integer, never rounded. */
+/** Converts a revision to a token. Throws StoreError if the number would be rounded. */
 export function tokenOf(revision: string | undefined): number {
   const token = Number(revision ?? '0')
   if (Number.isSafeInteger(token)) return token

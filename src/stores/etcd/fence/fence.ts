@@ -32,7 +32,7 @@ export interface EtcdFenceOptions extends EtcdConnection {
   readonly prefix?: string
   /** The `prefix` of the lease store, for `whileHeld`. Default `holdfast/`. */
   readonly leases?: string
-  /** For timeouts. Default: this machine's. */
+  /** The clock for timeouts. Default: this machine's. */
   readonly clock?: Clock
 }
 
@@ -65,8 +65,8 @@ export interface EtcdFence {
   /** Reads the response to `statement`. Throws StaleTokenError if the grant was refused (G7). */
   verify(grant: Grant, answer: unknown, options?: AdmitOptions): EtcdTransactionAnswer
   /**
-   * Comparisons that succeed only while the grant holds its key (G1), for a transaction in the cluster that stores the
-   * lease. They record no token, so use them with `transaction`, or in every writer.
+   * Returns comparisons that succeed only while the grant holds its key (G1). They work only in the cluster that stores
+   * the lease. They record no token, so combine them with `transaction`, or use them in every writer.
    */
   whileHeld(grant: Grant): readonly Readonly<Record<string, string>>[]
 }
@@ -111,7 +111,8 @@ export function etcdFence(options: EtcdFenceOptions): EtcdFence {
     const key = encode(prefix + resourceOf(grant, admit))
     const mine = `${fixed(grant.token)}:${grant.claim}`
     const own = nested(txn as { compare?: readonly Compare[]; success?: readonly Op[]; failure?: readonly Op[] })
-    // The grant is admitted if the stored token is smaller, is its own, or is missing. They are tested in that order.
+    // Three conditions admit the grant, tested in this order: the stored token is smaller, is the grant's own, or is
+    // missing.
     const first = { compare: [isAbsent({ key })], success: [put(key, mine), own], failure: [get({ key })] }
     const again = { compare: [hasValue(key, mine)], success: [own], failure: [nested(first)] }
     const smaller: Compare = { key, target: 'VALUE', result: 'LESS', value: encode(fixed(grant.token)) }

@@ -101,19 +101,21 @@ class Acquisition {
     })
   }
 
-  /** The state of the key after a failed transaction. It is read unless the transaction has returned it. */
+  /** Returns the state of the key after a failed transaction, from the response or else by a read. */
   async #snapshotAfter({ responses = [], header }: TxnAnswer): Promise<Snapshot> {
     const { claim } = this.#request
     if (responses.length > 0) return snapshotOf(responses, header?.revision ?? '0', claim)
     return await read(this.#context.gateway, this.#names, claim, this.#deadline, 1)
   }
 
-  /** Sends a transaction that attaches the key to an etcd lease. If that has expired, retries with a new one. */
+  /**
+   * Sends a transaction that attaches the key to an etcd lease. If the etcd lease has expired, retries with a new one.
+   */
   async #send(txnOf: (lease: string) => { compare: Compare[]; success: Op[]; failure: Op[] }): Promise<TxnAnswer> {
     const { key, replaces } = this.#request
     for (let attempt = 1; ; attempt++) {
       const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#deadline))
-      this.#etcdLease = undefined // It cannot be reused while the outcome is unknown.
+      this.#etcdLease = undefined // The etcd lease cannot be reused while the outcome is unknown.
       try {
         const answer = await this.#context.batcher.ask(
           'an acquire',

@@ -1,6 +1,6 @@
-// Batches transactions on different keys into one request, which costs much more than the transactions in it. They are
-// nested in an unconditional transaction, so each keeps its own conditions and response. They share a revision, which
-// is safe because tokens are compared per key.
+// Batches transactions on different keys into one request, because a request costs much more than a transaction. The
+// transactions are nested in an unconditional transaction, so each keeps its own conditions and response. They share a
+// revision, which is safe because tokens are compared per key.
 //
 // While a request is in flight, a batch is collected until the end of the event loop's turn; otherwise for a microtask.
 

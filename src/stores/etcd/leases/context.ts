@@ -25,13 +25,13 @@ export interface Context {
   readonly held: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
   readonly places: ClaimCache<string>
-  /** Keys whose last acquire was refused, so that the next will probably be refused too. */
+  /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
   readonly refused: ClaimCache<true>
   /** The longest ttl requested through this store. */
   longestTtlMs: number
 }
 
-/** An etcd lease for a key: a shared one where the claim may share. */
+/** Returns an etcd lease for a key. It is a shared etcd lease if the request allows that. */
 export function etcdLeaseFor(
   context: Context,
   { key, claim, ttlMs, shares }: RenewRequest,
@@ -60,7 +60,7 @@ export function retireLeaseOf({ held }: Context, key: string, claim: string): vo
   if (mine !== undefined) retire(mine.etcdLease)
 }
 
-/** Markers of ended claims take space in etcd, and no network delays a request for 12 hours. */
+/** 12 hours. Markers of ended claims take space in etcd, and no network delays a request for longer. */
 const RETENTION_MS_MAX = 43_200_000
 
 /** The least time for which an ended claim is remembered: `endedRetentionMs`, or two ttls if that is longer. */

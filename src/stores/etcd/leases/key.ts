@@ -49,7 +49,7 @@ export const snapshotReads = (names: Names, claim: string, waiters: number): Op[
   get(names.queue, { ...OLDEST_FIRST, limit: String(waiters) }),
 ]
 
-/** Reads the last waiter that was queued at or before `revision`, or the last of all without a revision. */
+/** Reads the last waiter that was queued at or before `revision`. Without a revision, reads the last waiter. */
 export const readWaiterBefore = (names: Names, revision: string | undefined): Op =>
   get(names.queue, {
     ...NEWEST_FIRST,
@@ -110,7 +110,7 @@ export async function read(
   return snapshotOf(answer.responses ?? [], answer.header?.revision ?? '0', claim)
 }
 
-/** Why a claim does not hold. */
+/** Returns why a claim has lost the key. */
 export function whyLost(snapshot: Snapshot, claim: string): StoreLostReason {
   if (snapshot.held?.claim === claim) return snapshot.held.revoked ? 'revoked' : 'expired'
   if (snapshot.ended !== '') return snapshot.ended === 'revoked' ? 'revoked' : 'released'

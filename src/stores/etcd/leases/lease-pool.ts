@@ -1,5 +1,5 @@
 // Creates, reuses and keeps alive etcd leases, the server's objects that make keys expire. Automatically renewed keys
-// share one (shared-leases.ts). Any other key has its own, which returns to the pool on release.
+// share an etcd lease (shared-leases.ts). Any other key has its own etcd lease, which returns to the pool on release.
 //
 // Remaining times are measured on the timeline, because the monotonic clock may stop while this machine sleeps (G5).
 
@@ -16,9 +16,9 @@ import { type Header, parsed } from '../driver/wire.js'
 export interface EtcdLease {
   readonly id: string
   readonly seconds: number
-  /** The raft term in which it was created, or an earlier one. */
+  /** The raft term in which the etcd lease was created, or an earlier term. */
   readonly raftTerm: string | undefined
-  /** When it was requested. All three times are instants of the timeline. */
+  /** When the etcd lease was requested. All three times are instants of the timeline. */
   readonly madeMs: number
   /** When the last grant or keep-alive was sent and answered. The ttl started between the two. */
   sentMs: number
@@ -35,23 +35,23 @@ export interface Usage {
   retired: boolean
 }
 
-/** The time of an etcd lease. */
+/** The remaining and the granted time of an etcd lease. */
 export interface TimeLeft {
   readonly leftMs: number
-  /** How long it lasts after each keep-alive. */
+  /** How long the etcd lease lasts after each keep-alive. */
   readonly ttlMs: number
 }
 
-/** etcd counts in seconds: rounded up, never down. */
+/** Rounds up to whole seconds, the unit of etcd. */
 export const secondsOf = (ms: number): number => Math.max(1, Math.ceil(ms / 1_000))
 
-/** Older etcd leases get no new keys. A very late duplicate of an acquire thus fails, as its etcd lease is gone. */
+/** An etcd lease of this age gets no new keys. So it expires, and a very late duplicate of an acquire fails. */
 export const AGE_MS_MAX = 600_000
 
 /** Extra seconds, so that an etcd lease can be reused for a while without a keep-alive. */
 export const spareSeconds = (seconds: number) => Math.min(5, Math.ceil(seconds / 10))
 
-/** Unused etcd leases are normally left to expire. Those for a longer ttl would pile up, so they are revoked. */
+/** Unused etcd leases are normally left to expire. Above this ttl they would pile up, so they are revoked. */
 export const LONG_TTL_MS = 30 * DAY_MS
 /** The most unused etcd leases that the pool keeps per ttl. */
 const IDLE_MAX = 1_024
@@ -79,7 +79,7 @@ export class LeasePool {
       if (etcdLease.madeMs < nowMs - AGE_MS_MAX) continue
       if (endsMs >= nowMs + ttlMs) return etcdLease
       if (endsMs <= nowMs) {
-        idle.length = 0 // The remaining ones are older, so they have expired or soon will.
+        idle.length = 0 // The other idle etcd leases are older, so they are expired or nearly so.
         break
       }
       if (this.isOfCurrentLeader(etcdLease) && (await this.keepOneAlive(etcdLease, deadline))) return etcdLease
@@ -156,7 +156,10 @@ export class LeasePool {
     return Math.max(0, Math.ceil(etcdLease.seconds - passedMs / 1_000)) * 1_000
   }
 
-  /** Returns the etcd lease for the markers of ended claims. It lasts at least `ms`; a new one lasts twice that. */
+  /**
+   * Returns the etcd lease for the markers of ended claims. It lasts at least `ms`. A new etcd lease is granted for
+   * twice `ms`.
+   */
   async retain(ms: number, deadline: Deadline): Promise<EtcdLease> {
     const known = this.#retained
     if (known !== undefined && !known.hasFailed) {
@@ -249,9 +252,9 @@ export const endOf = (etcdLease: EtcdLease): number => etcdLease.sentMs + etcdLe
 
 /**
  * Whether the etcd lease certainly lasts until `endOf` (G1). Only etcd's leader knows of keep-alives. A leader that was
- * paused while another was elected still accepts them for a moment, and revokes etcd leases that were kept alive only
- * at the new leader. A keep-alive therefore counts only if the etcd lease was created, and a later transaction was
- * answered, in the same raft term.
+ * paused during an election still accepts keep-alives for a moment. It also revokes etcd leases that were kept alive
+ * only at the new leader. So a keep-alive counts only if a later transaction is answered in the raft term that created
+ * the etcd lease.
  */
 export const isConfirmed = (etcdLease: EtcdLease, after: Header | undefined): boolean =>
   etcdLease.sentMs === etcdLease.madeMs || etcdLease.raftTerm === after?.raft_term

@@ -1,5 +1,5 @@
-// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. The key of a
-// revoked holder has another value, so both values are compared; a release tries the usual value first.
+// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. The holder's
+// key has a different value after a revocation, so both values are compared. A release tries the unrevoked value first.
 
 import type { Deadline } from '../driver/deadline.js'
 import { isLeaseGone } from '../driver/failure.js'
@@ -8,7 +8,10 @@ import type { Context } from './context.js'
 import { asHeld, asRevoked, type Snapshot, snapshotOf, snapshotReads } from './key.js'
 import type { Names } from './names.js'
 
-/** Calls `send` with the etcd lease for ended claims. If an operator has revoked it, retries with a new one. */
+/**
+ * Calls `send` with the etcd lease for ended claims. If an operator has revoked that etcd lease, retries with a new
+ * one.
+ */
 async function withMarkerLease<Answer>(
   { pool }: Context,
   retentionMs: number,
@@ -51,7 +54,7 @@ export async function releaseIfHeld(
   return snapshotOf((inner?.responses ?? []).slice(leave.length), answer.header?.revision ?? '0', claim)
 }
 
-/** Ends the claim, held or not, and refuses it from now on (G6). */
+/** Ends the claim, even if it holds no lease, and refuses its later acquires (G6). */
 export async function withdraw(
   context: Context,
   names: Names,

@@ -26,7 +26,7 @@ interface Pending {
   readonly index: number
   /** The etcd lease, if this process created it. */
   readonly etcdLease: EtcdLease | undefined
-  /** Otherwise its id, once that has been read. */
+  /** The id of an etcd lease from another process, once it has been read. */
   readonly id: string | undefined
 }
 
@@ -58,7 +58,7 @@ export async function renew(
     etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
-  // Note all renewals first, so that no claim of this batch looks abandoned and retires its etcd lease.
+  // Record all renewals first, so that no claim of this batch looks abandoned and retires its etcd lease.
   for (const { lease, etcdLease } of pending) {
     if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
   }

@@ -33,13 +33,13 @@ export interface EtcdStoreOptions extends EtcdConnection {
   /** The prefix of the store's keys in etcd. Default `holdfast/`. */
   readonly prefix?: string
   /**
-   * How long an ended claim is remembered, in ms, at least. Default 60,000, or two ttls when those are longer, up to 12
-   * hours.
+   * The minimum time for which an ended claim is remembered, in ms. Default 60,000. If two ttls are longer, they count
+   * instead, up to 12 hours.
    */
   readonly endedRetentionMs?: number
   /** The clocks and timers. Default: this machine's. */
   readonly clock?: Clock
-  /** Where jitter comes from. Default: the platform's generator. */
+  /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
 }
 

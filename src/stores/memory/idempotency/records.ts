@@ -14,18 +14,19 @@ export interface MemoryRecordsOptions {
   clock?: Clock
 }
 
-/** The promises of idempotency records in memory. */
+/** The capabilities of idempotency records in memory. */
 export const memoryRecordsCapabilities: RecordsCapabilities = {
   clock: 'injected',
   survives: ['client restart'],
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** Old records are deleted once in this many runs, so that no timer is needed. */
+/** The number of runs between two prunings. Counting runs avoids a timer. */
 const RUNS_PER_PRUNE = 1_000
 
 /**
- * Records of `once` in this process's memory: for tests, and for one process. Nothing outlives it.
+ * Records of `once` in this process's memory: for tests, and for one process. The records are lost when the process
+ * ends.
  *
  * @example
  * ```ts

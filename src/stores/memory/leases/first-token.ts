@@ -1,12 +1,12 @@
 // The first token of a memory store. A fence can outlive the process, so tokens must be higher after a restart.
 import { type Clock, systemClock } from '../../../core/clock.js'
 
-/** Where the latest store of this process started. Stores created in the same millisecond start 1,000 apart. */
+/** The starting token of this process's latest store. Stores created in the same millisecond start 1,000 apart. */
 let latest = 0
 
 /**
- * The token before the first grant: the time in µs, which an earlier process cannot have counted up to. With an
- * injected clock it is 0, so that a test sees the tokens 1, 2, 3 on every run.
+ * The token before the first grant: the time in µs, which exceeds every token of an earlier process. With an injected
+ * clock it is 0, so that a test sees the tokens 1, 2, 3 on every run.
  */
 export function tokenBeforeFirst(clock: Clock): number {
   if (clock !== systemClock) return 0

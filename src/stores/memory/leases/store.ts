@@ -1,5 +1,5 @@
-// A store for one process, which keeps the protocol's states in a Map. It serves users' unit tests, the simulation, and
-// as the reference with which other stores are compared.
+// A store for one process, which keeps the protocol's states in a Map. It is used in unit tests and in the simulation,
+// and is the reference for the other stores.
 import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { byText, KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -15,7 +15,7 @@ import { tokenBeforeFirst } from './first-token.js'
 export interface MemoryStoreOptions {
   /** The clock whose monotonic time decides expiry. Default: the system clock. */
   clock?: Clock
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
   endedRetentionMs?: number
   /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   retentionMs?: number
@@ -39,7 +39,7 @@ export interface MemoryStore extends LeaseStore {
   prune(options?: { olderThanMs?: number }): number
 }
 
-/** The features and promises of the memory store. */
+/** The capabilities of the memory store. */
 export const memoryCapabilities: StoreCapabilities = {
   clock: 'injected',
   tokens: 'counter',
@@ -55,7 +55,7 @@ export const memoryCapabilities: StoreCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** The store prunes once in this many acquires, so that it needs no timer. */
+/** The number of acquires between two prunings. Counting acquires avoids a timer. */
 const GRANTS_PER_PRUNE = 10_000
 
 /**

@@ -1,4 +1,4 @@
-// Checks the settings of a bucket at its first use, and refuses those that would break a guarantee.
+// Checks the settings of a bucket at its first use, and refuses settings that would break a guarantee.
 
 import { StoreError } from '../../../core/errors.js'
 import { singleFlight } from '../../../core/single-flight.js'
@@ -10,8 +10,8 @@ const MS_PER_NS = 1e-6
 export const RECORD_BYTES = 16_384
 
 /**
- * Whether exactly one of several writes over the same revision succeeds in a replicated bucket. Before 2.9.21 only the
- * leader checks the revision. Up to 2.10 a new leader answers before it has applied its log, and replicas can diverge.
+ * Whether compare-and-set is safe in a replicated bucket of this server version. Before 2.9.21 only the leader checks
+ * the revision. Up to 2.10 a new leader answers before it has applied its log, and replicas can diverge.
  */
 export function mayReplicate(version = ''): boolean {
   const [major = 0, minor = 0] = version.split('.').map(Number)

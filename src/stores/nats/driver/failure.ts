@@ -2,7 +2,7 @@
 import { causesOf, messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
 
-/** Errors of the client, by name, that are thrown before anything was sent, or by a server that did nothing. */
+/** The names of the errors that prove that the command was not applied. */
 const NOT_APPLIED = new Set([
   'NoResponders',
   'InvalidArgumentError',

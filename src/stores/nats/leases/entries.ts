@@ -1,5 +1,5 @@
-// Stores each key's record as JSON in a bucket, with compare-and-set on the stream sequence. The token of a grant is
-// the sequence of its own write, which is unknown in advance. A grant therefore stores 0, and later writes store the
+// Stores each key's record as JSON in a bucket, with compare-and-set on the stream sequence. A grant's token is the
+// sequence of the grant's write, which is unknown in advance. A grant therefore stores 0, and later writes store the
 // token.
 
 import { StoreError } from '../../../core/errors.js'

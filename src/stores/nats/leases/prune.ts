@@ -1,5 +1,5 @@
 // Removes keys from a bucket. A bucket's `delete` leaves a permanent marker, so a full bucket would stay full. The
-// entry is therefore purged from the stream, up to the sequence that was read, which keeps any later write.
+// entry is therefore purged from the stream, but only up to the sequence that was read. A later write survives.
 import type { NatsKv } from '../driver/client.js'
 import { failure, isConflict } from '../driver/failure.js'
 

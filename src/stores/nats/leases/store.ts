@@ -1,4 +1,4 @@
-// The lease store for a JetStream key-value bucket. The protocol, including expiry, is in store/versioned.
+// The lease store for a JetStream key-value bucket. The protocol, including expiry, is in shared/versioned.
 
 import { checkMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
@@ -18,7 +18,7 @@ import { removeKey } from './prune.js'
 export interface NatsStoreOptions {
   /** The clock that measures how long a holder has not renewed. Default: this machine's. */
   readonly clock?: Clock
-  /** Where jitter comes from. Default: the platform's generator. */
+  /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
 }
 

@@ -1,6 +1,6 @@
-// The Lua scripts of the cache. cache/backend/contract.ts says what each of them does. An entry has up to three keys in one
-// slot: its text, `:load` with the ticket, and `:writes`. The last is a hash with the expiry of each marker by its
-// token, and with the fields `lock` and `next` for the holder of the lock and the first waiting writer.
+// The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
+// slot: its text, the ticket in `:load`, and the hash `:writes`. The hash maps each marker's token to its expiry. Its
+// field `lock` names the holder of the lock, and `next` the first waiting writer.
 import { NEXT_WRITER_MS } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
@@ -24,7 +24,7 @@ local function startCounter(key)
 end
 `
 
-/** Removes expired markers, lets the hash expire with its last marker, and returns whether one is left. */
+/** Removes expired markers, lets the hash expire with its last marker, and returns whether a marker is left. */
 const PRUNE = `
 local function prune(writes, now)
   local fields, last = call('HGETALL', writes), 0
@@ -53,7 +53,10 @@ end
 return answer
 `
 
-/** Keys: three for each entry. Arguments: token, timeout, then the start of the unusable text of each entry. */
+/**
+ * Keys: three for each entry. Arguments: token, timeout, then for each entry the prefix that marks its text as
+ * unusable.
+ */
 const CLAIM = `${PRUNE}
 local now, own, answers = clock(), ARGV[1] .. ' ', {}
 for i = 1, #KEYS / 3 do
@@ -103,7 +106,7 @@ end
 return {}
 `
 
-/** Keys: the counter, then the tags. Argument: how long to keep them. */
+/** Keys: the counter, then the tags. Argument: the ttl of the tags, in ms. */
 const TAG_VERSIONS = `
 local answer = { call('GET', KEYS[1]) or startCounter(KEYS[1]) }
 for i = 2, #KEYS do
@@ -113,7 +116,7 @@ end
 return answer
 `
 
-/** Keys: the three of the entry. Arguments: token, timeout, and whether to lock. */
+/** Keys: the entry's text, ticket and writes. Arguments: token, timeout, and whether to lock. */
 const BEGIN_WRITE = `${PRUNE}
 local now, writes, token = clock(), KEYS[3], ARGV[1]
 if ARGV[3] == 'true' then
@@ -136,8 +139,8 @@ return 1
 `
 
 /**
- * Runs a list of steps. Each takes its kind from the arguments, and then its own keys and arguments. Each begins with a
- * command that Redis allows at maxmemory, after which it allows the rest of the script too.
+ * Runs a list of steps. A step consumes its kind from the arguments, then its own keys and arguments. Every step begins
+ * with a command that Redis allows at maxmemory. After that write, Redis allows the rest of the script too.
  */
 const INVALIDATE = `${PRUNE}
 local keysTaken, argsTaken = 0, 0
@@ -164,7 +167,7 @@ while argsTaken < #ARGV do
     call('DEL', key())
   elseif kind == 'checkpoint' then
     local checkpoint, from, to = key(), arg(), arg()
-    -- It expires a day after its last follower has gone.
+    -- The checkpoint expires a day after its last follower has stopped.
     call('EXPIRE', checkpoint, 86400)
     if (call('GET', checkpoint) or '') == from then call('SET', checkpoint, to, 'EX', 86400) end
   elseif kind == 'end-write' then
@@ -192,7 +195,10 @@ end
 return {}
 `
 
-/** The steps 'entry' and 'publish' for one entry. This most common write defines no functions, which take time. */
+/**
+ * The steps 'entry' and 'publish' for one entry. This is the most common write, so it avoids the cost of defining
+ * functions.
+ */
 const INVALIDATE_ONE = `
 redis.call('DEL', KEYS[1], KEYS[2])
 local number = string.format('%.0f', redis.call('INCR', KEYS[3]))

@@ -1,4 +1,4 @@
-// The entries of a cache in Redis. A read is a plain MGET; everything else is a script of cache-lua.ts.
+// The entries of a cache in Redis. A read is a plain MGET; every other operation is a script of lua.ts.
 
 import type {
   Backend,
@@ -26,14 +26,14 @@ import { cacheScripts } from './lua.js'
 
 /** The options of `redisCacheStore`. */
 export interface RedisCacheStoreOptions {
-  /** The start of all keys and of the channel in Redis. Default `holdfast:cache:`. */
+  /** The prefix of all keys and of the channel in Redis. Default `holdfast:cache:`. */
   readonly prefix?: string
 }
 
 /** The key with the number of the last message, and the channel of the messages. */
 const MESSAGES = '{meta}:changes'
 const TAG_COUNTER = '{meta}:tags'
-/** The most entries in a command. The clients pass its words as arguments of a function, whose number is limited. */
+/** The most entries in one command. Clients spread a command into a function call, which limits its length. */
 const ITEMS_MAX = 2_000
 
 /**
@@ -81,7 +81,7 @@ class RedisCacheStore implements Backend {
   }
 
   read(names: readonly string[]): Promise<(string | undefined)[]> {
-    // Most hits need no splitting, and save the time of an async function.
+    // A single name needs no splitting by slot, so it skips the cost of an async function.
     if (names.length === 1) return this.#mget(names)
     return this.#bySlot(names, (part) => this.#mget(part))
   }
@@ -216,7 +216,7 @@ class RedisCacheStore implements Backend {
       return items.map((item) => byItem.get(item) as Answer)
     } catch (error) {
       if (wasClustered || !isCrossSlot(error)) throw failure(error, 'a command of the cache')
-      this.#server.clustered = true // it is a Cluster behind a single address
+      this.#server.clustered = true // The server is a Cluster behind a single address.
       return this.#bySlot(items, send)
     }
   }

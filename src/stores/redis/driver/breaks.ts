@@ -1,5 +1,4 @@
-// Counts how often the connections of a client have broken: a command that was under way then may have reached the
-// server twice.
+// Counts the broken connections of a client. A command that was in flight during a break may reach the server twice.
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 
 /** How many connections of a client have broken. */
@@ -12,8 +11,8 @@ interface Emits {
 }
 
 /**
- * Returns the client's counter, which starts at the first call. The client emits `event` when a connection breaks.
- * Pass the counter of another client as `breaks` to count both together.
+ * Returns the client's counter, which starts at the first call. The client emits `event` when a connection breaks. To
+ * count two clients together, pass the other client's counter as `breaks`.
  */
 export const breaksOf = (client: object, event: string, breaks: Breaks = { count: 0 }): Breaks =>
   memoizeOnClient(client, 'redis.breaks', () => {

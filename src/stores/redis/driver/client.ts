@@ -1,5 +1,5 @@
-// The application's client: ioredis (Redis, Cluster) or node-redis (client, cluster, sentinel), recognised by its
-// methods. Their types are not imported, so that an application needs only the client that it uses.
+// Recognizes the application's client by its methods: ioredis (Redis, Cluster) or node-redis (client, cluster,
+// sentinel). The clients' types are not imported, so that an application needs only the client that it uses.
 
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
@@ -16,7 +16,7 @@ export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | Nod
 const EXPECTED =
   'must be a client of ioredis 5 or 6 (new Redis, new Cluster) or of node-redis 5 or 6 (createClient, createCluster, createSentinel)'
 
-/** Recognises the kind of a client. Throws InvalidArgumentError when it is none of them. */
+/** Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. */
 export function driverOf(client: unknown): Driver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED)
   if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {

@@ -1,17 +1,17 @@
-// The connection on which stores wait for replicas. Redis answers nothing else on a connection while WAIT runs there,
-// so it must not be the application's own.
+// The connection on which stores wait for replicas. WAIT blocks its connection, so it must not run on the
+// application's.
 import { systemClock, type Timer } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Command, Confirmer, Driver } from './driver.js'
 import { codeOf } from './failure.js'
 
 /**
- * How often to look whether the application has closed its client: then this connection must not keep the process
- * alive.
+ * How often to check whether the application has closed its client. This connection then closes, so the process can
+ * exit.
  */
 const CHECK_EVERY_MS = 1_000
 
-/** One for all stores on a client. */
+/** Returns the connection that all stores on this client share. */
 export const sharedConfirmingConnection = (client: object, driver: Driver): ConfirmingConnection =>
   memoizeOnClient(client, 'redis.confirming.1', () => new ConfirmingConnection(driver))
 
@@ -20,14 +20,14 @@ export class ConfirmingConnection {
   #own: Confirmer | undefined
   #timer: Timer | undefined
   #inFlight = 0
-  /** A store has closed, so the connection ends with the last call. A store that still needs it opens another. */
+  /** A store has closed, so the connection closes after the last call. Another store's next call reopens it. */
   #isClosing = false
 
   constructor(driver: Driver) {
     this.#driver = driver
   }
 
-  /** Sends a command, then waits for replicas. Gives the answers to the command and to WAIT. */
+  /** Sends a command, then waits for replicas. Returns the replies to the command and to WAIT. */
   async send(key: string, command: Command, replicas: number, timeoutMs: number): Promise<[unknown, unknown]> {
     this.#inFlight++
     this.#isClosing = false
@@ -51,7 +51,7 @@ export class ConfirmingConnection {
     return this.#driver.confirmer(database)
   }
 
-  /** The application may have chosen its database by SELECT, of which a duplicate of its client knows nothing. */
+  /** Asks the server for the client's database. A duplicate of the client does not inherit a SELECT. */
   async #database(): Promise<number | undefined> {
     if (this.#driver.cluster) return undefined
     try {
@@ -59,7 +59,7 @@ export class ConfirmingConnection {
       return database === undefined ? undefined : Number(database)
     } catch (error) {
       if (codeOf(error) === undefined) throw error
-      return undefined // the user has no right to ask
+      return undefined // The user may not run CLIENT INFO.
     }
   }
 

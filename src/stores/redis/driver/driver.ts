@@ -4,31 +4,31 @@ import type { Breaks } from './breaks.js'
 /** The name of a command, then its arguments. */
 export type Command = [name: string, ...args: string[]]
 
-/** The same interface to all kinds of clients. */
+/** The operations that the stores need from a client. */
 export interface Driver {
   /** The name of the client in messages. */
   readonly client: string
   /** Whether this is a client for Clusters, where all keys of a command must be in one slot. */
   readonly cluster: boolean
-  /** Counts broken connections, if the client repeats the commands that were under way. */
+  /** Counts broken connections. Stays 0 for a client that never resends a command. */
   readonly breaks: Breaks
-  /** Sends a command to the server that has the key; without one, to any. */
+  /** Sends a command to the server that has the key. Without a key, any server gets it. */
   send(key: string | undefined, command: Command): Promise<unknown>
-  /** Opens another connection, to this database of the server, for commands that replicas have to confirm. */
+  /** Opens a second connection to `database`, for commands that replicas have to confirm. */
   confirmer(database: number | undefined): Confirmer
-  /** A function for each master that sends it a command. */
+  /** Returns one function per master, which sends a command to that master. */
   masters(): Promise<((command: Command) => Promise<unknown>)[]>
-  /** Opens a connection for subscriptions. `sharded`: with SSUBSCRIBE, at the shard of each channel. */
+  /** Opens a connection for subscriptions. If `sharded`, it uses SSUBSCRIBE at each channel's shard. */
   subscriber(sharded: boolean, events: SubscriberEvents): Subscriber
-  /** Why no command can be sent now, and what to do; undefined when commands can be sent. */
+  /** Returns undefined if the client can send commands, and otherwise the reason with advice. */
   unusable(): string | undefined
 }
 
 /** A connection for commands that replicas have to confirm. */
 export interface Confirmer {
-  /** Sends a command, and then WAIT on the same connection. Gives the answers of both. */
+  /** Sends a command, and then WAIT on the same connection. Returns both replies. */
   send(key: string, command: Command, replicas: number, timeoutMs: number): Promise<[unknown, unknown]>
-  /** Whether it has ended, and will not reconnect. */
+  /** Whether the connection is closed permanently. */
   ended(): boolean
   close(): void
 }

@@ -1,12 +1,15 @@
 // Turns errors of Redis and of its clients into StoreErrors, which say whether the command may have been applied, and
-// what to do. A command that the server refused was not applied. After a broken connection that is unknown.
+// what to do. A command that the server refused was not applied. After a broken connection the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
-/** The error code of a fenced script that was sent twice, and whose first answer is not stored (see once.ts). */
+/**
+ * The error code of a fenced script that was sent twice, and whose first answer is not stored (see
+ * fence/deduplicate.ts).
+ */
 export const RAN_BEFORE = 'RANBEFORE'
 
-/** What to do about the server's error codes. All of them mean that the command was not applied. */
+/** Advice for the server's error codes. Each code means that the command was not applied. */
 const ADVICE: Record<string, string> = {
   READONLY:
     'this server is a replica, as after a failover: connect through Sentinel or as a Cluster, so that the client finds the new primary',
@@ -31,10 +34,10 @@ const ADVICE: Record<string, string> = {
   DENIED: 'the server runs in protected mode: set a password, or bind it to the right addresses',
 }
 
-/** Errors that last until a right, a password or a setting is changed: it is no use to try again. */
+/** Permanent errors: a retry fails until a permission, a password or a setting is changed. */
 const PERMANENT: ReadonlySet<string> = new Set(['NOAUTH', 'WRONGPASS', 'NOPERM', 'DENIED'])
 
-/** Errors of the clients for commands that they did not send. */
+/** The errors with which a client rejects a command before sending it. */
 const NOT_SENT: readonly (readonly [RegExp, string])[] = [
   [
     /(subscriber|monitoring) mode|in this context/i,
@@ -48,7 +51,7 @@ const NOT_SENT: readonly (readonly [RegExp, string])[] = [
   [/The queue is full/, 'the client has too many commands waiting: raise commandsQueueMaxLength, or do less at once'],
 ]
 
-/** The code with which an error of the server begins; undefined for an error of the client. */
+/** Returns the code at the start of a server's error, or undefined for a client's error. */
 export function codeOf(error: unknown): string | undefined {
   const message = messageOf(error)
   if (isForbiddenInScript(message)) return 'NOPERM'
@@ -61,24 +64,21 @@ export function codeOf(error: unknown): string | undefined {
 const lastRedirection = (message: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(message)?.[1]
 
 /**
- * The node to which a Cluster redirects a command: since it has the slot (MOVED), or since it has this key already,
- * while the slot is being moved to it (ASK).
+ * Returns the node to which a Cluster redirects a command. MOVED: that node owns the slot. ASK: the slot is migrating,
+ * and that node has this key already.
  */
 export function redirectionOf(error: unknown): { readonly asks: boolean; readonly address: string } | undefined {
   const [, kind, address] = /^(MOVED|ASK) \d+ (\S+)/.exec(messageOf(error)) ?? []
   return address === undefined ? undefined : { asks: kind === 'ASK', address }
 }
 
-/** The error of the server, which a StoreError has as its cause. */
+/** Unwraps the server's error from a StoreError. */
 const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
-/**
- * Refused since the keys of the command are in several slots: the server is a Cluster, whatever the client takes it
- * for.
- */
+/** Whether the command's keys are in several slots. This error proves that the server is a Cluster. */
 export const isCrossSlot = (error: unknown): boolean => codeOf(serverErrorOf(error)) === 'CROSSSLOT'
 
-/** Codes with which a Cluster refuses a command on several keys though it accepts one on each of them. */
+/** A Cluster can refuse a multi-key command with these codes, and still accept one command per key. */
 const MULTI_KEY_ERRORS: readonly unknown[] = ['CROSSSLOT', 'MOVED', 'ASK', 'TRYAGAIN']
 
 /** Whether the same operations may succeed with one command for each key. */
@@ -87,18 +87,18 @@ export function mayWorkPerKey(error: unknown): boolean {
   return MULTI_KEY_ERRORS.includes(codeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
 }
 
-/** A right that is missing for a command within a script, in the words of Redis 7.0, and of Redis 8.0 and Valkey. */
+/** Whether a script lacks the permission for a command. Matches the messages of Redis 7.0, Redis 8.0 and Valkey. */
 const isForbiddenInScript = (message: string) =>
   /^ERR (.*: ERR )?(The user executing the script|ACL failure in script)/.test(message)
 
 export const isNoScript = (error: unknown): boolean => messageOf(error).startsWith('NOSCRIPT')
 
-/** The user lacks a right, or has not logged in. */
+/** Whether the user lacks a permission, or has not logged in. */
 export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(codeOf(error) ?? '')
 
 /**
- * The error as a caller gets it. `what` names the command, such as "an acquire". `operations`: how many the command
- * carried, of which some may have been applied before it failed.
+ * Converts an error for the caller. `what` names the command, such as "an acquire". `operations` is the size of the
+ * batch. A batch can fail after some of its operations were applied.
  */
 export function failure(error: unknown, what: string, operations = 1): HoldfastError {
   if (error instanceof HoldfastError) return error
@@ -119,7 +119,7 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   const advice = code === undefined ? undefined : ADVICE[code]
   if (advice !== undefined) {
     const outcome = operations > 1 && isForbiddenInScript(message) ? 'unknown' : 'none'
-    // The right may be missing for one key of the batch only, so the others have to be tried again.
+    // The permission may be missing for only one key of the batch, so the other keys must be retried.
     const permanent = PERMANENT.has(code as string) && (operations === 1 || code !== 'NOPERM')
     return new StoreError(`Redis refused ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }

@@ -8,7 +8,7 @@ const FIELDS = [
   ['server', 'run_id'],
 ] as const
 
-/** An id that a server shares only with its replicas. `unnamed`: the id for a server that does not give one. */
+/** An id that a server shares only with its replicas. `fallbackId` is used if the server reports no id. */
 export async function serverIdOf(server: Server, fallbackId: string): Promise<string> {
   for (const [section, field] of FIELDS) {
     const ids = (await server.info(section, field)).filter((id) => /[^0]/.test(id)) // some proxies give zeros
@@ -17,7 +17,7 @@ export async function serverIdOf(server: Server, fallbackId: string): Promise<st
   return `redis ${fallbackId}`
 }
 
-/** How long the server has run. In a Cluster, the server that was started last. */
+/** How long the server has run. In a Cluster, the shortest uptime counts. */
 export async function uptimeMs(server: Server): Promise<number> {
   const seconds = await server.info('server', 'uptime_in_seconds')
   if (seconds.includes(''))

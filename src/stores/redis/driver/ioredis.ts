@@ -1,4 +1,4 @@
-// Sends commands through the clients of ioredis 5 and 6. The interfaces name only what is called.
+// Sends commands through the clients of ioredis 5 and 6. The interfaces list only the methods that are called.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
@@ -22,7 +22,7 @@ export interface IoredisCluster {
   nodes(role?: 'master'): { call(command: string, ...args: string[]): Promise<unknown> }[]
 }
 
-/** A duplicate of either, for subscriptions. */
+/** A duplicate of `Redis` or `Cluster`, for subscriptions. */
 interface Listener {
   on(event: string, listener: (...values: string[]) => void): unknown
   subscribe(channel: string): Promise<unknown>
@@ -43,7 +43,7 @@ interface Place {
   readonly port: number
 }
 
-/** For clients outside the network of a Cluster: where to reach a node whose address is known there only. */
+/** Maps a node's internal address to its external one, for clients outside the Cluster's network. */
 type NatMap = Readonly<Record<string, Place>> | ((address: string) => Place | null | undefined)
 
 export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: boolean): Driver {
@@ -72,11 +72,11 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     },
 
     subscriber(sharded, events) {
-      // A subscription may take longer than a command. It is repeated when the connection has broken, not after a
-      // timeout.
+      // A subscription may take longer than a command. So it has no timeout, and is repeated only after the connection
+      // has broken.
       const noTimeout = { commandTimeout: undefined }
       const options = { ...noTimeout, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
-      // All options again, with password and TLS, since ioredis 5 replaces the object as a whole.
+      // ioredis 5 replaces `redisOptions` as a whole, so the password and TLS options are copied.
       const shards = {
         redisOptions: { ...redisOptions, ...noTimeout },
         shardedSubscribers: sharded,
@@ -109,7 +109,7 @@ function confirmer(
       ? (client as IoredisCluster).duplicate([], { lazyConnect: false })
       : (client as IoredisClient).duplicate({ lazyConnect: false, ...(database !== undefined && { db: database }) })
   ) as IoredisClient & Listener
-  own.on('error', () => {}) // it reconnects by itself
+  own.on('error', () => {}) // The client reconnects by itself.
   breaksOf(own, cluster ? '-node' : 'close', breaks)
   const opened = new Promise<void>((resolve, reject) => {
     own.on('ready', () => resolve())
@@ -130,8 +130,8 @@ function confirmer(
       } catch (error) {
         const redirection = redirectionOf(error)
         if (!cluster || redirection === undefined) throw error
-        // A pipeline does not follow a redirection when WAIT was answered. A single command does, and then Cluster
-        // knows the new node.
+        // A pipeline ignores a redirection if its WAIT succeeded. A single command follows the redirection, which
+        // updates the client's map of slots.
         await own.call('pttl', key)
         if (!redirection.asks) return await both(own)
         const node = nodeAt(own as unknown as IoredisCluster, redirection.address)
@@ -157,9 +157,9 @@ function nodeAt(client: IoredisCluster, address: string): unknown {
 }
 
 function listen(listener: Listener, sharded: boolean, events: SubscriberEvents): Subscriber {
-  listener.on('error', () => {}) // it reconnects by itself
+  listener.on('error', () => {}) // The client reconnects by itself.
   listener.on('ready', () => events.onUp())
-  if (sharded) listener.on('subscribersReady', () => events.onUp()) // a shard is back; Cluster itself stayed ready
+  if (sharded) listener.on('subscribersReady', () => events.onUp()) // A shard has reconnected.
   listener.on(sharded ? 'smessage' : 'message', (channel = '', message = '') => events.onMessage(channel, message))
   return {
     subscribe: (channel) => (sharded ? listener.ssubscribe(channel) : listener.subscribe(channel)),

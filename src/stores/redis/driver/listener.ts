@@ -3,25 +3,23 @@
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Subscriber, SubscriberEvents } from './driver.js'
 
-/** What a store sees of the connection. */
+/** One store's view of the shared connection. */
 export interface Listener extends Subscriber {
   /**
-   * Ends the store's use of the connection. The last store closes it. `halfOpen`: the connection receives nothing any
-   * more, so it is replaced for the other stores.
+   * Ends the store's use of the connection. The last store closes it. If `halfOpen`, the connection has stopped
+   * receiving, and the other stores get a new connection.
    */
   close(halfOpen?: boolean): void
 }
 
 interface Member {
   readonly events: SubscriberEvents
-  /**
-   * The connection that this store has last known to be up. When it reports a half-open connection, it means this one.
-   */
+  /** The last connection that this store saw come up. A report of a half-open connection refers to it. */
   lastUp: Subscriber | undefined
   readonly channels: Set<string>
 }
 
-/** Makes a store share the connection that belongs to `client`. `open` opens it for the first store. */
+/** Adds a store to the shared connection of `client`. `open` is called for the first store. */
 export const joinListener = (
   client: object,
   open: (events: SubscriberEvents) => Subscriber,

@@ -1,4 +1,4 @@
-// Sends commands through the clients of node-redis 5 and 6. The interfaces name only what is called.
+// Sends commands through the clients of node-redis 5 and 6. The interfaces list only the methods that are called.
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
@@ -42,7 +42,7 @@ export interface NodeRedisSentinel {
   connect(): Promise<unknown>
   sendCommand(readonly: boolean | undefined, command: string[]): Promise<unknown>
   getMasterNode(): unknown
-  /** Not called: `createSentinel` is recognised by it. */
+  /** Never called. This method identifies the client of `createSentinel`. */
   use(work: never): Promise<unknown>
 }
 
@@ -67,16 +67,16 @@ interface CommandConnection extends CommandSender {
   destroy(): void
 }
 
-/** The client that `createSentinel` has for the primary. */
+/** The inner client with which `createSentinel` reaches the primary. */
 interface Primary extends Duplicated {
   readonly options?: { readonly socket?: { readonly host?: string; readonly port?: number } }
 }
 
-/** What the client of `createSentinel` has beside its commands. */
+/** The events and internals of the client of `createSentinel`. */
 interface Sentinel {
   on(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
   off(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
-  /** Calls `work` with the client for the primary, and calls it again when the primary is replaced meanwhile. */
+  /** Calls `work` with the client for the primary, and repeats the call after a failover. */
   _execute<T>(readonly: false, work: (primary: Primary) => Promise<T>): Promise<T>
 }
 
@@ -144,7 +144,7 @@ export function nodeRedisDriver(tagged: TaggedClient): Driver {
 
 function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: number | undefined): Confirmer {
   const own = client.duplicate(database === undefined ? {} : { database }) as CommandConnection
-  own.on('error', () => {}) // it reconnects by itself
+  own.on('error', () => {}) // The client reconnects by itself.
   const opened = own.connect()
   opened.catch(() => {})
   return {
@@ -159,7 +159,8 @@ function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: num
       } catch (error) {
         const redirection = redirectionOf(error)
         if (redirection === undefined) throw error
-        // The client of one node does not follow redirections. The Cluster client does, and then knows the new node.
+        // The client of one node does not follow redirections. The Cluster client follows them, and updates its map of
+        // slots.
         await cluster.sendCommand(key, false, ['PTTL', key])
         if (!redirection.asks) return await both(await nodeOf(cluster, key))
         const node = await nodeAt(cluster, redirection.address)
@@ -173,7 +174,7 @@ function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: num
   }
 }
 
-/** A connection to the primary that the sentinels name, and after a failover to the next one. */
+/** Connects to the current primary, and reconnects to the new primary after a failover. */
 function confirmAtPrimary(client: Sentinel): Confirmer {
   let address = ''
   let own: Confirmer | undefined
@@ -193,7 +194,7 @@ function confirmAtPrimary(client: Sentinel): Confirmer {
   }
 }
 
-/** How long a connection that is being opened may take before it is ended anyway. */
+/** A socket that is still connecting after this time is destroyed anyway. */
 const OPENING_MS = 2_000
 
 /** node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. */
@@ -206,7 +207,7 @@ function destroyAfter(opening: Iterable<Promise<unknown>>, own: { destroy(): voi
   })
 }
 
-/** Ends a connection, also one that has ended already. */
+/** Destroys a connection. Ignores the error if it is closed already. */
 function destroy(own: { destroy(): void }): void {
   try {
     own.destroy()
@@ -230,7 +231,7 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
   let events = receiver
   const onMessage: OnMessage = (message, channel) => events.onMessage(channel, message)
   const shards = new WeakSet<Reconnects>()
-  listener.on('error', () => {}) // it reconnects by itself
+  listener.on('error', () => {}) // The client reconnects by itself.
   listener.on('ready', () => events.onUp())
   const connected = listener.connect()
   connected.then(
@@ -241,8 +242,7 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
     await connected
     if (!sharded) return void (await listener.subscribe(channel, onMessage))
     await listener.sSubscribe(channel, onMessage)
-    // When the connection to a shard is back, node-redis subscribes again by itself. Only that connection emits an
-    // event.
+    // node-redis resubscribes after a shard reconnects, but only the shard's own connection emits an event.
     const shard = listener.slots?.[slotOf(channel)]?.master?.pubSub?.client
     if (shard === undefined || shards.has(shard)) return
     shards.add(shard)
@@ -268,8 +268,8 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
 }
 
 /**
- * Subscribes at the primary that the sentinels name, and after a failover at the next one. The client could subscribe
- * by itself, but emits no event when that connection is back, and cannot replace one that is half-open.
+ * Subscribes at the current primary, and at the new primary after a failover. The client's own subscriptions are
+ * unsuitable: they emit no event after a reconnect, and a half-open connection cannot be replaced.
  */
 function listenToPrimary(client: Sentinel, events: SubscriberEvents): Subscriber {
   let opening: Promise<Subscriber> | undefined

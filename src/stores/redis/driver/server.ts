@@ -1,5 +1,5 @@
-// Runs scripts on the server: by their SHA, or with their text when the server does not have them. Before the first
-// script it checks the version of the server.
+// Runs scripts on the server: by their SHA, or by their text if the server has not cached them. The server's version is
+// checked before the first script.
 
 import { ClosedError, StoreError } from '../../../core/errors.js'
 import { singleFlight } from '../../../core/single-flight.js'
@@ -18,11 +18,11 @@ const IN_MULTI =
 interface RunOptions {
   /** How many operations are in the batch. Default 1. */
   readonly operations?: number
-  /** Whether to wait for replicas, if the store does so. */
+  /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm?: boolean
 }
 
-/** The error of a command that the client has repeated, perhaps to another server. The first may have been applied. */
+/** Sets the outcome `unknown` for a command that the client may have resent. The first copy may have been applied. */
 function afterRepeat(error: Error): Error {
   if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
   return new StoreError(`${error.message}; sent before, over a connection that broke, it may have been carried out`, {
@@ -48,9 +48,8 @@ export class Server {
   /** Whether messages are sent only to the shard of their key. Known after `ready`. */
   sharded = false
   /**
-   * Whether the server is a Cluster, where all keys of a command must be in one slot. A client that is not made for
-   * Clusters can be connected to one behind a single address. The store finds out in `ready`, or when the server
-   * refuses a command.
+   * Whether the server is a Cluster, where all keys of a command must be in one slot. A standalone client can reach a
+   * Cluster behind a single address. The store detects that in `ready`, or from a CROSSSLOT error.
    */
   clustered: boolean
   scripts: Scripts
@@ -68,14 +67,14 @@ export class Server {
     this.scripts = this.#scriptsFor('PUBLISH')
   }
 
-  /** Checks the server at the first use. Undefined when that is done. Rejects with an error that says what to do. */
+  /** Checks the server at the first use. Returns undefined once the check has passed. */
   ready(): Promise<void> | undefined {
     const why = this.driver.unusable()
     if (why !== undefined) throw new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
     return this.#checked ? undefined : this.#checkOnce()
   }
 
-  /** Whether the server has been checked, and no script call is under way. */
+  /** Whether the server has been checked, and no script call is in flight. */
   get idle(): boolean {
     return this.#checked && this.#inFlight === 0
   }
@@ -160,7 +159,7 @@ export class Server {
     try {
       info = String(await this.driver.send(undefined, ['info', 'server']))
     } catch (error) {
-      if (codeOf(error) !== 'NOPERM') throw error // without the right to INFO the version is not checked
+      if (codeOf(error) !== 'NOPERM') throw error // Without permission for INFO, the check is skipped.
     }
     const [major = 0, minor = 0] = (/redis_version:(\S+)/.exec(info)?.[1] ?? '').split('.').map(Number)
     if (major > 0 && (major < OLDEST[0] || (major === OLDEST[0] && minor < OLDEST[1]))) {

@@ -1,5 +1,4 @@
-// The slot of a key in a Cluster: the CRC16 (XMODEM) of its UTF-8 modulo 16384, or of the text in its first pair of
-// braces.
+// Computes the slot of a key in a Cluster: the CRC16 (XMODEM) of the key or its hash tag, modulo 16384.
 
 const TABLE = Uint16Array.from({ length: 256 }, (_, byte) => {
   let crc = byte << 8
@@ -11,9 +10,7 @@ const TABLE = Uint16Array.from({ length: 256 }, (_, byte) => {
 export const SLOTS = 16_384
 const encoder = new TextEncoder()
 
-/**
- * The part of a key that is hashed: the text between the first `{` and the next `}`, or all of it when that is empty.
- */
+/** Returns the hash tag, the text between the first `{` and the next `}`. If that is empty, returns the whole key. */
 function hashed(key: string): string {
   const open = key.indexOf('{')
   if (open < 0) return key
@@ -31,8 +28,7 @@ export function slotOf(key: string): number {
 let tags: string[] | undefined
 
 /**
- * A short text in this slot. In braces it puts a key into the slot of another one, whatever the name of that. Stored
- * keys contain these texts, so they must never change.
+ * Returns a short hash tag that puts any key into this slot. Stored keys contain these tags, so they must never change.
  */
 export function tagOf(slot: number): string {
   tags ??= findTags()

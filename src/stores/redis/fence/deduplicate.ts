@@ -1,14 +1,13 @@
 // Makes a fenced script run once, although clients and proxies repeat commands whose answer was lost. Each call carries
-// a number, which the server stores together with the answer: a repeated call gets that answer. The number is stored
-// under a call key, which this process uses again for a later call. So there are as many call keys as it has had calls
-// under way at the same time.
+// a number, which the server stores with the answer under a call key. A repeated call gets the stored answer. Call keys
+// are reused, so a process has only as many as its peak of concurrent calls.
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 import { RAN_BEFORE } from '../driver/failure.js'
 
 /** How long a call key lives. Most repeats come within seconds, a few after a long outage. */
 const CALL_TTL_MS = 86_400_000
-/** A longer answer is not stored, only that the call has run. */
+/** For a longer answer, only the number of the call is stored. */
 const ANSWER_BYTES_MAX = 10_000
 
 /**
@@ -32,7 +31,7 @@ if not complete then error(answer, 0) end
 return answer
 `
 
-/** A call under way. */
+/** A call in flight. */
 export interface Call {
   /** The call key. */
   readonly key: string
@@ -46,10 +45,10 @@ let thisProcess = ''
 let keys = 0
 let lastNumber = 0
 
-/** Takes a call key and a number. `endCall` gives the key back when the call is answered or has failed. */
+/** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
 export function beginCall(prefix: string): Call {
-  // The number follows the clock: a virtual machine that was restored from a snapshot uses the same call keys as
-  // before, and must not use the same numbers.
+  // The number follows the clock. A virtual machine that is restored from a snapshot reuses its call keys, and must get
+  // new numbers.
   lastNumber = Math.max(lastNumber + 1, systemClock.wallMs() * 1_000)
   return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
 }

@@ -1,6 +1,6 @@
 // Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
-// biggest token admitted for a resource is stored beside the data, without a ttl. When Redis has lost its data, and the
-// fences with it, an old holder must not be the first to write: then a token older than the dataset is refused.
+// highest admitted token of a resource is stored with the data, without a ttl. If Redis loses its data, the fences are
+// lost too. To keep an old holder from writing first, tokens older than the dataset are refused.
 import { checkBoolean, checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
@@ -19,9 +19,9 @@ export interface RedisFenceOptions {
   /** The prefix of the keys in which the fence stores tokens. Default `holdfast-fence:`. */
   readonly prefix?: string
   /**
-   * Whether a token older than the dataset is refused where no fence is remembered. Default true. Only tokens that
-   * follow a clock can be compared with the age of the dataset. Those of leases in etcd, NATS and Kubernetes are
-   * counters: after its data was lost, a fence admits any of them.
+   * Whether to refuse a token that is older than the dataset, if the resource has no stored token. Default true. This
+   * works only for tokens that follow a clock. The tokens of etcd, NATS and Kubernetes are counters, so after a loss of
+   * data the fence admits any of them.
    */
   readonly birthMark?: boolean
 }
@@ -38,12 +38,12 @@ export interface FencedScript {
 export interface RedisFence {
   /**
    * Stores the time as the birth mark of the dataset, unless it has one. Call it before the first lease is acquired,
-   * for instance at each start. It takes one command; in a Cluster one for each of the 16,384 slots.
+   * for instance at each start. It sends one command, or in a Cluster one for each of the 16,384 slots.
    */
   install(): Promise<void>
   /**
-   * Sets a key if the grant is admitted. Throws StaleTokenError when a bigger token was admitted before, or an equal
-   * one of another claim. `ttlMs`: after how many ms Redis deletes the value. Default: never.
+   * Sets a key if the grant is admitted. Throws StaleTokenError if the fence has admitted a higher token, or the same
+   * token of another claim. Redis deletes the value after `ttlMs`. Default: never.
    */
   set(
     grant: Grant,
@@ -51,45 +51,47 @@ export interface RedisFence {
     value: string | number,
     options?: AdmitOptions & { readonly ttlMs?: number },
   ): Promise<void>
-  /** Deletes keys if the grant is admitted. Gives how many of them existed. Throws StaleTokenError as `set` does. */
+  /**
+   * Deletes keys if the grant is admitted. Returns the number of deleted keys. Throws StaleTokenError as `set` does.
+   */
   del(grant: Grant, keys: string | readonly string[], options?: AdmitOptions): Promise<number>
   /**
-   * Runs a script of the application if the grant is admitted, in the same atomic step. Gives its answer. Throws
-   * StaleTokenError as `set` does.
+   * Runs a script of the application if the grant is admitted, in the same atomic step. Returns the script's answer.
+   * Throws StaleTokenError as `set` does.
    */
   run(grant: Grant, script: FencedScript, options?: AdmitOptions): Promise<unknown>
 }
 
 /**
- * Tokens that follow a clock are µs since 1970. A token below this one, which is of 1973, is a counter, and tells
- * nothing of its age.
+ * Tokens that follow a clock are µs since 1970. This value is in 1973, so a smaller token must be a counter, whose age
+ * is unknown.
  */
 const CLOCK_TOKEN_MIN = 1e14
 
 /**
- * The time in µs, followed by ".0", which exempts counters from the comparison. Older versions store the time alone,
- * and their mark keeps its meaning: it refuses every smaller token. All versions read both forms as a number.
+ * The time in µs, followed by ".0". The suffix exempts counters from the comparison. Older versions store the time
+ * without the suffix, and such a mark refuses every smaller token. All versions read both forms as a number.
  */
 const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
-/** Of how many scripts of the application the SHA is kept. */
+/** The most application scripts whose SHA is cached. */
 const SCRIPTS_MAX = 500
 /** How many birth marks are written at a time. */
 const MARKS_AT_ONCE = 256
 
 const SET = "redis.call('SET', KEYS[1], ARGV[1], unpack(ARGV, 2)) return 1"
-// Lua's unpack gives some thousands of values at most.
+// Lua's unpack is limited to a few thousand values.
 const DEL = `local count = 0
 for i = 1, #KEYS, 1000 do count = count + redis.call('DEL', unpack(KEYS, i, math.min(i + 999, #KEYS))) end
 return count`
 
 /**
- * Puts a script of the application behind the check of the token. Keys: the fence, the birth mark, the script's own,
- * the call key (once.ts). Arguments: token, claim, whether to compare the token with the birth mark, the script's own,
- * the number of the call.
+ * Wraps an application's script in the check of the token. Keys: the fence, the birth mark, the script's keys, the call
+ * key (deduplicate.ts). Arguments: token, claim, whether to check the birth mark, the script's arguments, the call
+ * number.
  *
- * Answers with 1 and the answer of the application's script; with 0 and the token that was admitted before; with -2 and
- * the birth mark, when the token is older; with -9 and a key whose value Holdfast did not write.
+ * Returns a code and a value. 1: admitted, with the script's answer. 0: stale, with the admitted token. -2: older than
+ * the dataset, with the birth mark. -9: a foreign value, with its key.
  */
 const withFenceCheck = (text: string) => `local function write(KEYS, ARGV)
 ${text}
@@ -150,7 +152,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   const server = new Server({ client, driver: driverOf(client), replicas: 0, replicasTimeoutMs: 0 })
   const scripts = new Map<string, Script>()
 
-  /** In a Cluster this part of a key's name puts it into the slot of the resource. */
+  /** In a Cluster, this hash tag puts a key into the slot of the resource. */
   const tag = (slot: number) => (server.clustered ? `{${tagOf(slot)}}:` : '')
   const markOf = (slot: number) => `${prefix}${tag(slot)}birth`
   const fenceOf = (resource: string, slot: number) => `${prefix}${tag(slot)}of:${resource}`
@@ -165,8 +167,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   }
 
   /**
-   * A server may turn out to be a Cluster only when it refuses a command. `work` is then done once more, and gives its
-   * keys the names that they have in a Cluster.
+   * A server may turn out to be a Cluster only when it refuses a command. `work` then runs again, and adds hash tags to
+   * its keys.
    */
   async function retryIfCluster<Answer>(work: () => Promise<Answer>): Promise<Answer> {
     const { clustered } = server
@@ -281,7 +283,7 @@ function checkList(option: string, list: unknown): asserts list is readonly unkn
   if (!Array.isArray(list)) throw new InvalidArgumentError(option, list, 'must be a list')
 }
 
-/** Refuses what Redis would store as "undefined", "NaN" or "[object Object]", and buffers, whose bytes would change. */
+/** Refuses values that Redis would store as "undefined", "NaN" or "[object Object]". Buffers would be corrupted too. */
 function checkValue(option: string, value: unknown): void {
   if (typeof value === 'string' || (typeof value === 'number' && Number.isFinite(value))) return
   throw new InvalidArgumentError(option, value, 'must be a string or a finite number')

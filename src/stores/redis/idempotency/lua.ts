@@ -1,14 +1,14 @@
-// The Lua scripts of idempotency records: one for each operation, which follows the rules of idempotency/protocol.ts in
-// one atomic step, by the server's clock. In each script `key` is the key of the record, and ARGV[1] the first argument
-// for this key.
+// The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
+// atomically, by the server's clock. In each script `key` is the key of the record, and ARGV[1] the first argument for
+// this key.
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /** How long an ended claim is refused after its run would have expired, in µs: ENDED_RETENTION_MS of the protocol. */
 const ENDED_US = '60000000'
 
 /**
- * The stored string: a mark, the state (0 free, 1 running, 2 returned, 3 threw), when the run and when the record
- * expires (µs), token, attempts, whether the outcome of an earlier run is unknown, claim, fingerprint, holder; then the
+ * The stored string: a mark, the state (0 free, 1 running, 2 returned, 3 threw), the expiry of the run and of the
+ * record (µs), token, attempts, whether the outcome of an earlier run is unknown, claim, fingerprint, holder; then the
  * text of the result.
  */
 const FORM = '>BBdddI4BHc0Hc0Hc0'
@@ -39,7 +39,7 @@ const START = READ + RECORD
 
 /**
  * Arguments: claim, fingerprint, holder, ttl, retention, the sum of both, whether to take over a run whose outcome is
- * unknown. Times in ms. Most keys are new: then the script only stores the record and answers with the token.
+ * unknown. Times in ms. Most keys are new: for those the script stores the record and returns only the token.
  */
 const BEGIN = `${READ}
 if not v then
@@ -83,7 +83,7 @@ return 1
 
 /**
  * Arguments: claim, end (0 forgotten, 1 unknown, 2 returned, 3 threw), retention, text of the result. Most runs return
- * or throw: then the first lines replace only the fields that change.
+ * or throw. For those, a fast path replaces only the fields that change.
  */
 const FINISH = `${READ}
 local kind = tonumber(ARGV[2])
@@ -125,8 +125,7 @@ return 1
 `
 
 /**
- * Answers with state (4 unknown), fingerprint, holder, token, attempts, ms left and text; with nothing when there is no
- * record.
+ * Returns state (4 unknown), fingerprint, holder, token, attempts, remaining ms and text. Returns nil without a record.
  */
 const INSPECT = `${START}
 if state == nil or attempt == 0 then return false end
@@ -140,8 +139,7 @@ const RECORD_ARGUMENTS = { begin: 7, extend: 3, finish: 4, withdraw: 1, inspect:
 type Kind = keyof typeof RECORD_ARGUMENTS
 
 /**
- * Runs an operation on several keys, each with its own arguments. For one key the script answers without a list around
- * it.
+ * Runs an operation on several keys, each with its own arguments. For a single key, the reply is not wrapped in a list.
  */
 const batched = (kind: Kind, body: string): Script =>
   scriptOf(`local time = redis.call('TIME')

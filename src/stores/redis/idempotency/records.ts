@@ -1,6 +1,6 @@
 // Idempotency records in Redis, by the server's clock. Redis deletes a record by its ttl when the retention is over.
-// The record of a run is kept for the retention after the run has expired, so that a run that crashed differs from
-// one that never began.
+// The record of a run is kept for the retention after the run has expired, so that a crashed run can be told from a new
+// key.
 
 import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
@@ -24,8 +24,7 @@ export interface RedisRecordsOptions {
 }
 
 /**
- * What records in Redis can do and promise, as data. Whether they survive a restart of Redis depends on its persistence
- * settings.
+ * The capabilities of records in Redis. Whether records survive a restart of Redis depends on its persistence settings.
  */
 export const redisRecordsCapabilities: RecordsCapabilities = {
   clock: 'server',
@@ -35,7 +34,7 @@ export const redisRecordsCapabilities: RecordsCapabilities = {
 
 type Kind = keyof typeof recordScripts
 
-/** A result of more characters is sent outside of batches. */
+/** A result with more characters than this is sent alone. */
 const LARGE = 4_096
 
 const ENDS = { forgotten: '0', unknown: '1', returned: '2', threw: '3' } as const
@@ -43,7 +42,7 @@ const STATES = ['free', 'running', 'done', 'done', 'unknown'] as const
 
 /**
  * Records of `once` in Redis 6.2 or newer, through the application's own client. Redis must not evict them
- * (`maxmemory-policy noeviction`). A failover may lose the last ones, unless `replicas` confirm them.
+ * (`maxmemory-policy noeviction`). A failover may lose the latest records, unless `replicas` confirm them.
  *
  * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
  *
@@ -126,7 +125,7 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
 
 const textOf = (end: End) => ('text' in end ? end.text : '')
 
-/** The script answers with the token alone when the key is new, and else with a list. */
+/** The reply is only the token for a new key, and otherwise a list. */
 function readBegun(reply: unknown): Begun {
   if (!Array.isArray(reply)) return { is: 'run', token: Number(reply), attempt: 1, afterUnknown: false }
   const [kind, ...rest] = reply as unknown[]

@@ -1,17 +1,17 @@
-// Sends operations in batches: those requested in the same turn of the event loop share a call of their script.
+// Sends operations in batches: operations of the same turn of the event loop share one script call.
 import { mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import type { Script, Scripts } from './scripts.js'
 
-/** The most operations in a batch: they take the server about half a ms. */
+/** The most operations in a batch. A full batch takes the server about half a ms. */
 export const BATCH_MAX = 128
 /** Small batches overlap: the server executes one while this process writes the next. */
 const URGENT_BATCH_MAX = 16
-/** How often a group is sent without batches after a Cluster has refused one. By then its slot has probably moved. */
+/** After a Cluster refuses a batch, its group is sent unbatched this many times, while the slot migrates. */
 const UNBATCHED_TIMES = 32
 
-/** What the operations of a batch have in common. */
+/** The part of a script call that all operations of a batch share. */
 export interface ScriptCall {
   /** Only operations whose calls have the same id share a batch. */
   readonly id: string
@@ -20,7 +20,7 @@ export interface ScriptCall {
   readonly script: keyof Scripts | Script
   /** The first arguments of the script, sent once for a batch. */
   readonly args: readonly string[]
-  /** Whether to wait for replicas, if the store does so. */
+  /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm: boolean
   /** A caller waits for the answer: batches are small, and an idle connection sends the operation at once. */
   readonly urgent?: boolean
@@ -38,7 +38,7 @@ interface Operation {
 export class Batcher {
   readonly #server: Pick<Server, 'run' | 'idle' | 'clustered'>
   #waiting: Operation[] = []
-  /** Groups of which a batch was refused, and how many more times they are sent without batches. */
+  /** For each group with a refused batch, the remaining number of unbatched sends. */
   readonly #unbatched = new Map<string, number>()
 
   constructor(server: Pick<Server, 'run' | 'idle' | 'clustered'>) {
@@ -46,8 +46,8 @@ export class Batcher {
   }
 
   /**
-   * Runs an operation on one key, and gives its part of the reply. The script gets the arguments of the call, then
-   * `args` of each operation, then `rare` of each operation unless all of these are empty.
+   * Runs an operation on one key, and returns its part of the reply. The script's arguments are `call.args`, then the
+   * `args` of each operation. If any operation has a `rare` value, the `rare` of each operation follows.
    */
   run(call: ScriptCall, key: string, args: readonly string[], rare = ''): Promise<unknown> {
     if (call.urgent && this.#waiting.length === 0 && this.#server.idle && rare === '')
@@ -89,7 +89,7 @@ export class Batcher {
     try {
       const options = { operations: batch.length, confirm: call.confirm }
       const reply = await this.#server.run(call.label, call.script, keys, args, options)
-      // For one key a script answers without a list around it.
+      // For a single key, the reply is not wrapped in a list.
       for (const [i, { resolve }] of batch.entries()) resolve(batch.length === 1 ? reply : (reply as unknown[])[i])
     } catch (error) {
       if (batch.length > 1 && mayWorkPerKey(error)) {

@@ -1,5 +1,6 @@
-// The arguments of the scripts that acquire, renew and release. Each argument costs time, so values that a batch has in
-// common are sent once, then the claims. Rare values come last, or not at all. The store's settings are in the scripts.
+// The arguments of the scripts that acquire, renew and release. Each argument costs time. So the shared values of a
+// batch are sent once, followed by the claims. Rarely used values come last, and only if needed. The store's settings
+// are in the scripts.
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import type { ScriptCall } from './batches.js'
 

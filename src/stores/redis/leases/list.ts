@@ -1,5 +1,5 @@
-// Lists and prunes the keys of a store. SCAN gives their names in no order, some twice, and only those of one master.
-// So all names are collected and sorted first, and their records are read page by page.
+// Lists and prunes the keys of a store. SCAN returns names unordered, with duplicates, and from one master only. So all
+// names are collected and sorted first, and their records are read page by page.
 import { byText } from '../../../core/keys.js'
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { failure, mayWorkPerKey } from '../driver/failure.js'
@@ -7,7 +7,7 @@ import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { isForeign, readRecord } from './reply.js'
 
-/** How many names SCAN looks at in one call, and how many records are read in one call. */
+/** The number of names that one SCAN examines, and the number of records in one read. */
 const SCAN_COUNT = 1_000
 const PAGE = 100
 
@@ -49,7 +49,7 @@ export async function* list(
   }
 }
 
-/** Deletes the records of free keys that were last used `olderThanMs` ago or earlier. Gives their number. */
+/** Deletes the records of free keys that were last used `olderThanMs` ago or earlier. Returns their number. */
 export async function prune(server: Server, prefix: string, olderThanMs: number): Promise<number> {
   const names = await namesOf(server, prefix)
   let count = 0
@@ -77,8 +77,8 @@ async function inspectAll(server: Server, names: readonly string[]): Promise<unk
 }
 
 /**
- * Runs a script on keys of one slot. While the slot is being moved to another node, a call with all keys may be
- * refused: then each key gets a call of its own. Gives the answers of the calls.
+ * Runs a script on keys of one slot. While the slot migrates, a multi-key call may be refused, and is then repeated per
+ * key. Returns the reply of each call.
  */
 async function runInSlot(
   server: Server,
@@ -96,7 +96,7 @@ async function runInSlot(
   }
 }
 
-/** Groups names that can be in one call of a script: in a Cluster, those of one slot. Gives their indexes. */
+/** Returns the indexes of the names, in groups that can share a script call. In a Cluster, a group is one slot. */
 function groups(server: Server, names: readonly string[]): number[][] {
   if (!server.clustered) return names.length === 0 ? [] : [[...names.keys()]]
   const bySlot = new Map<number, number[]>()

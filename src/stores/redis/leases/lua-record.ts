@@ -37,7 +37,7 @@ local function latest(entries, field, time)
   return time
 end
 
--- Gives the state, or nil and the type of a value that Holdfast did not write. v: the value, if it was read already.
+-- Returns the state. For a foreign value, returns nil and its type. v is the value, if it was read already.
 local function read(key, v)
   if v == nil then v = redis.pcall('GET', key) end
   local main = { '', '', 0, 0, 0, 0, 1, '' }

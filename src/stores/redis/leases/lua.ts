@@ -15,7 +15,7 @@ local function find(entries, claim)
   for i = 1, #entries do if entries[i][CLAIM] == claim then return entries[i], i end end
 end
 
--- Gives the index that the claim had, or nil.
+-- Returns the former index of the claim, or nil.
 local function remove(entries, claim)
   local _, index = find(entries, claim)
   if index then table.remove(entries, index) end
@@ -75,7 +75,7 @@ local function smallest(entries, field)
   return least
 end
 
--- Wakes a waiter; without one, the watchers outside the queue. Clients of every version expect a number after the "!".
+-- Wakes the waiter, or else the watchers outside the queue. Clients of every version expect a number after the "!".
 local function wake(s, waiter)
   if waiter then
     redis.call('PUBLISH', waiter[CHANNEL] ~= '' and waiter[CHANNEL] or s.key, '!0 ' .. waiter[CLAIM])
@@ -105,7 +105,10 @@ local function freed(s)
 end
 `
 
-/** Gives the function that answers operation `i` of a batch: code, token, replaced, and for a refusal ms and holder. */
+/**
+ * Returns the function for operation `i` of a batch. Its reply is code, token, replaced, and for a refusal ms and
+ * holder.
+ */
 export const ACQUIRE = `
 local function refusal(s, because)
   local holders = holdersOf(s)
@@ -153,7 +156,7 @@ local function decide(s, claim, limit, floor, meta)
     if poll > 0 then joinQueue(s, claim, limit) end
     return answer
   end
-  -- One token is skipped, which the last holder may have used for a local handover. A quorum (floor) makes none.
+  -- One token is skipped, since the last holder may have used it for a local handover. A quorum (floor) never does.
   local token = floor > 0 and math.max(s.main[TOKEN] + 1, floor) or math.max(s.main[TOKEN] + 2, now)
   if token > 9007199254740991 then return { -8 } end
   remove(s.queue, claim)
@@ -263,8 +266,8 @@ end
 `
 
 /**
- * Arguments: force, and an id for this call. The id is stored among the ended claims, with the answer, so that a
- * revocation that the client sends again does not hit the next holder.
+ * Arguments: force, and an id for this call. The id is stored among the ended claims, with the answer, so that a resent
+ * revocation does not revoke the next holder.
  */
 export const REVOKE = `${DESCRIBE}
 local s, foreign = read(KEYS[1])
@@ -294,7 +297,7 @@ end
 return out
 `
 
-/** Asks for a message when the key is free, for a claim that is not in the queue. */
+/** Registers a claim outside the queue for a notification when the key becomes free. */
 export const WATCH = `
 local s = read(KEYS[1])
 if s and s.watched == 0 and not find(s.queue, ARGV[1]) then
@@ -304,7 +307,7 @@ end
 return 1
 `
 
-/** Deletes the records of free keys that were not used for the given ms, and that hold nothing but an old token. */
+/** Deletes the records of free keys that were unused for the given ms and contain only an old token. */
 export const PRUNE = `
 local count, older = 0, tonumber(ARGV[1])
 for i = 1, #KEYS do

@@ -1,5 +1,5 @@
 // Reads the answers of the lease scripts (lua.ts): a number for a token or a code, or a list that begins with a code.
-// Some clients give numbers as text, and text as buffers.
+// Some clients return numbers as text, and text as buffers.
 import { StoreError } from '../../../core/errors.js'
 import type {
   Grant,
@@ -35,9 +35,8 @@ export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
 }
 
 /**
- * The answer to a release that the client may have sent twice. The record keeps only the last claim that was released.
- * When another claim was granted and released in between, the second request cannot tell whether the first one was
- * applied.
+ * Reads the reply to a release that the client may have sent twice. The record keeps only the last released claim. If
+ * another claim was granted and released in between, the outcome of the first request is unknown.
  */
 export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome {
   const outcome = readRelease(reply, grant)

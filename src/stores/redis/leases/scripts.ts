@@ -1,6 +1,6 @@
-// The Lua scripts of leases: one for each operation, which decides in one atomic step, by the server's clock. Acquires,
-// renewals and releases have a fast path of three commands without a Lua table. Only when that cannot decide, the
-// script defines and runs the general protocol of lua.ts.
+// The Lua scripts of leases, one per operation. Each decides atomically, by the server's clock. Acquire, renew and
+// release have a fast path of three commands without a Lua table. If the fast path does not apply, the script defines
+// and runs the general protocol of lua.ts.
 import { createHash } from 'node:crypto'
 import { ACQUIRE, GENERAL, INSPECT, PRUNE, RELEASE, RENEW, REVOKE, WATCH, WITHDRAW } from './lua.js'
 import { HEAD } from './lua-record.js'
@@ -41,8 +41,8 @@ local now = time[1] * 1000000 + time[2]
 `
 
 /**
- * Runs an operation on several keys, each with its own claim. `fast` leaves `answer` nil when it cannot decide. For one
- * key the script answers without a list around it.
+ * Runs an operation on several keys, each with its own claim. `fast` leaves `answer` nil when it cannot decide. For a
+ * single key, the reply is not wrapped in a list.
  */
 const batched = (operation: keyof typeof CLAIMS_AFTER, fast: string, general: string) => `${START}
 local out, general = nil, nil
@@ -65,9 +65,9 @@ end
 return out
 `
 
-// Lua converts numbers in the arguments of a command to text, which takes time. So a ttl that is known beforehand comes
-// as an argument. A record whose token is further ahead of the clock than the retention needs the general protocol,
-// since it has to be kept longer.
+// Lua converts numbers in the arguments of a command to text, which takes time. So the client sends the ttl as text. If
+// a token is ahead of the clock by more than the retention, its record must be kept longer, and takes the general
+// protocol.
 
 const FAST_ACQUIRE = `
   local rare = ARGV[${CLAIMS_AFTER.acquire} + #KEYS + i]
@@ -109,8 +109,8 @@ const FAST_RENEW = `
   end
 `
 
-// Only the expiry is overwritten. A record without an expiry is free, and its claim is the one that was released last.
-// The ttl of the key in Redis stays as it is.
+// Only the expiry is overwritten. A record without an expiry is free, and its claim field names the last released
+// claim. The ttl of the key in Redis stays as it is.
 const FAST_RELEASE = `
   if type(v) == 'string' and #v >= 47 and byte(v) == 0xF1 then
     local expires, holds = take('>xdxxxxxxxxxxxxxxxxHc0', v)

@@ -21,13 +21,13 @@ import { watchesOf } from './watch.js'
 export interface RedisStoreOptions {
   /** The prefix of the keys in Redis. Default `holdfast:`. In a Cluster, a part in braces puts all into one slot. */
   readonly prefix?: string
-  /** After how many ms a key that is free is forgotten (its token goes on rising). Default: 24 hours. */
+  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   readonly retentionMs?: number
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
   readonly endedRetentionMs?: number
   /** How many replicas have to confirm each grant and each renewal (WAIT). Default 0. */
   readonly replicas?: number
-  /** How long they may take, in ms. Default 1,000. */
+  /** How long the replicas may take, in ms. Default 1,000. */
   readonly replicasTimeoutMs?: number
   /** The clock for the timers of wake-ups. Default: this machine's. */
   readonly clock?: Clock
@@ -40,22 +40,22 @@ export interface RedisStore extends LeaseStore {
   /** The prefix of the keys in Redis. */
   readonly prefix: string
   /**
-   * Deletes the records of free keys that were last used more than `olderThanMs` ago, and gives their number. Default:
-   * the retention, after which Redis deletes them by itself.
+   * Deletes the records of free keys that were last used more than `olderThanMs` ago, and returns their number.
+   * Default: the retention, after which Redis deletes them by itself.
    */
   prune(options?: { olderThanMs?: number }): Promise<number>
   /**
-   * The replication id of the primary (in a Cluster, of one of them), which its replicas share. If INFO lacks it, the
-   * id of the server's process. If INFO lacks that too, a random id of this store.
+   * The replication id, which a primary shares with its replicas. In a Cluster, the id of one primary. If INFO lacks
+   * it, the fallbacks are the server's run id, then a random id of this store.
    */
   serverId(): Promise<string>
   /** The uptime of the server in ms; in a Cluster, the shortest one. A failover does not reset it. */
   keptForMs(): Promise<number>
-  /** Gives a wake-up when the key may be free for the claim. The server pushes it (G8). */
+  /** Yields when the key may be free for this claim. The server pushes these wake-ups (G8). */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
 }
 
-/** What the Redis store can do and promise, as data. */
+/** The capabilities of the Redis store. */
 export const redisCapabilities: StoreCapabilities = {
   clock: 'server',
   tokens: 'microseconds',
@@ -108,10 +108,11 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     replicas,
     replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
-  // The NUL keeps this channel apart from those of keys. A Cluster has none, since messages stay in the key's shard.
+  // The NUL separates the inbox from the channels of keys. A Cluster has no inbox, since messages stay in the key's
+  // shard.
   const inbox = driver.cluster ? '' : `${prefix}\0${random.claim()}`
   const watches = watchesOf({ client, server, prefix, inbox, clock, random })
-  /** The id for a server that reports none. */
+  /** Used if the server reports no id. */
   const fallbackId = random.claim()
   let closed = false
 

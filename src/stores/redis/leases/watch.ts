@@ -1,5 +1,6 @@
-// Wake-ups by Pub/Sub. A queued claim is woken on the inbox, a channel of its own store, so that other processes sleep
-// on. Watchers outside the queue, and all watchers in a Cluster, are woken on a channel with the name of the key.
+// Wake-ups by Pub/Sub. A queued claim is woken on the inbox, a channel that only its store receives, so other processes
+// are not woken. Watchers outside the queue, and all watchers in a Cluster, are woken on a channel with the name of the
+// key.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'

@@ -1,5 +1,5 @@
-// Ends the watches of a store when the store closes. An AbortSignal would not do: Node warns of a memory leak when one
-// has more than ten listeners, and a store has a watch for each key that its process waits for.
+// Ends the watches of a store when the store closes. An AbortSignal is unsuitable: a store has one watch per awaited
+// key, and Node warns about a signal with more than ten listeners.
 
 export class Closing {
   readonly #ends = new Set<() => void>()

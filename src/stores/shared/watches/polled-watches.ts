@@ -9,9 +9,11 @@ const INTERVALS_AFTER_ERROR = 10
 export interface PolledWatchesOptions {
   readonly clock: Clock
   readonly intervalMs: number
-  /** The most watchers in one poll. The others come first in the next one. Default: no limit. */
+  /** The most watchers in one poll. The remaining watchers go first in the next poll. Default: no limit. */
   readonly batchMax?: number
-  /** A cheap read whose result changes at each write of another process. Until then only new watchers are polled. */
+  /**
+   * A cheap read whose result changes when another process writes. While it is unchanged, only new watchers are polled.
+   */
   version?(): unknown
   /** Whether the key may be free for the claim, for each watcher in order. */
   poll(watched: readonly { readonly key: string; readonly claim: string }[]): Promise<readonly boolean[]>

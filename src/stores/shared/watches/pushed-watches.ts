@@ -1,8 +1,8 @@
-// Wake-ups for databases with notifications. One connection listens for all waiters of this process, and is probed,
-// since it can stop receiving without an error. A lost message only delays a waiter, which also polls (G8).
+// Wake-ups for databases with notifications. One connection listens for all waiters of this process. It is probed
+// regularly, because it can become half-open. A lost message only delays a waiter, which also polls (G8).
 //
-// Messages: `!claim` when that claim may acquire its key, `*key` when a key that is watched from outside its queue is
-// free, and `?id` for a probe.
+// There are three messages. `!claim`: that claim may acquire its key. `*key`: the key is free, for watchers outside its
+// queue. `?id`: a probe.
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
@@ -20,16 +20,16 @@ const EARLY_MAX = 1_024
 const QUEUED_MAX = 20_000
 
 export interface PushConnection {
-  /** Resolves when the subscription is in place. Left out if the connection listens on its only channel already. */
+  /** Resolves when the subscription is in place. Omit it if the connection has one fixed channel. */
   subscribe?(channel: string): Promise<unknown>
   unsubscribe?(channel: string): Promise<unknown>
-  /** `halfOpen`: the connection receives nothing, so other stores that share it need a new one too. */
+  /** If `halfOpen`, the connection has stopped receiving, and the other stores that share it must reconnect too. */
   close(halfOpen?: boolean): void
 }
 
 export interface PushEvents {
   onMessage(message: string): void
-  /** The connection was lost, and messages with it. `reconnected`: the client has restored it by itself. */
+  /** The connection broke, so messages may be lost. If `reconnected`, the client has restored the connection. */
   onLost(reconnected: boolean): void
 }
 
@@ -39,13 +39,16 @@ export interface PushedWatchesOptions {
   open(events: PushEvents): Promise<PushConnection>
   /** The channel for a watcher in the key's queue, or outside it. Default: one channel for everything. */
   channelOf?(key: string, isQueued: boolean): string
-  /** Asks the server for a `*key` message when the key is free. */
+  /** Registers for a `*key` notification, which the server sends when the key becomes free. */
   watchKey(key: string, claim: string): Promise<unknown>
-  /** Sends a message to a channel by way of the server. */
+  /** Publishes a message on a channel. */
   probe(message: string, channel: string): Promise<unknown>
-  /** The error for the watchers, if it is useless to repeat a subscription that failed with `error`. */
+  /** If a subscription has failed permanently, returns the error for the watchers. */
   permanentError?(error: unknown): Error | undefined
-  /** The error for the watchers when a connection has never received anything. New ones are then probed at once. */
+  /**
+   * The error for the watchers if a connection never receives anything. If set, each new subscription is probed at
+   * once.
+   */
   silenceError?(): Error
 }
 
@@ -62,9 +65,9 @@ export class PushedWatches {
   readonly #options: PushedWatchesOptions
   readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
   readonly #channels = new Map<string, Channel>()
-  /** Claims in a queue of the server, with the number of the newest subscription when their acquire was sent. */
+  /** The claims that are queued on the server, each with the `generation` at which its acquire was sent. */
   readonly #queued = new Map<string, number>()
-  /** Claims whose message overtook the answer to their acquire, which comes on another connection. */
+  /** Claims whose wake-up arrived before the answer to their acquire. The two use different connections. */
   readonly #early = new Set<string>()
   #connection: Promise<PushConnection> | undefined
   #hasReceived = false
@@ -84,7 +87,7 @@ export class PushedWatches {
     return watcher
   }
 
-  /** To be read before an acquire is sent, and passed to `answered`. */
+  /** The number of the latest subscription. Read it before sending an acquire, and pass it to `answered`. */
   get generation(): number {
     return this.#generations
   }
@@ -166,7 +169,10 @@ export class PushedWatches {
     this.#after(delayMs, () => void this.#subscribe(name, channel))
   }
 
-  /** Wakes a watcher that may have missed a message. A watcher outside the queue first asks for the next message. */
+  /**
+   * Wakes a watcher that may have missed a message. A watcher outside the queue first registers for notifications
+   * again.
+   */
   #catchUp(watcher: KeyWatcher): void {
     const wake = () => watcher.wake()
     if (this.#queued.has(watcher.claim)) wake()
@@ -237,7 +243,7 @@ export class PushedWatches {
     this.#probe = probe
     this.#probedMonoMs = this.#options.clock.monoMs()
     this.#options.probe(probe, name).catch(() => {
-      if (this.#probe === probe) this.#probe = undefined // a probe that was not sent says nothing about the connection
+      if (this.#probe === probe) this.#probe = undefined // An unsent probe proves nothing.
     })
   }
 

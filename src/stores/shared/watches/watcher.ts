@@ -1,4 +1,4 @@
-// A watch of one waiter, as an async iterator. Wake-ups that come while the waiter is busy count as one.
+// The watch of one waiter, as an async iterator. Wake-ups that arrive while the waiter is busy are merged.
 
 type Result = IteratorResult<undefined, undefined>
 

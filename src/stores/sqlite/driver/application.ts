@@ -1,4 +1,4 @@
-// Helpers for fences and idempotency records that run inside a transaction of the application's own connection.
+// Helpers for fences and idempotency records that run in the application's own transaction.
 
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'

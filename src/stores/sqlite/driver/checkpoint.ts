@@ -1,17 +1,17 @@
-// Safe checkpoints for SQLite versions that can lose committed writes (version.ts). The loss needs another connection
-// to restart the log just as a checkpoint begins, and a restart needs the write lock. So automatic checkpoints are off,
-// and one connection holds the write lock while a second one makes the checkpoint. It takes two, because SQLite refuses
-// a checkpoint inside a transaction.
+// Safe checkpoints for SQLite versions that can lose committed writes (version.ts). Writes are lost only if another
+// connection restarts the log just as a checkpoint begins. A restart needs the write lock. So automatic checkpoints are
+// off, and each checkpoint runs under the write lock. A second connection makes the checkpoint, because SQLite refuses
+// one inside a transaction.
 import { statSync } from 'node:fs'
 import { LOG_BYTES } from '../leases/schema.js'
 import { closeQuietly, rollbackQuietly, type SqliteDatabase, type SqliteDatabaseClass } from './client.js'
 
-/** Twice the size that starts an automatic checkpoint, so that processes with a newer SQLite come first. */
+/** Twice the size that starts an automatic checkpoint, so that processes with a fixed SQLite checkpoint first. */
 const DUE_BYTES = 2 * LOG_BYTES
 
 /** Turns automatic checkpoints off. Returns a function that makes a checkpoint if one is due. */
 export function lockedCheckpoints(db: SqliteDatabase, path: string, Database: SqliteDatabaseClass): () => void {
-  // A restarted log shrinks to this, so that its size says whether a checkpoint is due.
+  // A restarted log is truncated to this limit. So the size of the log shows whether a checkpoint is due.
   db.exec(`PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = ${LOG_BYTES}`)
   return () => {
     const size = statSync(`${path}-wal`, { throwIfNoEntry: false })?.size ?? 0

@@ -7,8 +7,8 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 export type SqliteValue = null | number | string
 
 /**
- * A prepared statement. Its values are `unknown`, not `SqliteValue`: TypeScript 5 takes the statements of
- * better-sqlite3 and libsql for ones that refuse `null`.
+ * A prepared statement. The values are `unknown`, because with `SqliteValue` TypeScript 5 rejects the statements of
+ * better-sqlite3 and libsql.
  */
 export interface SqliteStatement {
   run(...values: unknown[]): { changes: number | bigint }
@@ -48,7 +48,7 @@ export type SqliteDatabaseClass = new (path: string) => SqliteDatabase
 const EXPECTED =
   'must be the class of a synchronous SQLite driver: DatabaseSync of node:sqlite or @photostructure/sqlite, or the default export of better-sqlite3 or libsql'
 
-/** The class of a driver: the one given, or that of Node itself. */
+/** Checks and returns the given driver class. The default is the driver built into Node. */
 export function databaseClass(given: unknown): SqliteDatabaseClass {
   const Database = given === undefined ? builtInDriver() : given
   const prototype: unknown = typeof Database === 'function' ? Database.prototype : undefined
@@ -79,7 +79,7 @@ export function checkSynchronous(db: SqliteDatabase, Database: unknown): void {
   throw new InvalidArgumentError('Database', Database, EXPECTED)
 }
 
-/** A row as the list of its columns, in the order of the SELECT. */
+/** A row as an array of values, in the order of the SELECT. */
 export type Cells = readonly unknown[]
 
 /** A query that returns rows as arrays. */

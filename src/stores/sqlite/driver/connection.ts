@@ -1,5 +1,5 @@
-// The store's connection to its file. It is reopened when the file has been replaced, and after any error, because a
-// connection with a half-finished statement may never commit again.
+// The store's connection to its file. It is reopened when the file has been replaced. It is also reopened after any
+// error, because a connection with a half-finished statement may never commit again.
 
 import { statSync } from 'node:fs'
 import type { Clock } from '../../../core/clock.js'
@@ -69,7 +69,7 @@ export class Connections {
     }
   }
 
-  /** Closes the connection; the next `get` opens another. */
+  /** Closes the connection. The next `get` opens a new one. */
   discard(): void {
     this.#current?.close()
     this.#current = undefined
@@ -86,7 +86,7 @@ export class Connection {
   readonly #load: Reader
   readonly #save: SqliteStatement
   readonly #dataVersion: Reader
-  /** Makes a checkpoint if one is due, where SQLite must not do so by itself. */
+  /** Makes a checkpoint if one is due. Does nothing if this SQLite version can checkpoint safely by itself. */
   readonly checkpoint: () => void
   readonly fastPath: FastPath
   /** Prepared statements by their SQL. The store has a fixed set of them. */
@@ -94,14 +94,14 @@ export class Connection {
   readonly #writers = new Map<string, SqliteStatement>()
   readonly #ensured = new Set<string>()
   #inTransaction = false
-  #offsetMs: number // as last read; another process may have raised it since
+  #offsetMs: number // A cached value: another process may have raised the offset.
 
   constructor({ path, Database, synchronous, clock }: FileOptions) {
     this.#path = path
     this.#clock = clock
     this.#db = new Database(path)
     try {
-      this.#db.exec('PRAGMA busy_timeout = 0') // first of all: SQLite's own waiting blocks the event loop
+      this.#db.exec('PRAGMA busy_timeout = 0') // Set first, because SQLite's busy handler blocks the event loop.
       checkSynchronous(this.#db, Database)
       const lost = prepareFile(this.#db, path, synchronous)
       if (lost.length > 0) warn(clock, repairTrouble({ name: `the tables in ${path}`, loss: lossOf(lost) }, lost))
@@ -123,7 +123,7 @@ export class Connection {
   }
 
   /**
-   * Takes the write lock, or throws BUSY at once. This is not a prepared statement, because libsql leaves one
+   * Takes the write lock, or throws BUSY at once. BEGIN is not prepared, because libsql leaves a prepared statement
    * unfinished after BUSY. Later writes outside a transaction would then succeed but never be committed. For the same
    * reason the connection must be discarded after BUSY from any other statement.
    */
@@ -179,7 +179,7 @@ export class Connection {
     return Math.floor(this.#clock.wallMs())
   }
 
-  /** The file's time now. */
+  /** Returns the file's time: the machine's clock plus the stored offset. */
   nowMs(): number {
     return this.#wallMs() + this.#readOffsetMs()
   }
@@ -226,7 +226,7 @@ export class Connection {
     this.#ensured.add(text)
   }
 
-  /** Whether the path leads to another file by now, or to none. */
+  /** Whether the file was deleted or replaced since it was opened. */
   isReplaced(): boolean {
     return inodeOf(this.#path) !== this.#inode
   }

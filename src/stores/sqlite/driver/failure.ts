@@ -16,7 +16,7 @@ const BY_NUMBER = new Map<number, Code>([
   [26, 'NOTADB'],
 ])
 
-/** The primary code of a driver's error. Extended codes (BUSY_SNAPSHOT, IOERR_WRITE) fall under their primary one. */
+/** The primary code of a driver's error. Extended codes (BUSY_SNAPSHOT, IOERR_WRITE) map to their primary code. */
 export function codeOf(error: unknown): Code {
   if (typeof error !== 'object' || error === null) return 'OTHER'
   const { code, errcode, rawCode, message } = error as {
@@ -51,13 +51,15 @@ export const isMissingTable = (error: unknown): boolean => messageOf(error).incl
 export const isRetryable = (error: unknown): boolean =>
   isBusy(error) || isMissingTable(error) || messageOf(error) === NO_FILE_ROW
 
-/** The outcome of a failed statement outside a transaction. After the other known codes SQLite has rolled it back. */
+/** The outcome of a failed statement outside a transaction. SQLite rolls back after every known code but IOERR. */
 export function outcomeOf(error: unknown): 'none' | 'unknown' {
   const code = codeOf(error)
   return code === 'IOERR' || code === 'OTHER' ? 'unknown' : 'none'
 }
 
-/** node:sqlite throws this for an integer beyond 2^53 - 1. The other drivers round it, which `decode` notices. */
+/**
+ * node:sqlite throws for an integer beyond 2^53 - 1. The other drivers round the integer, and `decode` detects that.
+ */
 export const isOutOfRange = (error: unknown): boolean =>
   error instanceof RangeError && (error as { code?: unknown }).code === 'ERR_OUT_OF_RANGE'
 

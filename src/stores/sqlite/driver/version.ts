@@ -1,10 +1,10 @@
-// Tells users of an SQLite that can lose committed writes. Through 3.51.2, when a checkpoint starts just before another
-// connection restarts the write-ahead log, it marks writes as copied that were not (the "WAL-reset bug"). Holdfast
-// keeps its own files safe from it (checkpoint.ts). It cannot do so for an application's database, where fences and
-// records may be.
+// Warns about SQLite versions that can lose committed writes (the "WAL-reset bug", through 3.51.2). If another
+// connection restarts the write-ahead log just after a checkpoint starts, the checkpoint marks uncopied writes as
+// copied. checkpoint.ts protects Holdfast's own files. Fences and records in the application's database are
+// unprotected.
 import { prepareReader, type SqliteDatabase } from './client.js'
 
-/** First and last of the versions with the fix, as SQLite numbers them: 3.51.3 is 3051003. */
+/** The ranges of versions with the fix, in SQLite's numbering: 3.51.3 is 3051003. */
 const FIXED = [
   [3_044_006, 3_044_999],
   [3_050_007, 3_050_999],
@@ -13,7 +13,7 @@ const FIXED = [
 
 /**
  * Whether this version of SQLite can lose committed writes when several processes use one database with a write-ahead
- * log. `version` is what `select sqlite_version()` gives.
+ * log. `version` is the result of `select sqlite_version()`.
  *
  * @example
  * ```ts
@@ -34,10 +34,7 @@ export const versionOf = (db: Pick<SqliteDatabase, 'prepare'>): string =>
 const checked = new WeakSet<object>()
 let warned = false
 
-/**
- * Warns once in a process, when the connection's SQLite can lose committed writes and its database has a write-ahead
- * log.
- */
+/** Warns once per process if the database has a write-ahead log and an affected SQLite version. */
 export function warnOfLostWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
   if (warned || checked.has(db)) return
   checked.add(db)

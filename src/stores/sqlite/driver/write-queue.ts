@@ -1,9 +1,9 @@
 // Queues the writes of this process for SQLite's write lock. SQLite's own busy handler blocks the event loop and is
-// unfair: of four processes, one got 27,172 transactions while another got one.
+// unfair: with four processes, one committed 27,172 transactions and another only a single one.
 //
 // Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
 // 2 ms. It never backs off, because the process that polls more slowly would starve. A process that writes continuously
-// pauses from time to time once it has noticed other writers.
+// pauses regularly once it detects other writers.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
@@ -22,7 +22,7 @@ const TRANSACTION_MS = 2
 /** After writing for this time, the process yields to the event loop and to other processes. */
 const BURST_MS = 5
 
-/** The pause for other processes, long enough for one of their retries. */
+/** The pause in which another process can take the lock. It covers one retry interval. */
 const GAP_MS = 2
 
 /** The range of the delay before a retry, when another process has the lock. */
@@ -74,8 +74,8 @@ export class WriteQueue {
   #scheduled: 'no' | 'soon' | 'after this turn of the loop' = 'no' // when `#flush` will be called
   #timer: Timer | undefined
   #closed = false
-  #unbatchedJobs = 0 // the number of jobs to run in separate transactions, after their shared one failed
-  #busyError: unknown // the BUSY error of the last attempt, if it had one
+  #unbatchedJobs = 0 // After a batch has failed, this many jobs get a transaction each.
+  #busyError: unknown // Set if the last attempt has to be retried.
 
   #loopTurnMonoMs: number | undefined // when this process first wrote in this turn of the event loop
   #burstMonoMs = 0 // when the current burst of writes began
@@ -161,7 +161,7 @@ export class WriteQueue {
     const connection = this.#connection(nowMonoMs)
     if (connection === undefined) return
     const [first, second] = this.#jobs
-    // Under contention BUSY is likely, and only `begin` can fail with BUSY without spoiling the connection.
+    // Under contention BUSY is likely, and only `begin` can fail with BUSY and leave the connection usable.
     const alone = second === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? first : undefined
     if (alone === undefined || !this.#fastPath(connection, alone, nowMonoMs)) {
       if (!this.#begin(connection, nowMonoMs)) return
@@ -189,7 +189,7 @@ export class WriteQueue {
 
   /**
    * Whether the call was aborted. The client creates a call's signal lazily in a getter, which costs more than a write
-   * on the fast path. Such a signal cannot be aborted at first, so it is read only after the job had to wait.
+   * on the fast path. A lazy signal is never aborted at submission, so it is read only after the job has waited.
    */
   #isAborted({ call }: Job): boolean {
     if (call === undefined || (this.#busyError === undefined && !Object.hasOwn(call, 'signal'))) return false
@@ -250,7 +250,7 @@ export class WriteQueue {
     for (const job of jobs) job.fail(failure(error, this.#path, outcome))
   }
 
-  /** Whether to pause for other processes after a long burst. It queries the file only once for each burst. */
+  /** Whether to pause for other processes after a long burst. Queries the file once per burst. */
   #shouldPause(connection: Connection, nowMonoMs: number): boolean {
     if (nowMonoMs - this.#wroteMonoMs >= PAUSE_MS) {
       this.#burstMonoMs = nowMonoMs

@@ -19,7 +19,7 @@ export interface SqliteFenceOptions {
   readonly table?: string
 }
 
-/** A statement for a query builder, or any code that runs its SQL itself. */
+/** The fence's check as SQL, for query builders and other code that runs statements itself. */
 export interface SqliteFenceStatement {
   readonly sql: string
   readonly params: readonly (string | number)[]
@@ -30,11 +30,10 @@ export interface SqliteFencePredicate {
   /** For the SET of an UPDATE: `"fence" = ?`. */
   readonly set: string
   /**
-   * For its WHERE: `("fence" IS NULL OR CAST("fence" AS INTEGER) <= ?)`, a comparison of numbers even in a column of
-   * text.
+   * For the WHERE: `("fence" IS NULL OR CAST("fence" AS INTEGER) <= ?)`. It compares numbers, even in a text column.
    */
   readonly where: string
-  /** The token, to be bound in both places. */
+  /** The token. Bind it for both `set` and `where`. */
   readonly value: number
   /**
    * Interprets the result of the UPDATE. `changes` is its number of changed rows. `read` returns the row's fence
@@ -54,9 +53,9 @@ export interface SqliteFence {
   /** Creates the fence's table. `admit` does so too, at its first use. */
   install(db: SqliteFenceDatabase): void
   /**
-   * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and throws
-   * StaleTokenError when a later holder has written, and the error of `work` when that fails. `work` must not return a
-   * promise, since the transaction would end before it. Creates the fence's table if it is missing. Give several grants
+   * Begins a transaction, admits the grant, runs `work` and commits. If a later holder has written, rolls back and
+   * throws StaleTokenError. If `work` throws, rolls back and rethrows. `work` must not return a promise, because the
+   * transaction would end before the promise settles. Creates the fence's table if it is missing. Give several grants
    * as a list.
    */
   transaction<Database extends SqliteFenceDatabase, Result = undefined>(
@@ -65,12 +64,15 @@ export interface SqliteFence {
     work?: (db: Database) => Result,
   ): Result
   /**
-   * Admits the grant's writes for the rest of this transaction. Throws StaleTokenError if a higher token, or the same
-   * token of another claim, was admitted before (G7); roll the transaction back then. Throws InvalidArgumentError
+   * Admits the grant's writes for the rest of this transaction. Throws StaleTokenError if the fence has admitted a
+   * higher token, or the same token of another claim (G7). The caller must then roll back. Throws InvalidArgumentError
    * outside a transaction, and for an invalid grant. Give several grants as a list.
    */
   admit(db: SqliteFenceDatabase, grant: Grant | readonly Grant[], options?: AdmitOptions): void
-  /** The same check as a statement: run it in the transaction of the writes, and give its rows to `verify`. */
+  /**
+   * Returns the check of `admit` as a statement. Run it in the transaction of your writes, and pass its rows to
+   * `verify`.
+   */
   statement(grant: Grant, options?: AdmitOptions): SqliteFenceStatement
   /** Checks the rows of `statement`, and throws StaleTokenError if the grant was refused (G7). */
   verify(rows: readonly unknown[]): void
@@ -110,7 +112,7 @@ export function sqliteFence(options: SqliteFenceOptions = {}): SqliteFence {
 ON CONFLICT (resource) DO UPDATE SET token = excluded.token, claim = excluded.claim
 WHERE excluded.token > token OR (excluded.token = token AND excluded.claim = claim)`
 
-  // (resource, token, claim, token, token, claim) → resource, admitted, asked, ok: a row in any case.
+  // (resource, token, claim, token, token, claim) → resource, admitted, asked, ok. Always returns one row.
   const statementText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?)
 ON CONFLICT (resource) DO UPDATE SET token = max(token, excluded.token),
   claim = CASE WHEN excluded.token > token THEN excluded.claim ELSE claim END

@@ -1,5 +1,5 @@
-// Idempotency records in an SQLite file, decided by idempotency/protocol.ts under SQLite's write lock. Beginning a new
-// key and finishing a run take one statement each.
+// Idempotency records in an SQLite file, decided by idempotency/protocol.ts under SQLite's write lock. `begin` for a
+// new key and `finish` each take a single statement.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -24,7 +24,7 @@ export interface SqliteRecordsOptions {
    * not the application's database.
    */
   path: string
-  /** As for `sqliteStore`. */
+  /** The class of the driver, as for `sqliteStore`. */
   Database?: SqliteDatabaseClass | undefined
   /** `normal`: a crash of the machine may undo the last records. `full`, the default: each write is synced to disk. */
   synchronous?: 'normal' | 'full'
@@ -32,7 +32,7 @@ export interface SqliteRecordsOptions {
   clock?: Clock
 }
 
-/** The promises of idempotency records in an SQLite file. */
+/** The capabilities of idempotency records in an SQLite file. */
 export const sqliteRecordsCapabilities: RecordsCapabilities = {
   clock: 'machine',
   survives: ['client restart', 'store restart', 'power loss'],
@@ -71,7 +71,7 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
 
   const load = (connection: Connection, key: string) => decodeRecord(connection.read(SQL.load, key)[0])
 
-  /** A token above the key's last one, even if its row was pruned and the clock was set back. */
+  /** Returns a token above the key's last token, even if its row was pruned and the clock was set back. */
   const nextToken = (connection: Connection, nowMs: number) => (previous: number) => {
     const floor = previous > 0 ? previous : Number(connection.read(PRUNED_TOKEN)[0]?.[0])
     return Math.max(floor + 1, microseconds(nowMs))

@@ -22,7 +22,7 @@ const recordsTable = (name: string): string => `CREATE TABLE IF NOT EXISTS ${nam
 
 const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_ms, keep_ms, end_is, end_text'
 
-/** The statements on a table of that name. */
+/** The statements for one table of records. Each comment lists the parameters, then the result. */
 export interface RecordsSql {
   readonly table: string
   /** Creates the index for pruning. Tables of earlier releases lack it. */
@@ -33,7 +33,7 @@ export interface RecordsSql {
   readonly save: string
   /** (key, fingerprint, claim, holder, token, expiry, keep until, token): inserts a key that has no row. */
   readonly insert: string
-  /** (keep, end_is, text, key, claim, now): the run of this claim is done. */
+  /** (keep, end_is, text, key, claim, now): records the result of this claim's run. */
   readonly done: string
   /** (now, limit) → rowid and token of rows past their retention. */
   readonly expired: string

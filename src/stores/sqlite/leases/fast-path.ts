@@ -1,6 +1,7 @@
-// Uncontended acquire, renew and release as one statement each, which takes half the time of a transaction that reads,
-// decides and writes. The WHERE clause matches only where the result equals that of protocol/protocol.ts. Otherwise the
-// statement changes nothing, and the store falls back to the protocol. A property test compares the two paths.
+// Runs an uncontended acquire, renewal or release as a single statement. That takes half the time of a transaction that
+// reads, decides and writes. The WHERE clause matches only where the result equals that of protocol/protocol.ts.
+// Otherwise the statement changes nothing, and the store falls back to the protocol. A property test compares the two
+// paths.
 //
 // The clock is read before the statement takes the write lock, and the process can be paused in between. So a statement
 // applies only if the key has not been written since that time. This keeps the writes of a key in time order (G1, G4).

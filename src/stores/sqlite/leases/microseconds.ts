@@ -1,6 +1,6 @@
 // Derives the time in µs, which tokens follow, from a clock that counts in ms.
 
-/** Numbers the calls within one ms, so that the fast path gets a higher token without reading the last one. */
+/** Counts the calls within one ms, so that the fast path gets a higher token without reading the previous token. */
 export function microsecondClock(): (nowMs: number) => number {
   let lastMs = 0
   let grants = 0

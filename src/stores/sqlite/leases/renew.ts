@@ -8,7 +8,7 @@ import type { WriteQueue } from '../driver/write-queue.js'
 /** Keeps a transaction at about 2 ms. */
 const BATCH_SIZE = 200
 
-/** If one of several batches fails, its leases get the outcome `unknown`. If the only batch fails, the call rejects. */
+/** If one batch of several fails, its leases get the outcome `unknown`. If the only batch fails, the call rejects. */
 export async function renewAll(
   writes: WriteQueue,
   leases: readonly RenewRequest[],

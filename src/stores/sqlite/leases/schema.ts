@@ -1,9 +1,9 @@
-// The file's format, version 1: one row for each key, and one row about the file. Golden files in test/stores/sqlite/golden
-// keep it.
+// The file's format, version 1: one row per key, and one row about the file. The samples in test/stores/sqlite/golden
+// guard this format.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { prepareReader, rollbackQuietly, type SqliteDatabase } from '../driver/client.js'
 
-/** Marks the file as ours: "Hldf" in ASCII. */
+/** Marks the file as Holdfast's: "Hldf" in ASCII. */
 const APPLICATION_ID = 0x486c6466
 
 /** The format that this code reads and writes, kept as `PRAGMA user_version`. */
@@ -11,21 +11,21 @@ const FORMAT_VERSION = 1
 
 /**
  * A transaction writes one or two pages. With the default of 4 KiB, a third of its time goes into copying and
- * checksumming unchanged bytes. The log reaches the same size before a checkpoint as by default.
+ * checksumming unchanged bytes. CHECKPOINT_PAGES is raised in proportion, so the log keeps its default size.
  */
 const PAGE_BYTES = 1024
 const CHECKPOINT_PAGES = 4000
 
-/** The log is copied back into the file when it has grown to about this. */
+/** The log is copied back into the file when it reaches about this size. */
 export const LOG_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
 
 /**
  * `holdfast_lease` holds the states of `protocol/protocol.ts`, one row for each key. Times are ms of the store's clock.
- * `meta`, `ended` and `queue` are JSON, NULL when there is nothing. `at_ms` is when the row was last written.
- * shared-holders.ts describes the row of a key with several holders.
+ * `meta`, `ended` and `queue` are JSON, or NULL if empty. `at_ms` is when the row was last written. shared-holders.ts
+ * describes the row of a key with several holders.
  *
- * `holdfast_file` has one row. `offset_ms` is added to the machine's clock: it grows when the clock stepped back.
- * `pruned_token` is the biggest token of a row that was forgotten: a key without a row starts above it.
+ * `holdfast_file` has one row. `offset_ms` is added to the machine's clock: it grows when that clock is set back.
+ * `pruned_token` is the highest token of any deleted row. A key without a row starts above that token.
  */
 export const SCHEMA = `\
 CREATE TABLE IF NOT EXISTS holdfast_lease (

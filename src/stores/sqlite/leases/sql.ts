@@ -7,7 +7,7 @@ import { packShared, unpackShared } from './shared-holders.js'
 const STATE_COLUMNS = `token, claim, holder, ttl_ms, granted_ms, expires_ms, revoked, changes, meta, last_ended, ended, queue,
   reserved_until_ms, at_ms`
 
-/** (key) → the row about the file and, if there is one, the row of the key: always one row. */
+/** (key) → the file's row, joined with the key's row if that exists. */
 export const LOAD = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}
   FROM holdfast_file LEFT JOIN holdfast_lease ON key = ?`
 
@@ -35,7 +35,7 @@ export const SAVE_POSITION = "REPLACE INTO holdfast_meta VALUES ('pruned_up_to',
 /** (keys as a JSON array) */
 export const FORGET = 'DELETE FROM holdfast_lease WHERE key IN (SELECT value FROM json_each(?))'
 
-/** (token): keys that are unknown from now on start above it. */
+/** (token): keys without a row will start above this token. */
 export const RAISE_PRUNED_TOKEN = 'UPDATE holdfast_file SET pruned_token = max(pruned_token, ?)'
 
 /** → the ms to add to the machine's clock. */
@@ -44,7 +44,7 @@ export const OFFSET = 'SELECT offset_ms FROM holdfast_file'
 /** → a number that changes when another connection has committed. */
 export const DATA_VERSION = 'PRAGMA data_version'
 
-/** Where PAGE and PRUNE_CANDIDATES have the key. */
+/** The column of the key in the rows of PAGE and PRUNE_CANDIDATES. */
 export const KEY_CELL = 16
 
 /** A decoded row. */
@@ -55,9 +55,7 @@ export interface Loaded {
   readonly atMs: number
 }
 
-/**
- * A row of LOAD, PAGE or PRUNE_CANDIDATES as the drivers give it; the state's columns are null when the key has no row.
- */
+/** A row of LOAD, PAGE or PRUNE_CANDIDATES. The state's columns are null if the key has no row. */
 type Row = readonly [
   offsetMs: number,
   prunedToken: number,

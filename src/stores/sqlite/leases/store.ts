@@ -1,5 +1,5 @@
 // Leases in an SQLite file that the processes of a machine share. Each operation reads the key's row, applies a
-// function of protocol/protocol.ts and writes the row back. It holds SQLite's write lock meanwhile, which makes it atomic.
+// function of protocol/protocol.ts and writes the row back. SQLite's write lock makes these steps atomic.
 
 import { stat } from 'node:fs/promises'
 import { checkDuration } from '../../../core/checks.js'
@@ -43,15 +43,15 @@ export interface SqliteStoreOptions {
    */
   Database?: SqliteDatabaseClass | undefined
   /**
-   * `normal`: a crash of the machine may undo the last grants, but it ends their holders too. `full`: each write is
-   * synced to disk before the call returns. Default `normal`.
+   * `normal`: a crash of the machine may undo the last grants, but the crash also stops their holders. `full`: each
+   * write is synced to disk before the call returns. Default `normal`.
    */
   synchronous?: 'normal' | 'full'
   /** The clocks and timers. Default: this machine's. */
   clock?: Clock
   /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   retentionMs?: number
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000, or two ttls of the key when those are longer. */
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
   endedRetentionMs?: number
 }
 
@@ -70,7 +70,7 @@ export interface SqliteStore extends LeaseStore {
   watch(key: string, options: { readonly claim: string; readonly signal: AbortSignal }): AsyncIterable<void>
 }
 
-/** The features and promises of the SQLite store. */
+/** The capabilities of the SQLite store. */
 export const sqliteCapabilities: StoreCapabilities = {
   clock: 'machine',
   tokens: 'microseconds',
@@ -118,7 +118,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
   const watches = watchesOf(connections, clock)
   const pruning = new Pruning(pruningOf(writes, retentionMs), { clock, name: 'the leases in SQLite' })
 
-  /** One step on one key, which may share a transaction with others. */
+  /** Applies one operation to one key. Concurrent operations may share a transaction. */
   async function step<Answer>(
     key: string,
     run: Transition<Answer>,

@@ -1,5 +1,5 @@
 // Wake-ups by polling, since SQLite has no notifications. `PRAGMA data_version` costs a few µs and takes no lock, so
-// the watched keys are read only when it has changed.
+// each poll reads it first. The watched keys are read only after a change.
 import type { Clock } from '../../../core/clock.js'
 import { type KeyState, mayBeFree } from '../../../protocol/protocol.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
