@@ -1,0 +1,30 @@
+// Two locks: `orders` is taken for a moment again and again, and `import` is held until its signal aborts.
+import { hang, pause, repeat } from '../repeat.mjs'
+
+/** Does one step of work, and logs it if the lease was held from its start to its end. */
+async function step({ log, now }, job, lease, ms) {
+  const from = now()
+  await pause(ms, lease.signal)
+  const to = now()
+  if (lease.held) log('done', { job, key: lease.key, token: lease.token, from, to })
+}
+
+export async function run(app) {
+  const { leases, settings, log } = app
+  const options = { ttlMs: settings.ttlMs * settings.release, waitMs: 60_000 }
+  const orders = (_, i) =>
+    repeat(app, 'orders', () => leases.hold(`orders-${i}`, options, (lease) => step(app, 'orders', lease, 20)))
+  if (settings.hangs) {
+    await leases.hold('import', { ...options, maxHoldMs: settings.ttlMs }, () => hang(log('hung', { job: 'import' })))
+  }
+  const importing = () =>
+    leases.hold('import', options, async (lease) => {
+      while (!lease.signal.aborted) await step(app, 'import', lease, 100)
+    })
+  await Promise.all([...Array.from({ length: settings.scale }, orders), repeat(app, 'import', importing)])
+}
+
+export async function runOnce(app) {
+  await app.leases.tryHold('import', (lease) => step(app, 'import', lease, 20))
+  await app.leases.hold('orders-0', { waitMs: 60_000 }, (lease) => step(app, 'orders', lease, 20))
+}

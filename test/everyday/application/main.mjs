@@ -1,0 +1,48 @@
+// The application of the everyday tests. It runs the named features, and prints a line of JSON for each thing it does.
+// It has no listener, so its stderr shows the warnings that a user would see.
+import { createLeases } from 'holdfast'
+import { Redis } from 'ioredis'
+import pg from 'pg'
+import { openStore } from './store.mjs'
+
+const settings = JSON.parse(process.argv[2])
+const { name, tenant, ttlMs, clockOffsetMs, shortLife } = settings
+
+const realNow = Date.now
+Date.now = () => realNow() + clockOffsetMs
+
+/** In ms, on a clock that all processes of the machine share. */
+const now = () => Number(process.hrtime.bigint()) / 1e6
+const stopping = new AbortController()
+const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})
+const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', () => {})
+const { store, end } = await openStore(settings.store, settings.storeUrls, redis)
+const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
+
+/** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
+async function runFeature(feature) {
+  const { run, runOnce } = await import(`./features/${feature}.mjs`)
+  const log = (type, fields) => console.log(JSON.stringify({ feature, type, at: now(), ...fields }))
+  await (shortLife ? runOnce : run)({ settings, leases, store, pool, redis, log, now, stopping: stopping.signal })
+}
+
+let closed
+const close = () => {
+  stopping.abort()
+  closed ??= leases.close()
+  return closed
+}
+process.once('SIGTERM', close)
+process.once('disconnect', () => process.exit(1))
+process.on('message', async (message) => {
+  if (message !== 'use up the pool') return
+  const held = await Promise.all(Array.from({ length: pool.options.max }, () => pool.connect()))
+  process.once('message', () => held.map((connection) => connection.release()))
+  process.send('used up')
+})
+process.channel.unref()
+process.send('started')
+
+await Promise.all(settings.features.map(runFeature))
+await close()
+await Promise.all([end(), pool.end(), redis.disconnect()])

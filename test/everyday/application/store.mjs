@@ -1,0 +1,36 @@
+// Opens the application's lease store as the docs advise.
+
+const ignore = () => {}
+
+const OPENERS = {
+  async postgres([url]) {
+    const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
+    return { store: (await import('holdfast/postgres')).postgresStore(pool), end: () => pool.end() }
+  },
+  async redis(_, redis) {
+    return { store: (await import('holdfast/redis')).redisStore(redis), end: ignore }
+  },
+  async quorum(urls) {
+    const { Redis } = await import('ioredis')
+    const { redisStore } = await import('holdfast/redis')
+    const clients = urls.map((url) => new Redis(url).on('error', ignore))
+    const store = (await import('holdfast/quorum')).quorumStore(clients.map((client) => redisStore(client)))
+    return { store, end: () => clients.map((client) => client.disconnect()) }
+  },
+  async mysql([url]) {
+    const pool = (await import('mysql2/promise')).createPool(url)
+    return { store: (await import('holdfast/mysql')).mysqlStore(pool), end: () => pool.end().catch(ignore) }
+  },
+  async etcd(endpoints) {
+    return { store: (await import('holdfast/etcd')).etcdStore({ endpoints }), end: ignore }
+  },
+  async nats(servers) {
+    const { connect } = await import('@nats-io/transport-node')
+    const connection = await connect({ servers, maxReconnectAttempts: -1, ignoreClusterUpdates: true })
+    const bucket = await new (await import('@nats-io/kv')).Kvm(connection).create('leases')
+    return { store: (await import('holdfast/nats')).natsStore(bucket), end: () => connection.close() }
+  },
+}
+
+/** Returns the store, and a function that closes its database client. */
+export const openStore = (kind, urls, redis) => OPENERS[kind](urls, redis)

@@ -1,0 +1,15 @@
+// One process starts and dies again and again. The other one is healthy.
+import { everyday, USUAL_STORES } from './stage.js'
+
+everyday('crash-loop', 'a healthy process works beside one in a crash loop', USUAL_STORES, async (stage) => {
+  // The first crash strikes the holder of everything.
+  let crashing = await stage.start()
+  await stage.goesOn()
+  await stage.start()
+  for (let crashes = 0; crashes < 2; crashes++) {
+    await crashing.kill()
+    crashing = await stage.start()
+    await stage.worksIn(crashing)
+  }
+  await crashing.kill()
+})

@@ -1,0 +1,67 @@
+// What a feature of the application tells the tests. A feature is a module in application/features/ that does the work,
+// and a module of the same name in features/ that judges it.
+import type pg from 'pg'
+
+export type EventName =
+  | 'rolling-deploy'
+  | 'changed-code'
+  | 'crash-loop'
+  | 'hung-work'
+  | 'short-lives'
+  | 'server-restart'
+  | 'planned-failover'
+  | 'slow-server'
+  | 'silent-member'
+  | 'migration'
+  | 'changed-credentials'
+  | 'busy-database'
+  | 'neighbours'
+  | 'wrong-clock'
+  | 'ten-times'
+
+export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'etcd' | 'nats'
+
+/** A line of the application's log. `done` means that a job has done a piece of work. */
+export interface Line {
+  readonly process: string
+  readonly tenant: string
+  readonly feature: string
+  readonly type: string
+  readonly job: string
+  /** In ms of `now()`. */
+  readonly at: number
+  // biome-ignore lint/suspicious/noExplicitAny: each feature logs its own fields
+  readonly [field: string]: any
+}
+
+/** The event strikes the server of `store`. With `postgres` that is also the application's database, with `redis` its cache. */
+export interface Scene {
+  readonly event: EventName
+  readonly store: StoreKind
+}
+
+export interface Evidence extends Scene {
+  /** The lines of this feature and one tenant. */
+  readonly lines: readonly Line[]
+  readonly tenant: string
+  /** A pool on the application's database. */
+  readonly pool: pg.Pool
+  /** Whether the store had lost data or had two primaries at this time, or less than a ttl before. */
+  storeWasUnsafe(at: number): boolean
+}
+
+export interface Feature {
+  /** Whether the feature runs in this scene. Default: in all. */
+  runsIn?(scene: Scene): boolean
+  /** Creates the application's tables, before any process starts. */
+  prepare?(pool: pg.Pool): Promise<unknown>
+  /** "Goes on": after an event, each of these jobs has to log `done`. */
+  readonly jobs: readonly string[]
+  /** "Safe": throws if the log or the database shows a violation. */
+  assertSafe(evidence: Evidence): Promise<void> | void
+  /** "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test. */
+  warnings(scene: Scene): { readonly must?: readonly string[]; readonly may?: readonly string[] }
+}
+
+/** The clock of the application's log. */
+export const now = (): number => Number(process.hrtime.bigint()) / 1e6

@@ -1,0 +1,27 @@
+// A replica is promoted while the old primary still runs. For a while, processes write to both servers.
+import { PostgresServer } from '../servers/postgres.js'
+import { cli, RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
+import { everyday, type Stage } from './stage.js'
+
+async function startReplica({ scene, servers }: Stage) {
+  if (scene.store === 'postgres') {
+    const replica = await PostgresServer.start({ standbyOf: { primary: servers.postgres, name: 'standby' } })
+    return { replica, url: replica.url, promote: () => replica.promote() }
+  }
+  const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(servers.redis.port))
+  await waitUntil('the replica', async () => (await cli(replica.port, 'info')).includes('master_link_status:up'))
+  return { replica, url: undefined, promote: () => cli(replica.port, 'replicaof', 'no', 'one') }
+}
+
+everyday('planned-failover', 'work goes on at the new primary', ['postgres', 'redis'], async (stage) => {
+  const [early, late] = await stage.startTwo()
+  const { replica, url, promote } = await startReplica(stage)
+  await stage.adopt(replica, url)
+  await stage.whileUnsafe(async () => {
+    await promote()
+    await early.redirect(stage.server, replica)
+    await Promise.all([stage.worksIn(early), stage.worksIn(late)])
+    await late.redirect(stage.server, replica)
+  })
+})

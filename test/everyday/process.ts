@@ -1,0 +1,117 @@
+// One process of the application. It reaches each server through a proxy of its own, which a test can disturb.
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { createInterface } from 'node:readline'
+import type { Readable } from 'node:stream'
+import { expect } from 'vitest'
+import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
+import { waitUntil } from '../servers/waiting.js'
+import type { Line, StoreKind } from './feature.js'
+import { type Server, type Servers, urlOf } from './servers.js'
+
+/** Long enough for a busy machine. A test that passes never waits this long. */
+export const WITHIN_MS = 60_000
+
+/** How one process differs from the others. Each feature decides what `release`, `hangs` and `scale` mean for it. */
+export interface Settings {
+  readonly ttlMs: number
+  readonly tenant: string
+  /** Release 2 has other options than release 1. */
+  readonly release: 1 | 2
+  /** The user's functions never settle. */
+  readonly hangs: boolean
+  /** The process makes one call of each feature, and exits. */
+  readonly shortLife: boolean
+  /** Multiplies the number of keys. */
+  readonly scale: number
+  readonly clockOffsetMs: number
+  /** The login at the store's server, as `name:password`. */
+  readonly user?: string
+}
+
+export interface Launch extends Settings {
+  readonly name: string
+  readonly store: StoreKind
+  readonly features: readonly string[]
+}
+
+export class Process {
+  readonly settings: Launch
+  readonly lines: Line[] = []
+  stderr = ''
+  readonly #proxies = new Map<Server, TcpProxy>()
+  #child!: ChildProcess
+  #hasEnded = false
+
+  constructor(settings: Launch) {
+    this.settings = settings
+  }
+
+  async start({ postgres, redis, members }: Servers): Promise<void> {
+    for (const server of new Set([postgres, redis, ...members])) {
+      this.#proxies.set(server, await tcpProxy({ port: server.port }))
+    }
+    const { name, tenant, store, user } = this.settings
+    const url = (kind: StoreKind, server: Server) =>
+      urlOf(kind, this.proxyTo(server).port, kind === store ? user : undefined)
+    const urls = {
+      postgresUrl: url('postgres', postgres),
+      redisUrl: url('redis', redis),
+      storeUrls: members.map((member) => url(store, member)),
+    }
+    const argument = JSON.stringify({ ...this.settings, ...urls })
+    const child = fork(new URL('application/main.mjs', import.meta.url), [argument], { execArgv: [], silent: true })
+    this.#child = child
+    child.stderr?.on('data', (text) => (this.stderr += text))
+    createInterface(child.stdout as Readable).on('line', (text) =>
+      this.lines.push({ ...JSON.parse(text), process: name, tenant }),
+    )
+    const closed = once(child, 'close').then(() => (this.#hasEnded = true))
+    const started = await Promise.race([once(child, 'message'), closed])
+    expect(started, this.stderr).toEqual(['started', undefined])
+  }
+
+  get hasEnded(): boolean {
+    return this.#hasEnded
+  }
+
+  /** The bytes that this process has exchanged with all servers. */
+  get bytes(): number {
+    return [...this.#proxies.values()].reduce((sum, { counts }) => sum + counts.bytesToServer + counts.bytesToClient, 0)
+  }
+
+  proxyTo(server: Server): TcpProxy {
+    return this.#proxies.get(server) as TcpProxy
+  }
+
+  /** Cuts the connections to `server`, and lets its address lead to `replacement`. */
+  async redirect(server: Server, replacement: Server): Promise<void> {
+    const proxy = this.proxyTo(server)
+    await proxy.close()
+    this.#proxies.set(server, await tcpProxy({ port: replacement.port, listenPort: proxy.port }))
+  }
+
+  /** Takes all connections of the application's pool. Returns the function that releases them. */
+  async useUpPool(): Promise<() => void> {
+    this.#child.send('use up the pool')
+    await once(this.#child, 'message')
+    return () => this.#child.send('release the pool')
+  }
+
+  /** Waits for an orderly exit. A process that has closed everything exits by itself. */
+  async exited(): Promise<void> {
+    await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasEnded, WITHIN_MS)
+    expect(this.#child.exitCode, this.stderr).toBe(0)
+  }
+
+  stop(): Promise<void> {
+    this.#child.kill('SIGTERM')
+    return this.exited()
+  }
+
+  async kill(): Promise<void> {
+    this.#child?.kill('SIGKILL')
+    await waitUntil(`the death of ${this.settings.name}`, () => this.#hasEnded || this.#child === undefined)
+    await Promise.all([...this.#proxies.values()].map((proxy) => proxy.close()))
+  }
+}

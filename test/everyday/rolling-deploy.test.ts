@@ -1,0 +1,11 @@
+// The processes are replaced one by one with SIGTERM, in the middle of their work, several times in a row.
+import { everyday, USUAL_STORES } from './stage.js'
+
+everyday('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
+  const running = await stage.startTwo()
+  for (let replaced = 0; replaced < 4; replaced++) {
+    running.push(await stage.start())
+    await running.shift()?.stop()
+    await stage.goesOn()
+  }
+})

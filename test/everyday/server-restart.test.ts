@@ -1,0 +1,18 @@
+// The store's server is killed, and comes back with what its default settings keep. For Redis that is an old snapshot.
+import { cli } from '../servers/redis.js'
+import { everyday, storesOf } from './stage.js'
+
+everyday(
+  'server-restart',
+  'a long outage is reported, and work resumes',
+  storesOf(['postgres', 'redis'], ['mysql', 'etcd']),
+  async (stage) => {
+    await stage.startTwo()
+    const isRedis = stage.scene.store === 'redis'
+    if (isRedis) await cli(stage.server.port, 'save')
+    await stage.goesOn()
+    await stage.server.kill()
+    await stage.saysSo()
+    await (stage.server as typeof stage.servers.redis).start()
+  },
+)

@@ -1,0 +1,53 @@
+// The servers of one staged event: the application's Postgres and Redis, and the servers of its lease store.
+import { EtcdCluster, EtcdServer } from '../servers/etcd.js'
+import { MysqlServer } from '../servers/mysql.js'
+import { NatsServer } from '../servers/nats.js'
+import { PostgresServer } from '../servers/postgres.js'
+import { RedisServer } from '../servers/redis.js'
+import type { Scene, StoreKind } from './feature.js'
+
+export interface Server {
+  readonly port: number
+  kill(): Promise<void>
+  stop(): Promise<void>
+}
+
+export interface Servers {
+  readonly postgres: PostgresServer
+  readonly redis: RedisServer
+  /** The servers of the lease store. For Postgres and Redis, that is the application's own server. */
+  readonly members: readonly Server[]
+}
+
+const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
+  postgres: (port, user = 'postgres') => `postgres://${user}@127.0.0.1:${port}/postgres`,
+  redis: (port, user) => `redis://${user === undefined ? '' : `${user}@`}127.0.0.1:${port}`,
+  quorum: (port, user) => URLS.redis(port, user),
+  mysql: (port, user = 'root') => `mysql://${user}@127.0.0.1:${port}/app`,
+  etcd: (port) => `http://127.0.0.1:${port}`,
+  nats: (port) => `nats://127.0.0.1:${port}`,
+}
+
+/** `user` can be `name:password`. */
+export const urlOf = (kind: StoreKind, port: number, user?: string): string => URLS[kind](port, user)
+
+export async function startServers(scene: Scene): Promise<Servers> {
+  const [postgres, redis, members] = await Promise.all([
+    PostgresServer.start(),
+    RedisServer.start(),
+    startOtherStore(scene),
+  ])
+  return { postgres, redis, members: members ?? [scene.store === 'postgres' ? postgres : redis] }
+}
+
+async function startOtherStore({ store, event }: Scene): Promise<readonly Server[] | undefined> {
+  const hasSeveral = event === 'silent-member'
+  if (store === 'quorum') return Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
+  if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
+  if (store === 'nats') return hasSeveral ? NatsServer.cluster() : [await NatsServer.start()]
+  if (store !== 'mysql') return undefined
+  const server = await MysqlServer.start()
+  const pool = server.pool()
+  await pool.query('create database if not exists app').finally(() => pool.end())
+  return [server]
+}

@@ -1,0 +1,188 @@
+// Runs the application on real servers while a test stages an event, then asks three questions of every feature: is it
+// safe, does the work go on, and does it say so?
+import { readdirSync } from 'node:fs'
+import pg from 'pg'
+import { expect, it } from 'vitest'
+import { waitUntil } from '../servers/waiting.js'
+import { type EventName, type Feature, type Line, now, type Scene, type StoreKind } from './feature.js'
+import { Process, type Settings, WITHIN_MS } from './process.js'
+import { type Server, type Servers, startServers } from './servers.js'
+
+export const TTL_MS = 4_000
+
+const DEFAULTS: Settings = {
+  ttlMs: TTL_MS,
+  tenant: 'shop',
+  release: 1,
+  hangs: false,
+  shortLife: false,
+  scale: 1,
+  clockOffsetMs: 0,
+}
+
+/** `HOLDFAST_FEATURES=lock,cache` runs only these features. */
+const NAMES =
+  process.env.HOLDFAST_FEATURES?.split(',') ??
+  readdirSync(new URL('features', import.meta.url)).map((file) => file.replace('.ts', ''))
+const FEATURES: [string, Feature][] = await Promise.all(
+  NAMES.map(async (name) => [name, (await import(`./features/${name}.ts`)).default] as [string, Feature]),
+)
+
+/** The stores that run in every test run, and those that run only with `--soak`. */
+export const storesOf = (always: StoreKind[], inSoak: StoreKind[] = []): StoreKind[] =>
+  process.env.HOLDFAST_SOAK ? [...always, ...inSoak] : always
+
+export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'nats'])
+
+/** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
+export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {
+  // More than two stages at once overload a small machine.
+  const concurrent = stores.length <= 2
+  for (const store of stores) {
+    it(`on ${store}, ${title}`, { concurrent, timeout: 4 * WITHIN_MS }, async () => {
+      const stage = new Stage({ event, store }, await startServers({ event, store }))
+      try {
+        await stage.prepare()
+        await play(stage)
+        await stage.judge()
+      } finally {
+        await stage.tearDown()
+      }
+    })
+  }
+}
+
+export class Stage {
+  readonly scene: Scene
+  readonly servers: Servers
+  /** The processes that were started, also those that have ended. */
+  readonly processes: Process[] = []
+  /** A pool on the application's database. */
+  pool: pg.Pool
+  readonly #features: [string, Feature][]
+  readonly #toStop: Server[]
+  readonly #unsafe: { from: number; to: number }[] = []
+
+  constructor(scene: Scene, servers: Servers) {
+    this.scene = scene
+    this.servers = servers
+    this.pool = poolOn(servers.postgres.url)
+    this.#features = FEATURES.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
+    this.#toStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
+  }
+
+  /** The first server of the lease store. */
+  get server(): Server {
+    return this.servers.members[0] as Server
+  }
+
+  get lines(): Line[] {
+    return this.processes.flatMap(({ lines }) => lines)
+  }
+
+  async prepare(): Promise<void> {
+    for (const [, feature] of this.#features) await feature.prepare?.(this.pool)
+  }
+
+  async start(settings: Partial<Settings> = {}): Promise<Process> {
+    const features = this.#features.map(([name]) => name)
+    const name = `process-${this.processes.length + 1}`
+    const process = new Process({ ...DEFAULTS, ...settings, name, features, store: this.scene.store })
+    this.processes.push(process)
+    await process.start(this.servers)
+    return process
+  }
+
+  /** Starts two processes, and waits until they work. */
+  async startTwo(settings: Partial<Settings> = {}): Promise<[Process, Process]> {
+    const both = await Promise.all([this.start(settings), this.start(settings)])
+    await this.goesOn(settings.tenant)
+    return both
+  }
+
+  /** Takes over a server that the test has started. With `url`, it is the application's database from then on. */
+  async adopt(server: Server, url?: string): Promise<void> {
+    this.#toStop.push(server)
+    if (url === undefined) return
+    await this.pool.end()
+    this.pool = poolOn(url)
+  }
+
+  /** Runs a step in which the store loses data or has two primaries. The docs promise less for that time and one ttl. */
+  async whileUnsafe(step: () => Promise<unknown>): Promise<void> {
+    const window = { from: now(), to: Number.POSITIVE_INFINITY }
+    this.#unsafe.push(window)
+    await step()
+    window.to = now() + TTL_MS
+    await this.goesOn(undefined, window.to)
+  }
+
+  /** The jobs that have done no work since `since`. */
+  idleJobs(since: number, tenant = DEFAULTS.tenant): string[] {
+    const done = this.lines.filter((line) => line.type === 'done' && line.at > since && line.tenant === tenant)
+    const working = new Set(done.map(({ feature, job }) => `${feature}/${job}`))
+    return this.#features
+      .flatMap(([name, { jobs }]) => jobs.map((job) => `${name}/${job}`))
+      .filter((job) => !working.has(job))
+  }
+
+  /** Waits until every job of every feature has done work after `since`. */
+  goesOn(tenant?: string, since = now()): Promise<void> {
+    return this.#until('jobs that do not go on', () => this.idleJobs(since, tenant))
+  }
+
+  /** Waits until this process has done any work after `since`. Some jobs run in one process only. */
+  worksIn(process: Process, since = now()): Promise<void> {
+    const works = () => process.lines.some(({ type, at }) => type === 'done' && at > since)
+    return this.#until('processes that do no work', () => (works() ? [] : [process.settings.name]))
+  }
+
+  /** Waits until the warnings that the features require in this scene have been printed. */
+  saysSo(): Promise<void> {
+    const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scene).must ?? [])
+    const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
+    return this.#until('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
+  }
+
+  async judge(): Promise<void> {
+    const running = this.processes.filter(({ hasEnded }) => !hasEnded)
+    const tenants = new Set(this.processes.map(({ settings }) => settings.tenant))
+    if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.goesOn(tenant)))
+    await this.saysSo()
+    await Promise.all(running.map((process) => process.stop()))
+    const storeWasUnsafe = (at: number) => this.#unsafe.some(({ from, to }) => at >= from && at <= to)
+    for (const [name, feature] of this.#features) {
+      for (const tenant of tenants) {
+        const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
+        await feature.assertSafe({ ...this.scene, lines, tenant, pool: this.pool, storeWasUnsafe })
+      }
+    }
+    for (const process of this.processes) this.#assertQuiet(process)
+  }
+
+  async tearDown(): Promise<void> {
+    await Promise.all(this.processes.map((process) => process.kill()))
+    await this.pool.end()
+    await Promise.all(this.#toStop.map((server) => server.stop()))
+  }
+
+  /** A process prints only warnings that a feature expects, and none of them twice. */
+  #assertQuiet({ stderr }: Process): void {
+    const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
+    const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '')
+    const unexpected = printed.filter((text) => !expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? ''))
+    expect(unexpected).toEqual([])
+    const headings = printed.map((text) => text.split('\n')[0]).filter((line) => !line?.includes('in the last minute'))
+    expect(headings).toEqual([...new Set(headings)])
+  }
+
+  async #until(what: string, missing: () => string[]): Promise<void> {
+    await waitUntil(what, () => missing().length === 0, WITHIN_MS).catch(() => {
+      const failures = this.lines.filter(({ type }) => type === 'failed').slice(-5)
+      const output = [...this.processes.map(({ stderr }) => stderr), ...failures.map((line) => JSON.stringify(line))]
+      throw new Error(`${what}: ${missing().join(', ')}\n${output.join('\n')}`)
+    })
+  }
+}
+
+const poolOn = (url: string) => new pg.Pool({ connectionString: url }).on('error', () => {})

@@ -1,0 +1,13 @@
+// Machines whose clocks are 100 ms, 30 minutes and 2 hours off take the work over, one after the other.
+import { everyday, USUAL_STORES } from './stage.js'
+
+everyday('wrong-clock', 'processes with wrong clocks work beside each other', USUAL_STORES, async (stage) => {
+  let previous = await stage.start()
+  for (const clockOffsetMs of [7_200_000, -1_800_000, 100]) {
+    const next = await stage.start({ clockOffsetMs })
+    await stage.worksIn(next)
+    await previous.stop()
+    await stage.goesOn()
+    previous = next
+  }
+})
