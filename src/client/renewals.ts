@@ -22,6 +22,7 @@ const JITTER_AFTER_STALL = 0.5
 export type RenewalResult = RenewOutcome | { readonly is: 'stopping' }
 
 export interface RenewableLease {
+  readonly key: string
   readonly grant: Grant
   readonly claim: Claim
   readonly claims: readonly string[]
