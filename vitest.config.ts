@@ -4,6 +4,7 @@ import { fileURLToPath } from 'node:url'
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config'
 import { LongestFirst } from './test/runner/longest-first.js'
 import { filesByProject, type Project } from './test/runner/projects.js'
+import { findProgram } from './test/servers/programs.js'
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url))
 
@@ -28,9 +29,23 @@ function project(name: Project, settings: TestProjectInlineConfiguration['test']
   return { resolve, test: { name, include: files[name], ...common, ...settings } }
 }
 
+/** The MySQL suites run on MariaDB in `stores`, and again on MySQL. If mysqld is missing, they are skipped. */
+const mysql = project('stores', {
+  name: 'stores-mysql',
+  include: files.stores.filter((file) => /^test\/(cli\/)?stores\/mysql\b/.test(file)),
+  env: { HOLDFAST_MYSQLD: findProgram('mysqld') ?? 'mysqld' },
+})
+
 export default defineConfig({
   test: {
-    projects: [project('unit'), project('simulations'), project('spec'), project('processes'), project('stores')],
+    projects: [
+      project('unit'),
+      project('simulations'),
+      project('spec'),
+      project('processes'),
+      project('stores'),
+      mysql,
+    ],
     // Most tests wait for servers, processes and ttls, not for a core.
     maxWorkers: Math.min(availableParallelism() + 3, 12),
     sequence: { sequencer: LongestFirst },
