@@ -7,6 +7,7 @@ import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
 import { programPath } from '../servers/programs.js'
 import { type Process, processesWith } from '../servers/ps.js'
+import { pauseAfterPoll } from '../servers/waiting.js'
 
 export { lives } from '../servers/ps.js'
 
@@ -138,10 +139,11 @@ export async function waitUntil<Value>(
 ): Promise<Value> {
   const end = performance.now() + timeoutMs
   for (;;) {
+    const startMs = performance.now()
     const value = condition()
     if (value !== undefined && value !== false && value !== null) return value
     if (performance.now() > end) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
-    await new Promise((resolve) => setTimeout(resolve, 10))
+    await pauseAfterPoll(performance.now() - startMs)
   }
 }
 

@@ -39,6 +39,14 @@ export function processesWith(variable: string): Process[] {
     .filter(({ state }) => !hasEnded(state))
 }
 
+/** Returns the pids of a process's children, except zombies. */
+export function childrenOf(parent: number): number[] {
+  return ps('-A', '-o', 'pid=', '-o', 'ppid=', '-o', 'stat=')
+    .map((line) => line.split(/ +/))
+    .filter(([, ppid, state = 'X']) => Number(ppid) === parent && !hasEnded(state.charAt(0)))
+    .map(([pid]) => Number(pid))
+}
+
 const hasEnded = (state: string): boolean => state === 'Z' || state === 'X'
 
 /** Returns the lines that `ps` prints. Its exit code is 1 if no process matches, which is no error here. */

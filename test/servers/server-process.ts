@@ -1,14 +1,12 @@
 // The child process of a test server: started, awaited, frozen and killed, and never left behind.
-import { type ChildProcess, execFile, spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { closeSync, openSync, readFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
-import { promisify } from 'node:util'
 import { removeFolder, type User } from './folders.js'
 import { freeze } from './freezing.js'
+import { childrenOf } from './ps.js'
 import { waitUntil } from './waiting.js'
-
-const run = promisify(execFile)
 
 /** The running servers. They are killed at exit, in case a test fails before it stops them. */
 const running = new Set<ChildProcess>()
@@ -115,8 +113,8 @@ export class ServerProcess {
     const pid = this.pid
     if (pid === undefined) return
     await this.freeze() // A frozen process forks no more children.
-    await waitUntil(`the end of the children of ${pid}`, async () => {
-      const children = await livingChildrenOf(pid)
+    await waitUntil(`the end of the children of ${pid}`, () => {
+      const children = childrenOf(pid)
       // The frozen parent reaps no child, so each pid stays valid.
       for (const child of children) process.kill(child, 'SIGKILL')
       return children.length === 0
@@ -134,13 +132,4 @@ export class ServerProcess {
     const child = this.#child
     return child?.exitCode === null && child.signalCode === null ? child : undefined
   }
-}
-
-async function livingChildrenOf(parent: number): Promise<number[]> {
-  const { stdout } = await run('ps', ['-A', '-o', 'pid=', '-o', 'ppid=', '-o', 'state='])
-  return stdout
-    .split('\n')
-    .map((line) => line.trim().split(/\s+/))
-    .filter(([, ppid, state]) => Number(ppid) === parent && !state?.startsWith('Z'))
-    .map(([pid]) => Number(pid))
 }

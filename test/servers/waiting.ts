@@ -7,6 +7,9 @@ export const pass = (ms: number): Promise<void> =>
     systemClock.setTimer(ms, resolve)
   })
 
+/** Pauses longer after a poll that blocked, such as one that ran `ps`. It would otherwise take a whole core. */
+export const pauseAfterPoll = (busyMs: number): Promise<void> => pass(Math.min(Math.max(10, busyMs), 100))
+
 /** Resolves with the first truthy answer. Rejects when it does not come. */
 export async function waitUntil<T>(
   what: string,
@@ -15,10 +18,13 @@ export async function waitUntil<T>(
 ): Promise<NonNullable<T>> {
   const untilMs = systemClock.monoMs() + withinMs
   while (true) {
-    const answer = await condition()
+    const startMs = systemClock.monoMs()
+    const pending = condition()
+    const busyMs = systemClock.monoMs() - startMs
+    const answer = await pending
     if (answer) return answer
     if (systemClock.monoMs() > untilMs) throw new Error(`not within ${withinMs} ms: ${what}`)
-    await pass(10)
+    await pauseAfterPoll(busyMs)
   }
 }
 
