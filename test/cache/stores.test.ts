@@ -10,7 +10,7 @@ import { systemClock } from '../../src/core/clock.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
-import { type Connected, clientKind, clientKinds } from '../stores/redis/clients.js'
+import { type Connected, clientKind, clientKinds, topologyKinds } from '../stores/redis/clients.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
 
 let server: RedisServer
@@ -34,8 +34,8 @@ afterAll(() => Promise.all([server, oneAddress, cluster, replication].map((one) 
 const setups: { name: string; connect?: () => Promise<Connected> }[] = [
   { name: 'the memory store' },
   { name: 'a Cluster behind one address', connect: () => clientKind('ioredis 6').standalone(oneAddress.port) },
-  ...clientKinds.flatMap((kind) => [
-    { name: `${kind.name} standalone`, connect: () => kind.standalone(server.port) },
+  ...clientKinds.map((kind) => ({ name: `${kind.name} standalone`, connect: () => kind.standalone(server.port) })),
+  ...topologyKinds.flatMap((kind) => [
     { name: `${kind.name} Cluster`, connect: () => kind.cluster(cluster) },
     { name: `${kind.name} Sentinel`, connect: () => kind.sentinel(replication) },
   ]),

@@ -13,7 +13,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
   cases = ownConformance,
 ): void {
   vi.setConfig({ maxConcurrency: 40 })
-  describe(name, () => {
+  describe.concurrent(name, () => {
     let servers: Servers
     let connected: Connected
     let prefixes = 0

@@ -23,7 +23,7 @@ const client = (store: LeaseStore): Leases => createLeases({ store, ttlMs: TTL_M
 const token = (answer: unknown) => (answer as { token: number }).token
 
 describe('the network', () => {
-  it('an acquire, a renewal and a release whose replies are lost have their effect once, and are known after a repeat', async () => {
+  it.concurrent('an acquire, a renewal and a release whose replies are lost have their effect once, and are known after a repeat', async () => {
     const bucket = name()
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()
@@ -53,7 +53,7 @@ describe('the network', () => {
   })
 
   const LONG_MS = 600_000
-  it.each<[string, (store: LeaseStore, claim: string) => Promise<unknown>, object | undefined, object]>([
+  it.concurrent.each<[string, (store: LeaseStore, claim: string) => Promise<unknown>, object | undefined, object]>([
     [
       'a renewal',
       (store, claim) => store.renew([{ key: 'k', claim, ttlMs: LONG_MS }]),
@@ -91,7 +91,7 @@ describe('the network', () => {
     },
   )
 
-  it('a handover whose response is lost happens once, and its retry finds the grant', async () => {
+  it.concurrent('a handover whose response is lost happens once, and its retry finds the grant', async () => {
     const bucket = name()
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()
@@ -113,7 +113,7 @@ describe('the network', () => {
     await lost
   })
 
-  it('a forced revocation whose response is lost frees the key and names the holder, which learns of it', async () => {
+  it.concurrent('a forced revocation whose response is lost frees the key and names the holder, which learns of it', async () => {
     const bucket = name()
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()

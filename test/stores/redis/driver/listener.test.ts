@@ -6,7 +6,7 @@ import { type RedisClient, redisStore } from '../../../../src/stores/redis/index
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { cli, RedisCluster, RedisReplication, waitUntil } from '../../../servers/redis.js'
-import { type ClientKind, clientKind, clientKinds } from '../clients.js'
+import { type ClientKind, clientKind, clientKinds, topologyKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, request } from '../harness.js'
 
 interface Route {
@@ -128,7 +128,9 @@ async function routeOf(
   }
 }
 
-const everyRoute = clientKinds.flatMap(({ name }) => topologies.map((topology) => [name, topology] as const))
+const everyRoute = topologies.flatMap((topology) =>
+  (topology === 'on one server' ? clientKinds : topologyKinds).map(({ name }) => [name, topology] as const),
+)
 
 describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology) => {
   const listening = async (clock?: VirtualClock) => new Listening(await routeOf(kind, topology), clock)
@@ -249,7 +251,7 @@ describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, t
   })
 })
 
-describe.each(clientKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
+describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
   it('after a failover the connection for wake-ups goes to the new primary, and the waiter is woken', async () => {
     const failing = await RedisReplication.start()
     const clock = new VirtualClock()

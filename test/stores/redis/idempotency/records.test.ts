@@ -17,7 +17,7 @@ function withCases(
   start: () => Promise<{ stop(): Promise<void> }>,
   connect: (servers: never) => Promise<Connected>,
 ) {
-  describe(name, () => {
+  describe.concurrent(name, () => {
     let servers: { stop(): Promise<void> }
     let connected: Connected
     let cases = 0

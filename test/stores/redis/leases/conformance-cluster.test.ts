@@ -1,10 +1,10 @@
 // The Redis store under the whole suite on a Cluster of three masters, with ioredis and node-redis.
 
 import { RedisCluster, RedisServer } from '../../../servers/redis.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKind, topologyKinds } from '../clients.js'
 import { redisConformance } from '../conformance.js'
 
-for (const kind of clientKinds) {
+for (const kind of topologyKinds) {
   redisConformance(
     `redis cluster, ${kind.name}`,
     () => RedisCluster.start(),

@@ -1,10 +1,10 @@
 // The Redis store under the whole suite on a primary that is found through Sentinel, with ioredis and node-redis.
 
 import { RedisReplication } from '../../../servers/redis.js'
-import { clientKinds } from '../clients.js'
+import { topologyKinds } from '../clients.js'
 import { redisConformance } from '../conformance.js'
 
-for (const kind of clientKinds) {
+for (const kind of topologyKinds) {
   redisConformance(
     `redis through Sentinel, ${kind.name}`,
     () => RedisReplication.start(),

@@ -7,7 +7,7 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
-import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
+import { type ClientKind, type Connected, clientKind, clientKinds, topologyKinds } from '../clients.js'
 import { fresh, granted, grantOf, HOUR_MS, request, waitInQueue } from '../harness.js'
 
 describe('in a Cluster', () => {
@@ -125,7 +125,7 @@ describe('in a Cluster', () => {
   })
 })
 
-describe('a Cluster with replicas', () => {
+describe.concurrent('a Cluster with replicas', () => {
   /** A lease with a waiter in the queue. The master of its shard is killed, and a replica takes over. */
   async function takenOver(kind: ClientKind, ttlMs: number) {
     const cluster = await RedisCluster.start({ replicas: true })
@@ -157,7 +157,7 @@ describe('a Cluster with replicas', () => {
     return answer
   }
 
-  it.each(clientKinds.filter(({ name }) => name !== 'node-redis 5'))(
+  it.each(topologyKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
       const { lease, waiter, replica, full, end } = await takenOver(kind, 60_000)
@@ -199,7 +199,7 @@ describe('a Cluster with a shard down', () => {
 })
 
 describe('through Sentinel', () => {
-  it.each(clientKinds)(
+  it.concurrent.each(topologyKinds)(
     'a failover through Sentinel keeps a lease, and its release wakes the waiter: $name',
     async (kind) => {
       const replication = await RedisReplication.start()
