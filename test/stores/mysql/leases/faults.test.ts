@@ -280,7 +280,9 @@ describe('pools', () => {
     const proxy = await bench.proxy()
     const store = bench.store({}, bench.pool({ port: proxy.port, connectionLimit: 1 }))
     const key = fresh()
-    await granted(store, key, 'a')
+    // Another store acquires: a store's first write starts a pruning pass, which would take the only connection.
+    await granted(bench.store(), key, 'a')
+    await store.inspect(key)
     proxy.hang()
     expect(await reasonOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))).toMatchObject({
       outcome: 'unknown',
