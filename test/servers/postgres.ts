@@ -238,6 +238,7 @@ export class PgpoolII {
       port: pgpool.port,
       pcp_port: await freePort(),
       unix_socket_directories: pgpool.folder,
+      socket_dir: pgpool.folder, // the name before Pgpool-II 4.4
       pcp_socket_dir: pgpool.folder,
       pid_file_name: join(pgpool.folder, 'pid'),
       work_dir: pgpool.folder,
