@@ -17,7 +17,7 @@ export interface ChangeTables {
   readonly log: string
   /** SQL for the time in microseconds. */
   readonly nowUs: string
-  /** Creates what is missing. Returns the names that the tables have in the records, in the same order. */
+  /** Creates missing tables and triggers, and batch 0. Returns the names that the tables have in the records, in the same order. */
   install(tables: readonly string[]): Promise<string[]>
   query(sql: string): Promise<string[][]>
   /** Returns false if the log has this number already. */
@@ -58,9 +58,11 @@ class SqlLog implements ChangeLog {
   }
 
   async end(): Promise<string> {
-    const { log, query } = this.#database
-    const [last = []] = await query(`select number, at_us from ${log} order by number desc limit 1`)
-    // A new trigger leaves a record that clears the cache. The caller is about to do that anyway.
+    const { log, query, install } = this.#database
+    const readLast = async () => (await query(`select number, at_us from ${log} order by number desc limit 1`))[0]
+    // The log is empty only if something has emptied it. The installation restores batch 0.
+    const last = (await readLast()) ?? (await install(this.#tables).then(readLast)) ?? []
+    // A new trigger leaves a record that clears the cache. The caller clears the cache anyway, so it is skipped.
     return (await this.#collect(Number(last[0]) + 1))?.position ?? last.join('@')
   }
 

@@ -1,12 +1,13 @@
-// `holdfast/postgres`: leases and idempotency records in Postgres, and fences for the application's tables.
+// `holdfast/postgres`: leases, fences, idempotency records, a change log and a write-behind journal in Postgres.
 
 export type { AdmitOptions } from '../../fence/fence.js'
 export { type PostgresChangesOptions, postgresChanges } from './changes/changes.js'
-export type { PostgresTransaction } from './driver/application.js'
 export type { PostgresClient } from './driver/client.js'
+export type { PostgresTransaction } from './driver/join.js'
 export type { PostgresNames } from './driver/names.js'
 export type { PgConnection, PgPool } from './driver/pg-pool.js'
 export type { PostgresJs } from './driver/postgres-js.js'
+export type { PostgresTransactionOf } from './driver/transaction.js'
 export {
   type PostgresFence,
   type PostgresFenceOptions,
@@ -14,7 +15,6 @@ export {
   type PostgresFenceStatement,
   postgresFence,
 } from './fence/fence.js'
-export type { PostgresTransactionOf } from './fence/transaction.js'
 export {
   type PostgresRecords,
   type PostgresRecordsOptions,

@@ -1,13 +1,17 @@
 // `postgresChanges`: the changes of Postgres tables for `cache.follow`, from triggers or from the write-ahead log.
 import { sqlChanges } from '../../../cache/follow/sql-log.js'
 import type { ChangeSource } from '../../../cache/follow/types.js'
+import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
-import { CacheTables } from '../driver/cache-tables.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Schema } from '../../shared/sql/schema.js'
+import { CacheTables, textRows } from '../driver/cache-tables.js'
 import type { PostgresClient } from '../driver/client.js'
-import { identifier } from '../driver/names.js'
+import { identifier, NOW } from '../driver/names.js'
+import { inspectTables } from '../driver/tables.js'
 import { Replication } from './replication.js'
-import { addTriggers, changeTablesSql, type FollowedTable, NOW_US } from './sql.js'
+import { addTriggers, changeLogObjects, changeTablesSql, type FollowedTable, firstBatchSql } from './sql.js'
 
 /** The options of `postgresChanges`. */
 export interface PostgresChangesOptions {
@@ -38,34 +42,50 @@ export function postgresChanges(client: PostgresClient, options: PostgresChanges
     throw new InvalidArgumentError('from', from, "must be 'triggers' or 'replication'")
   }
   const own = new CacheTables(client, schema, table, 'a statement of the change log')
-  const replication = from === 'replication' ? new Replication(client, own) : undefined
+  const replication = from === 'replication' ? new Replication(own) : undefined
   const inbox = own.name()
   const log = own.name('_log')
+  let database = databaseOf(own, [])
+  const query = (sql: string, ...values: string[]) => textRows(database.executor(own.call), own.asWrite(sql), ...values)
   return sqlChanges({
     inbox,
     log,
-    nowUs: NOW_US,
+    nowUs: NOW,
     async install(names) {
       const tables = await Promise.all(names.map((name) => findTable(own, name)))
       await replication?.check(tables)
       const capture = tables.map((one) => replication?.publishSql(one) ?? addTriggers(own, one))
-      await own.create([inbox, log], changeTablesSql(own), capture)
+      const capturing = databaseOf(own, capture)
+      await capturing.install()
+      database = capturing
       await replication?.createSlot()
       return tables.map(({ recordedName }) => recordedName)
     },
-    query: (sql) => own.query(sql),
+    query,
     async append(number, atUs, records) {
       const sql = `insert into ${log} values (${number}, ${atUs}, $1) on conflict do nothing returning number`
-      return (await own.query(sql, records)).length > 0
+      return (await query(sql, records)).length > 0
     },
-    deleteFromInbox: (ids) => own.query(`delete from ${inbox} where id = any($1::text::bigint[])`, `{${ids}}`),
+    deleteFromInbox: (ids) => query(`delete from ${inbox} where id = any($1::text::bigint[])`, `{${ids}}`),
     refill: async () => (await replication?.copyToInbox()) === true,
   })
 }
 
+/** `capture` is the PL/pgSQL that makes the followed tables report their changes. A repair runs it again. */
+function databaseOf(own: CacheTables, capture: readonly string[]): Database {
+  const objects = changeLogObjects(own.name(), own.name('_log'), own.name('_record'))
+  const schema: Schema = {
+    name: 'the tables of the change log',
+    loss: 'Caches that follow the log are cleared',
+    inspect: (executor) => inspectTables(executor, objects),
+    create: () => own.create(objects.tables, changeTablesSql(own), [firstBatchSql(own.name('_log')), ...capture]),
+  }
+  return new Database(own.driver, schema, { migrate: true, clock: systemClock })
+}
+
 async function findTable(own: CacheTables, name: string): Promise<FollowedTable> {
   const parts = name.split(/\.(.*)/s, 2).map((part) => identifier('table', part))
-  const [[schema, table, kind] = []] = await own.query(
+  const [[schema, table, kind] = []] = await own.catalog(
     `select nspname::text, relname::text, relkind::text from pg_class c join pg_namespace n on n.oid = relnamespace
     where c.oid = to_regclass($1) and relkind in ('r', 'p')`,
     parts.join('.'),

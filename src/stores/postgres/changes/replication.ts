@@ -1,11 +1,10 @@
 // Copies changes from a logical replication slot into the change log's inbox, through the ordinary pool. A slot has
-// one reader and cannot go back, whereas the log serves any number of caches, also one that was restored from a backup.
+// one reader and cannot go back. The log serves any number of caches, including one that was restored from a backup.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import type { PostgresTransaction } from '../driver/application.js'
-import { type CacheTables, linesOf, queryIn } from '../driver/cache-tables.js'
-import type { PostgresClient } from '../driver/client.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import { type CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
+import { executorOf } from '../driver/join.js'
 import { literal } from '../driver/names.js'
-import { inTransaction } from '../fence/transaction.js'
 import { PgOutput } from './pgoutput.js'
 import { type FollowedTable, recordGap } from './sql.js'
 
@@ -15,19 +14,17 @@ const FETCH_MAX = 500
 const VISIBILITY_POLLS_MAX = 100
 
 export class Replication {
-  readonly #client: PostgresClient
   readonly #own: CacheTables
   /** SQL for the name of the slot. All databases of a server share these names. */
   readonly #slot: string
 
-  constructor(client: PostgresClient, own: CacheTables) {
-    this.#client = client
+  constructor(own: CacheTables) {
     this.#own = own
     this.#slot = `(select '${own.globalName}_' || oid from pg_database where datname = current_database())::name`
   }
 
   async check(tables: readonly FollowedTable[]): Promise<void> {
-    const [[level, mayReplicate] = []] = await this.#own.query(
+    const [[level, mayReplicate] = []] = await this.#own.catalog(
       `select current_setting('wal_level'), (rolsuper or rolreplication
         or coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'member'), false))::text as allowed
       from pg_roles where rolname = current_user`,
@@ -40,7 +37,7 @@ export class Replication {
     const partitioned = tables.find(({ isPartitioned }) => isPartitioned)
     if (partitioned) throw refusal(`cannot follow the partitioned table ${partitioned.quoted}: name its partitions`)
     // With `replica identity full`, Postgres refuses updates of a table whose publications leave out a column.
-    const [incomplete] = await this.#own.query(
+    const [incomplete] = await this.#own.catalog(
       `select name from unnest(${linesOf('$1')}) name
       where exists (select from pg_attribute where attrelid = name::regclass and attgenerated = 'v')
         or exists (select from pg_publication_rel r where prrelid = name::regclass and to_json(r)->>'prattrs' <> '')`,
@@ -77,7 +74,7 @@ end if;`
     const slot = `from pg_replication_slots where slot_name = ${this.#slot}`
     // A slot whose log the server has deleted has no restart_lsn.
     const usable = `select 1 ${slot} and restart_lsn is not null and confirmed_flush_lsn is not null`
-    if ((await this.#own.query(usable)).length > 0) return
+    if ((await this.#own.catalog(usable)).length > 0) return
     await this.#own.runLocked(
       'slot',
       `if exists (${usable}) then return; end if;
@@ -90,12 +87,13 @@ insert into ${this.#own.name()} (record) select json_build_array(schemaname || '
 
   /** The slot moves after the copy has been committed, so a crash between the two only causes duplicates. */
   async copyToInbox(): Promise<boolean> {
-    const [[endLsn = '', isAtEnd] = []] = await this.#own.query(
+    const [[endLsn = '', isAtEnd] = []] = await this.#own.catalog(
       `select lsn::text, exists (select from pg_replication_slots
         where slot_name = ${this.#slot} and confirmed_flush_lsn >= lsn)::text as at_end
       from pg_current_wal_flush_lsn() lsn`,
     )
-    const copied = isAtEnd === 'true' ? undefined : await inTransaction(this.#client, (tx) => this.#copy(tx, endLsn))
+    if (isAtEnd === 'true') return false
+    const copied = await this.#own.driver.transaction((tx) => this.#copy(executorOf(tx), endLsn))
     if (copied === undefined) return false
     await this.#own.runLocked(
       'slot',
@@ -106,10 +104,10 @@ insert into ${this.#own.name()} (record) select json_build_array(schemaname || '
   }
 
   /** Returns undefined if another process is using the slot. The cursor keeps a large transaction on the server. */
-  async #copy(tx: PostgresTransaction, endLsn: string): Promise<{ lsn: string; messages: number } | undefined> {
+  async #copy(tx: Executor, endLsn: string): Promise<{ lsn: string; messages: number } | undefined> {
     const own = this.#own
-    if ((await queryIn(tx, `select 1 where pg_try_advisory_xact_lock(${own.lockKey('slot')})`)).length === 0) return
-    await queryIn(
+    if ((await textRows(tx, `select 1 where pg_try_advisory_xact_lock(${own.lockKey('slot')})`)).length === 0) return
+    await textRows(
       tx,
       `declare changes no scroll cursor for select lsn::text, xid::text, encode(data, 'hex')
       from pg_logical_slot_peek_binary_changes(${this.#slot}, ${literal(endLsn)}, ${MESSAGES_MAX},
@@ -117,13 +115,13 @@ insert into ${this.#own.name()} (record) select json_build_array(schemaname || '
     )
     const output = new PgOutput()
     for (let messages = 0, lastLsn = ''; ; ) {
-      const rows = await queryIn(tx, `fetch ${FETCH_MAX} from changes`)
+      const rows = await textRows(tx, `fetch ${FETCH_MAX} from changes`)
       if (rows.length === 0) return { lsn: messages < MESSAGES_MAX ? endLsn : lastLsn, messages }
       messages += rows.length
       lastLsn = rows.at(-1)?.[0] as string
       await untilVisible(tx, new Set(rows.map(([, xid = '']) => xid)))
       const records = rows.flatMap(([, , hex = '']) => output.recordsOf(hex)).join('\n')
-      await queryIn(
+      await textRows(
         tx,
         `insert into ${own.name()} (at_us, record) select ${output.commitUs}, unnest(${linesOf('$1')})`,
         records,
@@ -136,11 +134,11 @@ insert into ${this.#own.name()} (record) select json_build_array(schemaname || '
  * A commit is in the write-ahead log before queries can see it, for as long as it waits for a synchronous standby. An
  * invalidation in that time would let the old row be cached again. A transaction locks its own id until it is visible.
  */
-async function untilVisible(tx: PostgresTransaction, xids: ReadonlySet<string>): Promise<void> {
+async function untilVisible(tx: Executor, xids: ReadonlySet<string>): Promise<void> {
   const sleepIfRunning = `select pg_sleep(0.01)::text where exists (select from pg_locks
     where mode = 'ExclusiveLock' and transactionid::text = any(${linesOf('$1')}))`
   for (let poll = 0; poll < VISIBILITY_POLLS_MAX; poll++) {
-    if ((await queryIn(tx, sleepIfRunning, [...xids].join('\n'))).length === 0) return
+    if ((await textRows(tx, sleepIfRunning, [...xids].join('\n'))).length === 0) return
   }
   throw new StoreError('a commit is not visible yet: check the synchronous standbys', { outcome: 'none' })
 }

@@ -1,8 +1,7 @@
 // The PL/pgSQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
 import type { CacheTables } from '../driver/cache-tables.js'
-import { literal } from '../driver/names.js'
-
-export const NOW_US = '(extract(epoch from clock_timestamp()) * 1000000)::bigint'
+import { literal, NOW } from '../driver/names.js'
+import type { Objects } from '../driver/tables.js'
 
 export interface FollowedTable {
   readonly quoted: string
@@ -10,6 +9,12 @@ export interface FollowedTable {
   readonly recordedName: string
   readonly isPartitioned: boolean
 }
+
+export const changeLogObjects = (inbox: string, log: string, triggerFunction: string): Objects => ({
+  tables: [inbox, log],
+  functions: [triggerFunction],
+  requiredRow: { table: log, where: 'number = 0' },
+})
 
 /** The trigger function has the rights of its owner, so that the roles that write need none on the inbox. */
 export function changeTablesSql(own: CacheTables): string {
@@ -21,17 +26,22 @@ export function changeTablesSql(own: CacheTables): string {
     else json_build_array(tg_argv[0], null) end);
   return null;
 end`
-  return `create table if not exists ${own.name()} (
+  return `-- Changes were lost with the inbox. Followers clear their caches when their position is missing from the log.
+if to_regclass(${literal(own.name('_log'))}) is not null then delete from ${own.name('_log')}; end if;
+create table if not exists ${own.name()} (
   id bigint generated always as identity primary key,
-  at_us bigint not null default ${NOW_US},
+  at_us bigint not null default ${NOW},
   record text not null
 ) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
 create table if not exists ${own.name('_log')} (number bigint primary key, at_us bigint not null, records text not null);
-insert into ${own.name('_log')} values (0, ${NOW_US}, '[]') on conflict do nothing;
 create or replace function ${own.name('_record')}() returns trigger language plpgsql
   security definer set search_path = pg_catalog, pg_temp as ${literal(record)};
 revoke all on function ${own.name('_record')}() from public;`
 }
+
+export const firstBatchSql = (log: string): string => `if not exists (select from ${log} where number = 0) then
+  insert into ${log} values (0, ${NOW}, '[]') on conflict do nothing;
+end if;`
 
 /** The table's name is an argument of the triggers, so that its partitions report the same name. */
 export function addTriggers(own: CacheTables, table: FollowedTable): string {

@@ -1,35 +1,35 @@
-// Names, creates and queries the tables of a change log or a journal.
+// Names and creates the tables of a change log or a journal.
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { type PostgresTransaction, rowsOf } from './application.js'
-import { cellsOf, type Driver, driverOf, type PostgresClient } from './client.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import type { PostgresClient } from './client.js'
+import { PostgresDriver } from './driver.js'
 import { codeOf } from './failure.js'
-import { closedToHttp } from './http-api.js'
-import { hashed, identifier, literal } from './names.js'
+import { denyApiRolesSql } from './http-api.js'
+import { hashed, identifier, literal, TABLE_BYTES_MAX } from './names.js'
+import { withCte } from './proxies.js'
 
 const TIMEOUT_MS = 30_000
-/** Leaves room for the longest suffix. */
-const TABLE_BYTES_MAX = 45
 
 export class CacheTables {
   /** A name for objects outside of any schema: triggers, the publication and the slot. It needs no quotes. */
   readonly globalName: string
-  readonly #driver: Driver
-  readonly #schema: string
+  readonly schema: string
+  readonly driver: PostgresDriver
+  readonly call: { readonly label: string; readonly timeoutMs: number }
   readonly #table: string
-  readonly #label: string
 
   constructor(client: PostgresClient, schema: string, table: string, label: string) {
-    this.#driver = driverOf(client, systemClock)
-    this.#schema = identifier('schema', schema)
+    this.driver = new PostgresDriver(client, systemClock)
+    this.schema = identifier('schema', schema)
     identifier('table', table, TABLE_BYTES_MAX)
     this.#table = table
-    this.#label = label
+    this.call = { label, timeoutMs: TIMEOUT_MS }
     this.globalName = schema === 'public' && /^holdfast_[a-z0-9_]+$/.test(table) ? table : hashed(`${schema}.${table}`)
   }
 
   name(suffix = ''): string {
-    return `${this.#schema}.${identifier('table', this.#table + suffix)}`
+    return `${this.schema}.${identifier('table', this.#table + suffix)}`
   }
 
   /** SQL for the key of an advisory lock. */
@@ -37,24 +37,26 @@ export class CacheTables {
     return `hashtextextended(${literal(hashed(`${this.globalName} ${purpose}`))}, 0)`
   }
 
-  async query(text: string, ...values: string[]): Promise<string[][]> {
-    const rows = await this.#driver.run(
-      { text, values },
-      { label: this.#label, timeoutMs: TIMEOUT_MS, isolated: false },
-    )
-    return rows.map((cells) => cells.map(String))
+  /** Makes a query count as a write. A standby then refuses it, and the driver moves to the primary. */
+  asWrite(query: string): string {
+    return withCte(`as_write as (delete from ${this.name()} where false)`, query)
+  }
+
+  /** Queries the server's catalogs. */
+  catalog(text: string, ...values: string[]): Promise<string[][]> {
+    return textRows({ query: () => this.driver.run({ text, values }, this.call) }, text)
   }
 
   /** Runs `definition` if one of the tables is missing, and then `steps`. With nothing to do, it needs no rights. */
-  create(tables: readonly string[], definition: string, steps: readonly string[] = []): Promise<void> {
-    const body = `if to_regnamespace(${literal(this.#schema)}) is null then create schema ${this.#schema}; end if;
+  create(tables: readonly string[], definition: string, steps: readonly string[]): Promise<void> {
+    const body = `if to_regnamespace(${literal(this.schema)}) is null then create schema ${this.schema}; end if;
 if ${tables.map((table) => `to_regclass(${literal(table)}) is null`).join(' or ')} then
 ${definition}
 end if;
 -- The application's writes queue behind a statement that waits for a table lock.
 set local lock_timeout = '2s';
 ${steps.join('\n')}`
-    return this.runLocked('create', body, closedToHttp(tables))
+    return this.runLocked('create', body, denyApiRolesSql(tables))
   }
 
   /** Runs PL/pgSQL in one process at a time. If a right is missing, the error contains the SQL to run by hand. */
@@ -64,7 +66,7 @@ ${steps.join('\n')}`
     const sql = `do ${quote} begin\nset local client_min_messages = warning;\n${body}\nend ${quote};\n${after}`
     const lock = `set transaction isolation level read committed; select pg_advisory_xact_lock(${this.lockKey(purpose)});`
     try {
-      await this.#driver.script(lock + sql, { label: this.#label, timeoutMs: TIMEOUT_MS })
+      await this.driver.script(lock + sql, this.call)
     } catch (cause) {
       const reason = ((cause as Error).cause as Error | undefined)?.message
       if (codeOf(cause) === '55P03') {
@@ -73,16 +75,16 @@ ${steps.join('\n')}`
           cause,
         })
       }
-      if (codeOf(cause) !== '42501') throw cause
+      if (this.driver.classify(cause) !== 'denied') throw cause
       const advice = 'Run this SQL as an administrator, and grant the role select, insert and delete on the new tables'
       throw new StoreError(`${reason}. ${advice}:\n${sql}`, { outcome: 'none', permanent: true, cause })
     }
   }
 }
 
-/** Like `CacheTables.query`, in an open transaction. */
-export async function queryIn(tx: PostgresTransaction, text: string, ...values: string[]): Promise<string[][]> {
-  return Array.from(await rowsOf(tx, text, values), (row) => cellsOf(row as object).map(String))
+/** Runs a statement, and returns all values as text. */
+export async function textRows(executor: Executor, text: string, ...values: string[]): Promise<string[][]> {
+  return (await executor.query(text, values)).rows.map((cells) => cells.map(String))
 }
 
 /** SQL for the array of a parameter's lines. The client libraries differ in how they send arrays. */

@@ -1,18 +1,18 @@
-// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
-// to do. When the server reports an error it has rolled the statement back. When it shuts down, or the connection
-// breaks, the outcome is unknown.
+// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied.
+// After an error of the server, the statement was rolled back. After a shutdown or a broken connection, that is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { wasNeverSent } from '../../../core/socket-errors.js'
+import type { FailureKind } from '../../shared/sql/driver.js'
 
 const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
 
 export const FOREIGN_TABLE =
   'a table of this name exists that is not of Holdfast: give the store another schema or table'
 
-const MISSING =
-  'tables or functions are missing: let the store create them, or run the SQL of postgresSchema(), for idempotency records that of postgresRecordsSchema()'
+const MISSING = 'tables or functions are missing: run the SQL that `holdfast schema postgres` prints'
 
-/** What to do, by SQLSTATE or its first characters. */
+/** The advice for an error, by SQLSTATE or its first characters. */
 const ADVICE: readonly (readonly [string, string])[] = [
   [
     '42501',
@@ -32,6 +32,7 @@ const ADVICE: readonly (readonly [string, string])[] = [
   ['22P05', "the database's encoding cannot carry this name: use UTF8"],
   ['42883', MISSING],
   ['42P01', MISSING],
+  ['42704', MISSING],
   ['42703', FOREIGN_TABLE],
   ['3F000', MISSING],
 ]
@@ -40,7 +41,7 @@ const ADVICE: readonly (readonly [string, string])[] = [
  * Permanent errors, which end a wait at once: a refused login, a missing database, schema, table or right, a foreign
  * table, a name that the encoding cannot carry. A standby is not among them, since it may be promoted.
  */
-const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|42703|22021|22P05)/
+const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|4270[34]|22021|22P05)/
 
 /**
  * Errors after which the statement may have been committed: the session was ended, or the server failed. Class 08
@@ -53,18 +54,32 @@ export function codeOf(error: unknown): string | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   const { code, cause } = error as { code?: unknown; cause?: unknown }
   if (error instanceof HoldfastError) return codeOf(cause)
-  return typeof code === 'string' && /^[0-9A-Z]{5}$/.test(code) ? code : undefined
+  // No class of SQLSTATE begins with E, unlike Node's codes such as EPIPE.
+  return typeof code === 'string' && /^(?!E)[0-9A-Z]{5}$/.test(code) ? code : undefined
 }
 
-/**
- * Whether one key may have made the statement of a whole batch fail: by its data, or because another transaction is
- * inserting the same row.
- */
-export const blamesOne = (error: StoreError): boolean => /^(22|23|54|P0|55P03)/.test(codeOf(error) ?? '')
+/** Whether the server reported the error and keeps the session, so that the connection can be used again. */
+export const keepsSession = (error: unknown): boolean => !/^(08|57P|25P03|XX)/.test(codeOf(error) ?? '08')
 
-/** Errors of the client libraries from before a statement is sent. */
+const KINDS: Readonly<Record<string, FailureKind>> = {
+  '3F000': 'missing', // a schema
+  '42P01': 'missing', // a table
+  '42883': 'missing', // a function
+  '42704': 'missing', // the row type of a table, in a function that survived the table
+  '23502': 'missing', // the first token of a key is null, since the meta table is empty
+  '40001': 'conflict',
+  '40P01': 'conflict',
+  '42501': 'denied',
+}
+
+export const classify = (error: unknown): FailureKind => KINDS[codeOf(error) ?? ''] ?? 'other'
+
+/** Whether a single key can cause the error of a batch, by its data or by a concurrent insert of its row. */
+export const isPerKeyError = (error: StoreError): boolean => /^(22|23|54|P0|55P03)/.test(codeOf(error) ?? '')
+
+/** The client libraries raise these errors before they send a statement. */
 const NOT_SENT =
-  /is not queryable|Cannot use a pool after calling end|timeout exceeded when trying to connect|CONNECTION_ENDED|CONNECT_TIMEOUT|ECONNREFUSED|ENOTFOUND|EAI_AGAIN|ENOENT/
+  /is not queryable|Cannot use a pool after calling end|timeout exceeded when trying to connect|CONNECTION_ENDED|CONNECT_TIMEOUT/
 
 /** The application has ended its pool. */
 const POOL_ENDED = /Cannot use a pool after calling end|CONNECTION_ENDED/
@@ -75,7 +90,7 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
   const message = messageOf(error)
   const code = codeOf(error)
   const clientCode = String((error as { code?: unknown } | null)?.code ?? '')
-  if (!sent || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {
+  if (!sent || wasNeverSent(error) || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {
     const isPoolEnded = POOL_ENDED.test(message) || POOL_ENDED.test(clientCode)
     const advice = isPoolEnded
       ? 'the pool has been ended: end it after the leases'

@@ -1,5 +1,5 @@
-// Closes the store's tables to the roles of an HTTP API. Supabase and Neon offer all tables of `public` over HTTP and
-// grant these roles all rights on new tables, and a claim is a secret: a client that knows it can release the lease.
+// Revokes the access of HTTP API roles to Holdfast's tables. Supabase and Neon offer all tables of `public` over HTTP,
+// and grant these roles all rights on new tables. A client that reads a claim could release its lease.
 import { literal } from './names.js'
 
 const ROLES = "('anon', 'anonymous', 'authenticated')"
@@ -8,11 +8,10 @@ const ROLES = "('anon', 'anonymous', 'authenticated')"
 const LOCK_TIMEOUT_MS = 200
 
 /**
- * The SQL that closes `tables`, given by their quoted names. It does nothing if the current role does not own them, or
- * if others have them locked: the next process that starts tries again. Revoking is not enough, since a later `grant
- * ... on all tables` would open them: the policy keeps these roles out even then, and admits all others.
+ * Takes quoted table names. The SQL does nothing if the current role does not own the tables, or if they are locked.
+ * A later `grant ... on all tables` would undo the revocation, so a policy keeps these roles out as well.
  */
-export const closedToHttp = (tables: readonly string[]): string =>
+export const denyApiRolesSql = (tables: readonly string[]): string =>
   `do ${literal(`declare
   api text := (select string_agg(quote_ident(rolname), ', ') from pg_roles where rolname in ${ROLES});
   before text := current_setting('lock_timeout');

@@ -26,7 +26,10 @@ export const STORE_OPTIONS = [
 /** Postgres truncates longer names. */
 const NAME_BYTES_MAX = 63
 /** Leaves room for the longest suffix. */
-const TABLE_BYTES_MAX = 45
+export const TABLE_BYTES_MAX = 45
+
+/** SQL for the server's time, in µs since 1970. */
+export const NOW = '(extract(epoch from clock_timestamp()) * 1000000)::bigint'
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
@@ -64,9 +67,15 @@ export interface Names {
   fn(name: string, version?: number): string
   /** The channel of the wake-ups (NOTIFY). */
   readonly channel: string
+  /** The names as the application gave them. */
+  readonly given: PostgresNames
 }
 
-export function namesOf({ schema = 'public', table = 'holdfast_lease' }: PostgresNames = {}): Names {
+/** An SQL text that depends on the names of a store. */
+export type Sql = (names: Names) => string
+
+export function namesOf(given: PostgresNames = {}): Names {
+  const { schema = 'public', table = 'holdfast_lease' } = given
   const inSchema = identifier('schema', schema)
   identifier('table', table, TABLE_BYTES_MAX)
   const withSuffix = (suffix: string) => `${inSchema}.${identifier('table', table + suffix)}`
@@ -79,12 +88,13 @@ export function namesOf({ schema = 'public', table = 'holdfast_lease' }: Postgre
     meta: withSuffix('_meta'),
     fn: (name, version = VERSION) => withSuffix(`_v${version}_${name}`),
     channel: hashed(`${schema}.${table}`),
+    given,
   }
 }
 
 /**
- * A short name for a text of any length. Postgres truncates the names of channels and prepared statements, so that two
- * long names that begin alike would be one.
+ * A short name for a text of any length. Postgres truncates the names of channels and prepared statements, so two
+ * long names with the same beginning would collide.
  */
 export function hashed(text: string): string {
   let hash = 0xcbf29ce484222325n // FNV-1a, 64 bits

@@ -2,7 +2,7 @@
 // own channel.
 import type { Clock } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
-import type { ListenEvents, Subscription } from './client.js'
+import type { ListenEvents, Subscription } from './adapter.js'
 import { failure } from './failure.js'
 import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
 
@@ -16,8 +16,8 @@ interface Subscriber {
 }
 
 /**
- * The current connection of a pool, also if another copy of this library has opened it. The number stands for the
- * methods of SharedConnection.
+ * The listening connection of a pool, which other copies of this library share. Raise the number in the name when the
+ * methods of SharedConnection change.
  */
 const connectionOf = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
@@ -54,7 +54,7 @@ class SharedConnection {
   readonly #subscribers = new Set<Subscriber>()
   readonly #opened: Promise<PgConnection>
   #lastQuery: Promise<unknown> = Promise.resolve()
-  /** Ends the connection, or returns it to the pool. Undefined once that was done. */
+  /** Ends the connection, or returns it to the pool. Undefined after the end. */
   #end: ((abruptly: boolean) => void) | undefined
   #hasEnded = false
 
@@ -90,7 +90,7 @@ class SharedConnection {
   abandon(): void {
     this.#stop(true)
     for (const subscriber of this.#subscribers) {
-      if (!subscriber.isListening) continue // its LISTEN rejects, which it handles
+      if (!subscriber.isListening) continue // this subscriber learns of the loss from its rejected LISTEN
       this.#subscribers.delete(subscriber)
       subscriber.events.onLost(false)
     }
@@ -104,7 +104,7 @@ class SharedConnection {
     end?.(abruptly)
   }
 
-  /** Opens the connection outside the pool, where a connection that never returns would be missing. */
+  /** Opens the connection outside the pool if possible, so that the application keeps all pooled connections. */
   async #open(): Promise<PgConnection> {
     const { options, Client } = this.#pool as PgPool & PgPoolExtras
     let connection: PgConnection
@@ -113,8 +113,7 @@ class SharedConnection {
       client.on('error', () => {})
       this.#end = (abruptly) => {
         const { stream } = client.connection ?? {}
-        // A half-open connection would not answer an orderly end, and pg emits no event for a connection that breaks
-        // after one.
+        // An orderly end would wait for ever on a half-open connection.
         if (abruptly && stream?.destroy !== undefined) stream.destroy()
         else void client.end().catch(() => {})
       }
@@ -123,7 +122,7 @@ class SharedConnection {
     } else {
       const pooled = await connected(this.#pool)
       this.#end = () => pooled.release(true)
-      if (this.#hasEnded) this.#stop(true) // the pool gave it only after everyone had left
+      if (this.#hasEnded) this.#stop(true) // all subscribers left while the pool had no free connection
       connection = pooled
     }
     connection.on('error', () => this.abandon())

@@ -1,5 +1,5 @@
 // The parts of pg's Pool that are called, and how a connection is taken from it.
-import type { Row } from './client.js'
+import type { Row } from './adapter.js'
 
 /** A statement as pg takes it. With a name, each connection parses it once. */
 export type Query = { text: string; values: unknown[]; name?: string }
@@ -23,7 +23,7 @@ export interface PgClient extends PgConnection {
   readonly connection?: { readonly stream?: { destroy?(): unknown } }
 }
 
-/** What a Pool of pg has and a wrapper may lack. */
+/** Members of pg's Pool that a wrapper may lack. */
 export interface PgPoolExtras {
   readonly options?: { readonly max?: number }
   readonly Client?: new (options: unknown) => PgClient
@@ -31,7 +31,7 @@ export interface PgPoolExtras {
   listenerCount?(event: 'error'): number
 }
 
-/** Connections that have an error listener already. They are shared by all stores on the pool. */
+/** Connections that have an error listener already. All stores on a pool share this set. */
 const withErrorListener = new WeakSet<object>()
 
 export type PooledConnection = Awaited<ReturnType<PgPool['connect']>>

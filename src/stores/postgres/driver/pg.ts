@@ -1,16 +1,16 @@
-// The driver for pg (node-postgres). It takes a connection from the pool for each statement, so it knows whether a
+// The adapter for pg (node-postgres). It takes a connection from the pool for each statement, so it knows whether a
 // failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { cellsOf, type Driver, type Row, type RunOptions, type Statement } from './client.js'
-import { failure } from './failure.js'
+import { type Adapter, cellsOf, type Row } from './adapter.js'
+import { failure, keepsSession } from './failure.js'
 import { hashed } from './names.js'
 import { listenBesidePool } from './pg-listener.js'
 import { connected, type PgPool, type PgPoolExtras, type PooledConnection, type Query } from './pg-pool.js'
 
 const BEGIN = 'begin isolation level read committed read write'
 
-export function pgDriver(pool: PgPool, clock: Clock): Driver {
+export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
   const { options, on, listenerCount } = pool as PgPool & PgPoolExtras
   // A pool emits an error when an idle connection breaks, which would end the process if there were no listener.
   if (typeof on === 'function' && listenerCount?.call(pool, 'error') === 0) on.call(pool, 'error', () => {})
@@ -51,7 +51,7 @@ export function pgDriver(pool: PgPool, clock: Clock): Driver {
           },
           (error) => {
             if (timedOut) return
-            const isBroken = !isServerError(error)
+            const isBroken = !keepsSession(error)
             taken.release(isBroken)
             failed(error)
           },
@@ -77,7 +77,7 @@ export function pgDriver(pool: PgPool, clock: Clock): Driver {
       await connection.query('commit')
       return rows
     } catch (error) {
-      if (isServerError(error)) await connection.query('rollback')
+      if (keepsSession(error)) await connection.query('rollback')
       throw error
     }
   }
@@ -85,7 +85,7 @@ export function pgDriver(pool: PgPool, clock: Clock): Driver {
   return {
     connections: options?.max ?? 10,
 
-    async run({ text, values }: Statement, { label, timeoutMs, isolated, prepared }: RunOptions) {
+    async run({ text, values }, { label, timeoutMs, isolated, prepared }) {
       const rows = await run(label, timeoutMs, async (connection) => {
         const query: Query = { text, values: values as unknown[] }
         if (prepared) query.name = statementName(text)
@@ -101,10 +101,4 @@ export function pgDriver(pool: PgPool, clock: Clock): Driver {
 
     listen: (channel, events) => listenBesidePool(pool, clock, channel, events),
   }
-}
-
-/** Whether the server reported the error and keeps the session, so that the connection can be used again. */
-function isServerError(error: unknown): boolean {
-  const code = (error as { code?: unknown } | null)?.code
-  return typeof code === 'string' && /^[0-9A-Z]{5}$/.test(code) && !/^(08|57P|25P03|XX)/.test(code)
 }

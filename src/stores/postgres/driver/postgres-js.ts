@@ -1,8 +1,8 @@
-// The driver for postgres.js. That library has its own pool, and its own connection for LISTEN, which reconnects by
+// The adapter for postgres.js. That library has its own pool, and its own connection for LISTEN, which reconnects by
 // itself.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { cellsOf, type Driver, type ListenEvents, type Row, type RunOptions, type Statement } from './client.js'
+import { type Adapter, cellsOf, type ListenEvents, type Row } from './adapter.js'
 import { failure } from './failure.js'
 
 interface PostgresJsQueries {
@@ -20,7 +20,7 @@ export interface PostgresJs extends PostgresJsQueries {
   ): Promise<{ unlisten(): Promise<void> }>
 }
 
-export function postgresJsDriver(sql: PostgresJs, clock: Clock): Driver {
+export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
   const { max = 10 } = (sql as { options?: { max?: number } }).options ?? {}
 
   function run<T>(label: string, timeoutMs: number, send: () => PromiseLike<T>): Promise<T> {
@@ -46,9 +46,9 @@ export function postgresJsDriver(sql: PostgresJs, clock: Clock): Driver {
   return {
     connections: max,
 
-    async run({ text, values }: Statement, { label, timeoutMs, isolated, prepared = false }: RunOptions) {
-      // Without a prepared statement postgres.js takes two round trips, the first for the parameters' types. `prepare:
-      // false` in the application's own options takes precedence.
+    async run({ text, values }, { label, timeoutMs, isolated, prepared = false }) {
+      // Without a prepared statement, postgres.js spends a second round trip on the parameters' types.
+      // `prepare: false` in the application's own options takes precedence.
       const options = { prepare: prepared }
       const send = isolated
         ? () =>
@@ -88,9 +88,8 @@ export function postgresJsDriver(sql: PostgresJs, clock: Clock): Driver {
 }
 
 /**
- * postgres.js keeps a LISTEN that failed, as it does on a standby, and rejects each later one to the same channel with
- * the old error, even after the standby was promoted. (Another store with the same client and channel gets no
- * notifications until its next probe.)
+ * postgres.js remembers a LISTEN that failed on a standby, and rejects later ones with that error even after a
+ * promotion. After this removal, another store on the same channel gets no notifications until its next probe.
  */
 function removeFailedChannel({ listen }: { listen: unknown }, channel: string): void {
   delete (listen as { channels?: Record<string, unknown> }).channels?.[channel]

@@ -1,16 +1,19 @@
 // Keeps proxies from answering in place of the primary. Cloudflare Hyperdrive answers a repeated SELECT from its cache
 // unless a parameter has changed, and Pgpool-II sends a SELECT to a replica unless a comment precedes it.
 import { newCall } from '../../shared/sql/cache-buster.js'
-import type { Statement } from './client.js'
+import type { Statement } from '../../shared/sql/driver.js'
 
-/** Precedes each SELECT. */
-export const ON_PRIMARY = '/*NO LOAD BALANCE*/'
+/** Whether the statement reads or writes rows. Only such a statement can have parameters and a WITH clause. */
+export const isQuery = (text: string): boolean => /^(select|with|insert|update|delete) /.test(text)
 
-/**
- * A condition that is always true and uses the last parameter, which is different in each call. Postgres refuses
- * parameters that the text does not use. `place`: the number of that parameter.
- */
-export const isNewCall = (place: number): string => `$${place}::text is not null`
+/** Adds a common table expression to a query. */
+export const withCte = (cte: string, query: string): string =>
+  query.startsWith('with ') ? `with ${cte}, ${query.slice('with '.length)}` : `with ${cte} ${query}`
 
-/** Adds the parameter for `isNewCall`. */
-export const asNewCall = ({ text, values }: Statement): Statement => ({ text, values: newCall(values) })
+/** Adds the comment and a unique parameter to a query. The planner drops the unused expression of that parameter. */
+export function viaPrimary(statement: Statement): Statement {
+  const { text, values } = statement
+  if (!isQuery(text)) return statement
+  const cacheBuster = `cache_buster as (select $${values.length + 1}::text)`
+  return { text: `/*NO LOAD BALANCE*/ ${withCte(cacheBuster, text)}`, values: newCall(values) }
+}

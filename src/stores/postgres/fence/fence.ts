@@ -1,20 +1,25 @@
 // Fences for the application's own tables. The check runs in the transaction of the write and locks the fence's row
 // until the commit, so that no newer holder can write in between.
 
-import { InvalidArgumentError, LeaseLostError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { systemClock } from '../../../core/clock.js'
+import { LeaseLostError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { newCall } from '../../shared/sql/cache-buster.js'
-import { type PostgresTransaction, rowsOf } from '../driver/application.js'
-import { cellsOf, type PostgresClient } from '../driver/client.js'
-import { codeOf } from '../driver/failure.js'
-import { closedToHttp } from '../driver/http-api.js'
-import { identifier, literal, namesOf, type PostgresNames } from '../driver/names.js'
-import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
-import { NOW } from '../leases/one-key-sql.js'
-import { inTransaction, type PostgresTransactionOf } from './transaction.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { reportRepair, type Schema } from '../../shared/sql/schema.js'
+import type { PostgresClient } from '../driver/client.js'
+import { PostgresDriver } from '../driver/driver.js'
+import { classify } from '../driver/failure.js'
+import { denyApiRolesSql } from '../driver/http-api.js'
+import { executorOf, join, type PostgresTransaction } from '../driver/join.js'
+import { identifier, literal, NOW, namesOf, type PostgresNames } from '../driver/names.js'
+import { beginInstallSql, INSTALL_CALL, inspectTables, markerOf, migrateOnce, schemaCommand } from '../driver/tables.js'
+import type { PostgresTransactionOf } from '../driver/transaction.js'
 
 /** The options of `postgresFence`. */
 export interface PostgresFenceOptions {
@@ -56,7 +61,7 @@ export interface PostgresFencePredicate {
 export interface PostgresFence {
   /** The SQL that creates the fence's table, and the function for its triggers. It can run again. */
   readonly schema: string
-  /** Creates them. To be called once, before the first `admit`. `transaction` does it by itself. */
+  /** Runs `schema`. Call it once, before the first `admit`. `transaction` needs no such call. */
   install(db: PostgresTransaction): Promise<void>
   /**
    * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
@@ -122,10 +127,8 @@ export function postgresFence(options: PostgresFenceOptions = {}): PostgresFence
   const name = `${at}.${identifier('table', table)}`
   const trigger = `${at}.holdfast_fence`
   const { leases } = namesOf(options.leases)
-  const schema = `do $do$ begin
-  perform set_config('client_min_messages', 'warning', true), pg_advisory_xact_lock(hashtextextended('holdfast_fence', 0));
-  if to_regnamespace(${literal(at)}) is null then execute ${literal(`create schema ${at}`)}; end if;
-end $do$;
+  const marker = markerOf(at, name)
+  const schema = `${beginInstallSql(at, 'holdfast_fence')};
 create table if not exists ${name} (
   resource text collate "C" primary key,
   token bigint not null,
@@ -142,8 +145,18 @@ begin
   end if;
   return new;
 end $body$;
-${closedToHttp([name])};
+${marker.sql};
+${denyApiRolesSql([name])};
 `
+  const command = schemaCommand(options, '--fence')
+  const tablesOn = (create: () => Promise<unknown>): Schema => ({
+    name: 'the table of the fence',
+    command,
+    loss: 'The fence admits an old holder until a newer one has written',
+    inspect: (executor) => inspectTables(executor, { tables: [name], functions: [marker.name] }),
+    create: async () => void (await create()),
+  })
+  const noFence = `the table of the fence is missing: run fence.install(pool) once, when the application starts, or the SQL that \`${command}\` prints`
 
   // Parameters: resource, token, claim. It always returns one row.
   const statementText = `with asked (resource, token, claim) as (values ($1::text, $2::bigint, $3::text)),
@@ -154,24 +167,24 @@ admitted as (
   returning resource, token, claim
 )
 select f.resource, f.token::text as admitted, asked.token::text as asked, f.token = asked.token and f.claim = asked.claim as ok
-from admitted f, asked where ${isNewCall(4)}`
+from admitted f, asked`
 
-  // Parameters: resource, token. Takes an advisory lock, exclusively if the token has to be raised. Row locks alone
-  // would let an old holder keep the next one out for ever: Postgres grants new shared ones while a writer waits.
+  // Parameters: resource, token. Takes an advisory lock, exclusively if the token has to be raised. With row locks
+  // alone an old holder could starve the next one, since Postgres grants new shared row locks while a writer waits.
   const lockKey = `hashtextextended(${literal(name)} || $1::text, 0)`
-  const lockText = `${ON_PRIMARY} select case when exists (select from ${name} where resource = $1::text and token >= $2::bigint)
+  const lockText = `select case when exists (select from ${name} where resource = $1::text and token >= $2::bigint)
   then pg_advisory_xact_lock_shared(${lockKey})::text || 'shared'
   else pg_advisory_xact_lock(${lockKey})::text
     || case current_setting('transaction_isolation') when 'read committed' then 'exclusive' else 'outdated' end
-  end where ${isNewCall(3)}`
+  end`
 
   // Parameters and columns are those of `statementText`. It returns no row if the token has to be raised.
   const sharedText = `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
-from ${name} where resource = $1 and token >= $2::bigint and ${isNewCall(4)} for share`
+from ${name} where resource = $1 and token >= $2::bigint for share`
 
   // Above READ COMMITTED the expiry is that of the transaction's snapshot, and may have been renewed since: so it is
   // not compared.
-  const heldText = `${ON_PRIMARY} with lease as materialized (
+  const heldText = `with lease as materialized (
   select claim, expires_us, revoked from ${leases} where key = $1 and token = $2 for key share
 ), timed as materialized (
   select *, ${NOW} as us from lease
@@ -179,32 +192,33 @@ from ${name} where resource = $1 and token >= $2::bigint and ${isNewCall(4)} for
 select (select case when claim = $3 and not revoked and (us < expires_us or current_setting('transaction_isolation') <> 'read committed')
   then 'held' when claim = $3 and revoked then 'revoked'
   when claim = $3 then 'expired' when claim = '' then 'released' else 'taken' end
-  from timed) as is where ${isNewCall(4)}`
+  from timed) as is`
 
   function statement(grant: Grant, admit?: AdmitOptions): PostgresFenceStatement {
-    checkGrant(grant)
-    return { sql: statementText, params: newCall([resourceOf(grant, admit), grant.token, grant.claim]) }
-  }
-
-  function verify(rows: readonly unknown[]): void {
-    const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as unknown) : undefined
-    if (typeof row !== 'object' || row === null) throw noRows(rows)
-    const [resource, admitted, asked, ok] =
-      'ok' in row ? COLUMNS.map((column) => (row as Record<string, unknown>)[column]) : cellsOf(row)
-    const isOk = BOOLEANS[String(ok)]
-    if (typeof resource !== 'string' || isOk === undefined) throw noRows(rows)
-    if (!isOk) throw new StaleTokenError(resource, Number(asked), Number(admitted))
+    // The last parameter is different in each call, so that no proxy answers from its cache.
+    return { sql: `${statementText} where $4::text is not null`, params: newCall(valuesOf(grant, admit)) }
   }
 
   const transactions = new FencedTransactions()
+  const pools = new WeakMap<PostgresClient, { driver: PostgresDriver; database: Database; migrate(): void }>()
+
+  function poolOf(client: PostgresClient) {
+    const known = pools.get(client)
+    if (known !== undefined) return known
+    const driver = new PostgresDriver(client, systemClock)
+    const tables = tablesOn(() => driver.script(schema, INSTALL_CALL))
+    const database = new Database(driver, tables, { migrate: true, clock: systemClock })
+    const pool = { driver, database, migrate: migrateOnce(driver, marker.sql) }
+    pools.set(client, pool)
+    return pool
+  }
 
   /** Admits a grant for `transaction`, with a shared lock if its token is in the table already. */
-  async function lockFence(tx: PostgresTransaction, grant: Grant): Promise<FenceLock> {
-    const { sql, params } = statement(grant)
-    const [row] = await rowsOf(tx, lockText, newCall([grant.key, grant.token]))
-    const lock = String(cellsOf(row as object)[0]) as FenceLock
-    const rows = lock === 'shared' ? await rowsOf(tx, sharedText, [...params]) : []
-    verify(rows.length > 0 ? rows : await rowsOf(tx, sql, [...params]))
+  async function lockFence(tx: Executor, grant: Grant): Promise<FenceLock> {
+    const values = valuesOf(grant)
+    const lock = String((await tx.query(lockText, [grant.key, grant.token])).rows[0]?.[0]) as FenceLock
+    const rows = lock === 'shared' ? (await tx.query(sharedText, values)).rows : []
+    verify(rows.length > 0 ? rows : (await tx.query(statementText, values)).rows)
     return lock
   }
 
@@ -214,34 +228,41 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     verify,
 
     async install(db) {
-      await rowsOf(db, schema, [])
+      const executor = executorOf(db)
+      const tables = tablesOn(() => executor.query(schema))
+      const before = await tables.inspect(executor)
+      await tables.create()
+      reportRepair(systemClock, tables, before)
     },
 
-    transaction: (client, grant, work) =>
-      transactions.run(
+    async transaction(client, grant, work) {
+      const { driver, database, migrate } = poolOf(client)
+      const result = await transactions.run(
         {
           transact: (grants, use) =>
-            inTransaction(client, async (tx) => {
+            driver.transaction(async (tx) => {
               const locks: FenceLock[] = []
-              for (const one of grants) locks.push(await lockFence(tx, one))
+              for (const one of grants) locks.push(await lockFence(executorOf(tx), one))
               return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
+          // The transaction has been rolled back, so the table is created outside of it.
           async repair(error) {
-            if (!isMissingTable(error)) return codeOf(error) === SERIALIZATION_FAILURE
-            await rowsOf(client as PostgresTransaction, schema, [])
+            if (classify(error) !== 'missing') return classify(error) === 'conflict' || driver.failOver(error)
+            await database.install()
             return true
           },
         },
         grant,
         work,
-      ),
+      )
+      migrate()
+      return result
+    },
 
     async admit(tx, grant, admit) {
-      const statements = inKeyOrder(grant, admit).map((one) => statement(one, admit))
-      await withAdvice(NO_FENCE, async () => {
-        await checkTransaction(tx, name)
-        for (const { sql, params } of statements) verify(await rowsOf(tx, sql, [...params]))
-      })
+      const admissions = inKeyOrder(grant, admit).map((one) => valuesOf(one, admit))
+      const executor = await join(tx)
+      for (const values of admissions) verify((await executor.query(statementText, values).catch(advise(noFence))).rows)
     },
 
     predicate(grant, predicateOptions = {}) {
@@ -249,17 +270,13 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const { column = 'fence' } = predicateOptions
       checkGrant(grant)
       const quoted = identifier('column', column)
-      const { key, token } = grant
+      const { token } = grant
       return {
         set: `${quoted} = ${token}`,
         where: `(${quoted} is null or ${quoted} <= ${token})`,
         value: token,
         async verify(changes, read) {
-          if (Number(changes) > 0) return 'written'
-          const seen = await read()
-          if (seen === undefined) return 'no such row'
-          if (seen !== null && BigInt(seen) > BigInt(token)) throw new StaleTokenError(key, token, Number(seen))
-          return 'not matched'
+          return Number(changes) > 0 ? 'written' : whyUnchanged(grant, await read())
         },
       }
     },
@@ -268,9 +285,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       checkOptions(triggerOptions, ['table', 'schema', 'column'])
       const { table: guarded, schema: guardedSchema = 'public', column = 'fence' } = triggerOptions
       const on = `${identifier('schema', guardedSchema)}.${identifier('table', guarded)}`
-      // One statement that can run again, as `create or replace trigger` can from Postgres 14 on. It reads the column,
-      // so that a misspelt name is an error: the trigger's function would find no value to compare, and admit every
-      // update.
+      // `create or replace trigger` needs Postgres 14. The statement reads the column to catch a misspelt name, with which
+      // the trigger would admit every update.
       return `do ${literal(`begin
   if to_regproc(${literal(trigger)}) is null then
     raise exception 'the function of this trigger is missing: run fence.install() once, before' using errcode = '42883';
@@ -285,71 +301,29 @@ end`)}`
 
     async whileHeld(tx, grant) {
       checkGrant(grant)
-      const [row] = await withAdvice(NO_LEASES, async () => {
-        await checkTransaction(tx, leases)
-        return rowsOf(tx, heldText, newCall([grant.key, grant.token, grant.claim]))
-      })
-      const [is] = cellsOf(row as object) as ['held' | 'taken' | null]
+      const executor = await join(tx)
+      const { rows } = await executor.query(heldText, [grant.key, grant.token, grant.claim]).catch(advise(NO_LEASES))
+      const [is] = rows[0] as ['held' | 'taken' | null]
       if (is !== 'held') throw new LeaseLostError(grant.key, grant.token, is ?? 'taken')
     },
   }
 }
 
-const NO_FENCE = 'the table of the fence is missing: run fence.install(pool) once, when the application starts'
 const NO_LEASES =
   'the table of the leases is not in this database: whileHeld needs both in one; give postgresFence the names that postgresStore has, as the option leases'
 
 /** Replaces the error for a missing table by one with advice. */
-async function withAdvice<T>(advice: string, run: () => Promise<T>): Promise<T> {
-  try {
-    return await run()
-  } catch (error) {
-    if (!isMissingTable(error)) throw error
-    throw new StoreError(advice, { outcome: 'none', permanent: true, cause: error })
+const advise =
+  (advice: string) =>
+  (cause: unknown): never => {
+    throw classify(cause) === 'missing' ? new StoreError(advice, { outcome: 'none', permanent: true, cause }) : cause
   }
+
+/** The parameters of a check. */
+function valuesOf(grant: Grant, options?: AdmitOptions): (string | number)[] {
+  checkGrant(grant)
+  return [resourceOf(grant, options), grant.token, grant.claim]
 }
 
-const isMissingTable = (error: unknown) => ['42P01', '3F000'].includes(codeOf(error) ?? '')
-
-const SERIALIZATION_FAILURE = '40001'
-
-/** Throws outside a transaction. `table` is one that the caller is going to read. */
-async function checkTransaction(tx: PostgresTransaction, table: string): Promise<void> {
-  if (isOpen(tx) ?? (await isOpenAtTheServer(tx, table))) return
-  throw new InvalidArgumentError(
-    'tx',
-    tx,
-    "must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), or the tx of postgres.js's sql.begin; for query builders use fence.statement and fence.verify",
-  )
-}
-
-/** What the client itself knows. Undefined for pg before 8.21, and for most wrappers. */
-function isOpen(tx: unknown): boolean | undefined {
-  if (typeof tx === 'function') return 'savepoint' in tx
-  if (typeof tx !== 'object' || tx === null || 'totalCount' in tx) return false
-  const { getTransactionStatus } = tx as { getTransactionStatus?: () => string | null }
-  return typeof getTransactionStatus === 'function' ? getTransactionStatus.call(tx) === 'T' : undefined
-}
-
-/** Asks the server, which refuses LOCK TABLE outside a transaction. */
-async function isOpenAtTheServer(tx: PostgresTransaction, table: string): Promise<boolean> {
-  try {
-    await rowsOf(tx, `lock table ${table} in access share mode`, [])
-    return true
-  } catch (error) {
-    if (codeOf(error) === '25P01') return false
-    throw error
-  }
-}
-
-const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
-
-/** The application may have configured its client to leave booleans as text. */
-const BOOLEANS: Readonly<Record<string, boolean>> = { true: true, t: true, false: false, f: false }
-
-const noRows = (rows: unknown) =>
-  new InvalidArgumentError(
-    'rows',
-    rows,
-    'must be the rows that fence.statement returned, in the transaction of your writes',
-  )
+const verify = (rows: readonly unknown[]): void =>
+  verifyAdmission(rows, 'must be the rows that fence.statement returned, in the transaction of your writes')

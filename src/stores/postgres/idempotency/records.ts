@@ -17,12 +17,15 @@ import type {
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { newCall } from '../../shared/sql/cache-buster.js'
-import { outsideTransaction, type PostgresTransaction, rowsOf } from '../driver/application.js'
-import { type Cells, cellsOf, driverOf, type PostgresClient, type Statement } from '../driver/client.js'
-import { namesOf } from '../driver/names.js'
-import { Server } from '../driver/server.js'
-import { type PostgresRecordsNames, RECORDS_OPTIONS, recordsSql } from './sql.js'
+import { type Prunable, Pruning, pruneAll } from '../../shared/pruning.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Cells, Executor, Statement } from '../../shared/sql/driver.js'
+import type { Schema } from '../../shared/sql/schema.js'
+import type { PostgresClient } from '../driver/client.js'
+import { PostgresDriver } from '../driver/driver.js'
+import { executorOf, outsideTransaction, type PostgresTransaction } from '../driver/join.js'
+import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/tables.js'
+import { type PostgresRecordsNames, RECORDS_OPTIONS, type RecordsSql, recordsSql } from './sql.js'
 
 /** The options of `postgresRecords`. */
 export interface PostgresRecordsOptions extends PostgresRecordsNames {
@@ -53,9 +56,7 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
 /** How often a claim is repeated when other clients change the record at the same time. */
 const ATTEMPTS_MAX = 20
 
-/** After each RUNS_PER_PRUNE runs, expired records are deleted from the next PAGES_PER_PRUNE pages of the table. */
-const RUNS_PER_PRUNE = 500
-const PAGES_PER_PRUNE = 256
+const ROWS_PER_PASS = 500
 
 /**
  * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).
@@ -76,23 +77,21 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
   checkOptions(options, RECORDS_OPTIONS)
   const { clock = systemClock, migrate = true, prepare = true } = options
   const sql = recordsSql(options)
-  const schema = `${sql.schema.join(';\n')};`
-  const server = new Server({
-    driver: driverOf(client, clock),
-    names: namesOf(),
-    migrate,
-    prepare,
-    schema,
-    close: sql.close,
-    clock,
-  })
+  const driver = new PostgresDriver(client, clock, { prepare })
+  const database = new Database(driver, recordsSchema(driver, sql, options), { migrate, clock })
+  const migrateTable = migrateOnce(driver, sql.migration)
+  const pruning = new Pruning(prunable(driver, sql), { clock, name: 'the idempotency records in Postgres' })
   let closed = false
-  let runs = 0
-  let page = 0
 
   async function run(label: string, statement: Statement, call?: CallOptions): Promise<readonly Cells[]> {
     if (closed) throw recordsClosedError()
-    return await server.run(label, statement, call?.timeoutMs, true)
+    return (await database.run({ ...statement, prepared: true }, { label, timeoutMs: call?.timeoutMs })).rows
+  }
+
+  /** Starts the background work that follows a claim. */
+  function countClaim(): void {
+    pruning.countWrite()
+    if (migrate) migrateTable()
   }
 
   async function finish(run: Run, key: string, claim: string, end: End, retentionMs: number) {
@@ -120,39 +119,15 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     }
   }
 
-  /**
-   * Prepares `sql.beginInside`. Creates a missing table first, since an error would abort the application's
-   * transaction.
-   */
-  async function mark(tx: PostgresTransaction, claim: string): Promise<void> {
-    const [row] = await within(tx)('a check for the table of records', { text: sql.mark, values: [claim] })
-    if (Number(row?.[0]) === 1) return
-    if (!migrate) {
-      throw new StoreError('the table of records is missing: run the SQL of postgresRecordsSchema()', {
-        outcome: 'none',
-        permanent: true,
-      })
-    }
-    for (const text of sql.schema) await rowsOf(tx, text, [])
-  }
-
-  async function prunePages(pages: number, call?: CallOptions): Promise<number> {
-    const values = [`(${page},0)`, `(${page + pages},0)`]
-    const [row] = await run('a pruning', { text: sql.prune, values }, call)
-    page = page + pages >= Number(row?.[1]) ? 0 : page + pages
-    return Number(row?.[0])
-  }
-
   return {
     name: 'postgres',
     contract: 1,
     capabilities: postgresRecordsCapabilities,
-    install: () => server.install(),
+    install: () => database.install(),
 
     async begin(request, call) {
-      if (++runs % RUNS_PER_PRUNE === 0) prunePages(PAGES_PER_PRUNE).catch(() => {}) // the next pruning tries again
       const begun = await begin((label, statement) => run(label, statement, call), sql.begin, request)
-      server.closeTablesOnce()
+      countClaim()
       return begun as Begun
     },
 
@@ -175,40 +150,67 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     },
 
     async prune(call) {
-      page = 0
-      let forgotten = 0
-      do forgotten += await prunePages(PAGES_PER_PRUNE * 16, call)
-      while (page > 0)
-      return forgotten
+      if (closed) throw recordsClosedError()
+      return database.attempt({ ...call, label: 'a pruning' }, () => pruneAll(prunable(driver, sql, call)))
     },
 
     async close() {
       closed = true
+      await pruning.close()
     },
 
     inTransaction: {
+      // The claim's own statement checks that the transaction is open, which saves the round trip of `join`.
       async begin(tx, request) {
-        const inside = within(tx)
-        await mark(tx, request.claim)
-        const begun = await begin(inside, sql.beginInside, request)
-        if (begun === 'outside') throw outsideTransaction('tx', tx)
+        const executor = executorOf(tx)
+        // An error for a missing table would abort the transaction. The pool may have no second connection to create it.
+        const { rows } = await executor.query(sql.mark, [request.claim])
+        if (Number(rows[0]?.[0]) !== 1) await database.repair(executor)
+        const begun = await begin(within(executor), sql.beginInside, request)
+        if (begun === 'outside') throw outsideTransaction(tx)
+        countClaim()
         return begun
       },
-      finish: (tx, { key, claim }, end, retentionMs) => finish(within(tx), key, claim, end, retentionMs),
+      finish: (tx, { key, claim }, end, retentionMs) => finish(within(executorOf(tx)), key, claim, end, retentionMs),
     },
   }
 }
 
 type Run = (label: string, statement: Statement) => Promise<readonly Cells[]>
 
-/**
- * Runs statements in the application's transaction. Errors of the client library pass through, since the application
- * decides on a retry.
- */
 const within =
-  (tx: PostgresTransaction): Run =>
+  (tx: Executor): Run =>
   async (_label, { text, values }) =>
-    (await rowsOf(tx, text, newCall(values as (string | number | boolean)[]))).map((row) => cellsOf(row as object))
+    (await tx.query(text, values)).rows
+
+const recordsSchema = (driver: PostgresDriver, sql: RecordsSql, names: PostgresRecordsNames): Schema => ({
+  name: 'the table of the idempotency records',
+  command: schemaCommand(names, '--records'),
+  api: 'postgresRecordsSchema()',
+  loss: 'A repeat of an earlier request runs again',
+  inspect: (executor) => inspectTables(executor, sql.objects),
+  async create(tx) {
+    if (tx === undefined) return driver.script(sql.schema.join(';\n'), INSTALL_CALL)
+    for (const text of sql.schema) await tx.query(text)
+  },
+})
+
+const prunable = (driver: PostgresDriver, sql: RecordsSql, call?: CallOptions): Prunable<string> => ({
+  start: '',
+  rowsPerPass: ROWS_PER_PASS,
+  async pass(limit, after) {
+    try {
+      const statement = { text: sql.prune, values: [limit, after ?? null] }
+      const { rows } = await driver.run(statement, { label: 'a pruning', timeoutMs: call?.timeoutMs })
+      const [forgotten, last] = rows[0] ?? []
+      return { forgotten: Number(forgotten), last: typeof last === 'string' ? last : undefined }
+    } catch (error) {
+      // The transaction that creates the table may still be open.
+      if (after === undefined && driver.classify(error) === 'missing') return { forgotten: 0, last: undefined }
+      throw error
+    }
+  },
+})
 
 const STATES = ['free', 'running', 'done', 'done'] as const
 const STATE_OF = { returned: 2, threw: 3 } as const

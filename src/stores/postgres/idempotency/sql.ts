@@ -1,12 +1,10 @@
-// The table of idempotency records and its statements. Each operation is one statement, whose conditions follow the
-// rules of idempotency/protocol.ts, so that a run takes one round trip to begin and one to finish. When a statement
-// changes nothing, the client reads the row and lets idempotency/protocol.ts find the reason.
-
+// The table of idempotency records and its statements. Each operation is one statement that follows the rules of
+// idempotency/protocol.ts. If a statement changes nothing, the client reads the row, and those rules give the reason.
 import { checkOptions } from '../../../core/options.js'
-import { closedToHttp } from '../driver/http-api.js'
-import { identifier, literal } from '../driver/names.js'
-import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
-import { NOW } from '../leases/one-key-sql.js'
+import { denyApiRolesSql } from '../driver/http-api.js'
+import { identifier, literal, NOW } from '../driver/names.js'
+import { passStartSql } from '../driver/pruning.js'
+import { beginInstallSql, markerOf, type Objects } from '../driver/tables.js'
 
 /** Where the records are. */
 export interface PostgresRecordsNames {
@@ -20,14 +18,15 @@ export interface PostgresRecordsNames {
 export const RECORDS_OPTIONS = ['schema', 'table', 'migrate', 'prepare', 'clock'] as const
 
 /**
- * The statements on one table. Their parameters are in parentheses; each takes one more, the last, for `isNewCall`.
+ * The statements on one table. Their parameters are in parentheses.
  * Columns that end in `_us` are µs of the server's clock, and parameters are in ms.
  */
 export interface RecordsSql {
   /** Creates the table, as one transaction. It can run again. */
   readonly schema: readonly string[]
-  /** Closes the table to the roles of an HTTP API. */
-  readonly close: string
+  /** Updates a table of an earlier release. */
+  readonly migration: string
+  readonly objects: Objects
   /**
    * (claim) → 1 if the table exists. Sets a variable that lasts until the end of the transaction, for `beginInside`.
    */
@@ -49,7 +48,7 @@ export interface RecordsSql {
   readonly withdraw: string
   /** (key) → the row as JSON. */
   readonly look: string
-  /** (first page, page after the last) → how many rows were deleted, and how many pages the table has. */
+  /** (limit, previous key or null for a background pass) → the number of deleted rows, and the last examined key. */
   readonly prune: string
 }
 
@@ -87,19 +86,22 @@ const REPEATED = `r.state = 1 and r.claim = excluded.claim
 const ENDED_US = 60_000_000
 
 /**
- * The row and the time. One column, since each further one costs the client as much as all other work on the answer.
+ * The row and the time, as one column. Each further column would double the client's work on the answer.
  */
 const ROW = `json_build_object(${COLUMNS.split(', ')
   .map((column) => `'${column}', ${column}`)
   .join(', ')}, 'us', ${NOW})`
 
-/** `found.ran`: this claim runs, and knows the other columns. */
+/** If the claim won, the answer omits the columns that the caller sent. */
 const FOUND = `case when found.ran then json_build_object('ran', true, 'token', token, 'attempt', attempt, 'after_unknown', after_unknown)
   when not found.ran then ${ROW} end::text as found`
 
 export function recordsSql({ schema = 'public', table = 'holdfast_record' }: PostgresRecordsNames = {}): RecordsSql {
   const inSchema = identifier('schema', schema)
   const name = `${inSchema}.${identifier('table', table)}`
+
+  const marker = markerOf(inSchema, name)
+  const additions = [marker.sql, denyApiRolesSql([name])]
 
   const begin = (inside: boolean) => `with ran as (
   insert into ${name} as r (key, ${COLUMNS})
@@ -126,26 +128,20 @@ export function recordsSql({ schema = 'public', table = 'holdfast_record' }: Pos
   union all
   select false, ${COLUMNS} from ${name} where key = $1 and not exists (select from ran)
 )
-select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as inside) i left join found on true` : `${FOUND} from found`} where ${isNewCall(8)}`
+select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as inside) i left join found on true` : `${FOUND} from found`}`
 
   return {
-    schema: [
-      `do $do$ begin
-  perform set_config('client_min_messages', 'warning', true), pg_advisory_xact_lock(hashtextextended(${literal(`holdfast ${name}`)}, 0));
-  if to_regnamespace(${literal(inSchema)}) is null then execute ${literal(`create schema ${inSchema}`)}; end if;
-end $do$`,
-      tableText(name),
-      closedToHttp([name]),
-    ],
-    close: closedToHttp([name]),
-    mark: `${ON_PRIMARY} select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true) where ${isNewCall(2)}`,
+    schema: [beginInstallSql(inSchema, `holdfast ${name}`), tableText(name), ...additions],
+    migration: additions.join(';\n'),
+    objects: { tables: [name], functions: [marker.name] },
+    mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,
     begin: begin(false),
     beginInside: begin(true),
     extend: `update ${name} set term_us = greatest(term_us, ${NOW} + $3::bigint * 1000),
   keep_us = greatest(term_us, ${NOW} + $3::bigint * 1000) + $4::bigint * 1000
-where key = $1 and claim = $2 and state = 1 and term_us > ${NOW} and ${isNewCall(5)} returning 1 as one`,
+where key = $1 and claim = $2 and state = 1 and term_us > ${NOW} returning 1 as one`,
     done: `update ${name} set state = $4::smallint, end_text = $5::text, term_us = 0, keep_us = ${NOW} + $3::bigint * 1000
-where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} and ${isNewCall(6)} returning 1 as one`,
+where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} returning 1 as one`,
     leave: `update ${name} set
   state = case when after_unknown or not $4::boolean then 1 else 0 end,
   fingerprint = case when after_unknown or not $4::boolean then fingerprint else '' end,
@@ -153,7 +149,7 @@ where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} and ${isNewCall
   term_us = case when after_unknown or not $4::boolean then least(term_us, ${NOW}) else 0 end,
   keep_us = case when after_unknown or not $4::boolean then ${NOW} + $3::bigint * 1000
     else greatest(term_us, ${NOW}) + ${ENDED_US} end
-where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} and ${isNewCall(5)} returning 1 as one`,
+where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} returning 1 as one`,
     withdraw: `insert into ${name} as r (key, ${COLUMNS})
 values ($1, 0, '', $2, '', 0, 0, false, 0, ${NOW} + ${ENDED_US}, null)
 on conflict (key) do update set
@@ -166,13 +162,19 @@ on conflict (key) do update set
   term_us = case when ${NOW} < r.keep_us and r.after_unknown then least(r.term_us, ${NOW}) else 0 end,
   keep_us = case when ${NOW} < r.keep_us and r.after_unknown then r.keep_us
     else greatest(r.term_us, ${NOW}) + ${ENDED_US} end
-where (${NOW} >= r.keep_us or (r.state = 1 and r.claim = excluded.claim)) and ${isNewCall(3)}`,
-    look: `${ON_PRIMARY} select ${ROW}::text as found from ${name} where key = $1 and ${isNewCall(2)}`,
-    prune: `with gone as (
-  delete from ${name} where ctid >= $1::text::tid and ctid < $2::text::tid and keep_us <= ${NOW} returning 1
+where (${NOW} >= r.keep_us or (r.state = 1 and r.claim = excluded.claim))`,
+    look: `select ${ROW}::text as found from ${name} where key = $1`,
+    prune: `with page as materialized (
+  select key from ${name} where key > coalesce($2::text, ${passStartSql(name, `keep_us <= ${NOW}`, '$1::int')})
+  order by key limit $1::int
+), gone as (
+  delete from ${name} where ctid = any(array(
+    select address from page, lateral (
+      select ctid as address from ${name} where key = page.key and keep_us <= ${NOW} for update skip locked
+    ) expired))
+  returning 1
 )
-select (select count(*) from gone)::int as gone, (pg_relation_size(${literal(name)}::regclass) / current_setting('block_size')::int)::int as pages
-where ${isNewCall(3)}`,
+select (select count(*) from gone)::int as gone, (select max(key) from page) as last`,
   }
 }
 

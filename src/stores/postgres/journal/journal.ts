@@ -1,13 +1,18 @@
 // `postgresJournal`: the unsaved values of a write-behind cache, in a table of the database that they are saved to.
-// Entries are deleted in the transaction that saves them, so each is saved once, wherever a process dies.
+// Entries are deleted in the transaction that saves them, so each is saved once even if a process dies.
 
 import type { Journal, JournalBackend, JournalEntry } from '../../../cache/write/journal.js'
-import { checkInteger } from '../../../core/checks.js'
-import { InvalidArgumentError } from '../../../core/errors.js'
+import { checkBoolean, checkFunction, checkInteger } from '../../../core/checks.js'
+import { systemClock } from '../../../core/clock.js'
 import { checkOptions } from '../../../core/options.js'
-import { CacheTables, linesOf, queryIn } from '../driver/cache-tables.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Schema } from '../../shared/sql/schema.js'
+import { CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
 import type { PostgresClient } from '../driver/client.js'
-import { inTransaction, type PostgresTransactionOf } from '../fence/transaction.js'
+import { denyApiRolesSql } from '../driver/http-api.js'
+import { executorOf } from '../driver/join.js'
+import { inspectTables, markerOf, migrateOnce } from '../driver/tables.js'
+import type { PostgresTransactionOf } from '../driver/transaction.js'
 
 /** The options of `postgresJournal`. */
 export interface PostgresJournalOptions<Key, Value, Transaction> {
@@ -45,17 +50,24 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
 ): Journal<Key, Value> {
   checkOptions(options, ['save', 'everyMs', 'maxEntries', 'coalesce', 'schema', 'table'])
   const { save, everyMs = 1_000, maxEntries = 500, coalesce = false, schema = 'public' } = options
-  if (typeof save !== 'function') throw new InvalidArgumentError('save', save, 'must be a function')
-  if (typeof coalesce !== 'boolean') throw new InvalidArgumentError('coalesce', coalesce, 'must be true or false')
+  checkFunction('save', save)
+  checkBoolean('coalesce', coalesce)
   const own = new CacheTables(client, schema, options.table ?? 'holdfast_journal', 'a statement of the journal')
   const table = own.name()
-  let creating: Promise<void> | undefined
-  const created = (): Promise<void> => {
-    creating ??= own.create([table], tableSql(table)).catch((error) => {
-      creating = undefined
-      throw error
-    })
-    return creating
+  const marker = markerOf(own.schema, table)
+  const tables: Schema = {
+    name: 'the table of the journal',
+    loss: 'Values that were not saved yet are missing from the database',
+    inspect: (executor) => inspectTables(executor, { tables: [table], functions: [marker.name] }),
+    create: () => own.create([table], tableSql(table), [`${marker.sql};`]),
+  }
+  const pool = new Database(own.driver, tables, { migrate: true, clock: systemClock }).executor(own.call)
+  const migrateTable = migrateOnce(own.driver, `${marker.sql};${denyApiRolesSql([table])}`)
+
+  async function query(text: string, ...values: string[]): Promise<string[][]> {
+    const rows = await textRows(pool, own.asWrite(text), ...values)
+    migrateTable()
+    return rows
   }
 
   const journal: JournalBackend<Key, Value> = {
@@ -67,8 +79,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     // The lock puts the ids in the order of the commits. Otherwise an older entry could appear after a newer one has
     // been saved, and overwrite it.
     async append(namespace, entries) {
-      await created()
-      await own.query(
+      await query(
         `insert into ${table} (namespace, name, entry) select $1, name, entry
         from pg_advisory_xact_lock(${own.lockKey(`append ${namespace}`)}),
           unnest(${linesOf('$2')}, ${linesOf('$3')}) with ordinality as added (name, entry, place) order by place`,
@@ -79,20 +90,20 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     },
 
     async newest(names) {
-      await created()
       const sql = `select name, entry from unnest(${linesOf('$1')}) wanted,
         lateral (select name, entry from ${table} where ${IS_WANTED} order by id desc limit 1) newest`
-      return (await own.query(sql, names.join('\n'))).map(entryOf)
+      return (await query(sql, names.join('\n'))).map(entryOf)
     },
 
     async take({ namespace, limit, except, wait }, use) {
-      await created()
-      if ((await own.query(`select 1 from ${table} where namespace = $1 limit 1`, namespace)).length === 0) return false
-      return inTransaction(client, async (tx) => {
-        if (wait) await queryIn(tx, "set local lock_timeout = '5s'")
+      if ((await query(`select 1 from ${table} where namespace = $1 limit 1`, namespace)).length === 0) return false
+      return own.driver.transaction(async (tx) => {
+        const executor = executorOf(tx)
+        if (wait) await textRows(executor, "set local lock_timeout = '5s'")
         const lock = wait ? 'from pg_advisory_xact_lock' : 'where pg_try_advisory_xact_lock'
-        if ((await queryIn(tx, `select 1 ${lock}(${own.lockKey(`save ${namespace}`)})`)).length === 0) return false
-        const rows = await queryIn(tx, takeSql(table, limit, coalesce), namespace, except.join('\n'))
+        if ((await textRows(executor, `select 1 ${lock}(${own.lockKey(`save ${namespace}`)})`)).length === 0)
+          return false
+        const rows = await textRows(executor, takeSql(table, limit, coalesce), namespace, except.join('\n'))
         await use(tx as never, rows.map(entryOf))
         return Number(rows[0]?.[2]) === limit
       })

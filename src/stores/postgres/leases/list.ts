@@ -1,26 +1,24 @@
 // Lists the keys of a store in the order of their text, one page per query.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
-import type { Server } from '../driver/server.js'
-import { NOW } from './one-key-sql.js'
+import { NOW } from '../driver/names.js'
+import type { LeaseDatabase } from './database.js'
 import { readRecord } from './reply.js'
 
 const ROWS_PER_PAGE = 200
 
 export async function* list(
-  server: Server,
+  database: LeaseDatabase,
   { prefix = '', free = false }: ListOptions = {},
 ): AsyncGenerator<LeaseRecord> {
-  const { leases, fn } = server.names
-  await server.schemaVersion.refresh()
-  const text = (
-    version: number,
-  ) => `${ON_PRIMARY} select key, ${fn('record', version)}(l, ${NOW}) as record from ${leases} l
-    where key > $1 and key >= $2 and ($3::boolean or more or (claim <> '' and expires_us > ${NOW})) and ${isNewCall(4)}
+  const { leases, fn } = database.names
+  await database.version.refresh()
+  const text = (version: number) => `select key, ${fn('record', version)}(l, ${NOW}) as record from ${leases} l
+    where key > $1 and key >= $2 and ($3::boolean or more or (claim <> '' and expires_us > ${NOW}))
     order by key limit ${ROWS_PER_PAGE}`
   let after = ''
   while (true) {
-    const rows = await server.read('a listing', (version) => ({ text: text(version), values: [after, prefix, free] }))
+    const values = [after, prefix, free]
+    const rows = await database.select((version) => ({ text: text(version), values }), { label: 'a listing' })
     for (const [keyText, recordText] of rows) {
       const key = String(keyText)
       if (!key.startsWith(prefix)) return

@@ -1,19 +1,15 @@
-// PL/pgSQL functions that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before it
-// reads the clock: a lease that is granted after a wait for the lock then has its whole ttl, and an expired one never
-// counts as held. Waiters and withdrawn claims have tables of their own, and the lock on the key's row guards them too.
+// PL/pgSQL functions that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before
+// it reads the clock, so a wait for the lock neither shortens a new lease nor hides an expiry. That lock also guards the
+// key's rows in the other tables.
 //
-// In these texts L, W, S, E and M stand for the tables of leases, waiters, holders with a limit, ended claims and meta
-// data, and F_ for the prefix of the functions' names. Databases keep the functions that they have, so a change of
-// their behaviour needs a new version: see `stores/shared/sql/schema-version.ts`.
+// Databases keep their stored functions, so a change of behaviour needs a new version: see `shared/sql/schema-version.ts`.
 //
 // Times are in µs of the server's clock, as tokens are; `ttl` and `poll` are in ms. A key is free when `claim` is empty
-// or `expires_us` has passed, and `expires_us` then says since when. `more` is true if the key may have waiters, ended
+// or `expires_us` has passed, and has been free since `expires_us`. `more` is true if the key may have waiters, ended
 // claims or watchers, so that the common case reads one table only.
 import { SHARED } from '../../shared/sql/shared-rows.js'
+import { literal, NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
-
-/** The current time, in µs since 1970. */
-export const NOW = '(extract(epoch from clock_timestamp()) * 1000000)::bigint'
 
 /** Whether the key is held at the time `us`. */
 const HELD = `r.claim <> '' and us < r.expires_us`
@@ -23,20 +19,20 @@ const HELD_ALONE = `${HELD} and r.claim <> '${SHARED}'`
  * Locks the row of a key, and creates it if there is none. Returns null if another transaction has locked the row and
  * `waits` is false.
  */
-const LOCK = `
-create or replace function F_lock(k text, waits boolean) returns L language plpgsql as $body$
-declare r L;
+const LOCK: Sql = ({ leases, meta, fn }) => `
+create or replace function ${fn('lock')}(k text, waits boolean) returns ${leases} language plpgsql as $body$
+declare r ${leases};
 begin
   for attempt in 1..3 loop
     if waits then
-      select * into r from L where key = k for no key update;
+      select * into r from ${leases} where key = k for no key update;
     else
-      select * into r from L where key = k for no key update skip locked;
+      select * into r from ${leases} where key = k for no key update skip locked;
     end if;
     if found then return r; end if;
     -- The row exists and is locked: an insert would wait for that lock.
-    if not waits and exists (select from L where key = k) then return null; end if;
-    insert into L (key, token) values (k, (select pruned_token from M)) on conflict do nothing;
+    if not waits and exists (select from ${leases} where key = k) then return null; end if;
+    insert into ${leases} (key, token) values (k, (select pruned_token from ${meta})) on conflict do nothing;
     if not found and not waits then return null; end if;
   end loop;
   return null;
@@ -47,18 +43,18 @@ end $body$;
  * Reserves a free key for the first waiter, until its next poll is due. A waiter that missed its reservation, or has
  * stopped polling, loses its place in the queue.
  */
-const PASS_TURN = `
-create or replace function F_pass_turn(inout r L, us bigint) language plpgsql as $body$
+const PASS_TURN: Sql = ({ leases, waiters, fn }) => `
+create or replace function ${fn('pass_turn')}(inout r ${leases}, us bigint) language plpgsql as $body$
 declare
-  head W;
-  first W;
+  head ${waiters};
+  first ${waiters};
   missed boolean := r.reserved_us <> 0 and us >= r.reserved_us;
 begin
   if not r.more or (${HELD}) then return; end if;
-  select * into head from W where key = r.key order by place limit 1;
+  select * into head from ${waiters} where key = r.key order by place limit 1;
   if not found then return; end if;
-  delete from W where key = r.key and (fresh_us <= us or (missed and claim = head.claim));
-  select * into first from W where key = r.key order by place limit 1;
+  delete from ${waiters} where key = r.key and (fresh_us <= us or (missed and claim = head.claim));
+  select * into first from ${waiters} where key = r.key order by place limit 1;
   if not found then
     r.reserved_us := 0;
   elsif first.claim <> head.claim or r.reserved_us = 0 then
@@ -68,13 +64,13 @@ end $body$;
 `
 
 /** Removes a claim from the queue, and ends its lease if it has one. */
-const END_CLAIM = `
-create or replace function F_end_claim(inout r L, c text, us bigint) language plpgsql as $body$
+const END_CLAIM: Sql = ({ leases, waiters, fn }) => `
+create or replace function ${fn('end_claim')}(inout r ${leases}, c text, us bigint) language plpgsql as $body$
 declare head text;
 begin
   if r.more then
-    select claim into head from W where key = r.key order by place limit 1;
-    delete from W where key = r.key and claim = c;
+    select claim into head from ${waiters} where key = r.key order by place limit 1;
+    delete from ${waiters} where key = r.key and claim = c;
     if found and head = c then r.reserved_us := 0; end if;
   end if;
   if r.claim = c then
@@ -83,48 +79,48 @@ begin
     r.revoked := false;
     r.last_ended := c;
   elsif ${IS_SHARED} then
-    r := F_unshare(r, c, us);
+    r := ${fn('unshare')}(r, c, us);
   end if;
 end $body$;
 `
 
-/** Ends a claim and records that, so that an acquire of the same claim is refused if it arrives later. */
-const FORGET = `
-create or replace function F_forget(inout r L, c text, us bigint, keep_ms bigint, by_revocation boolean) language plpgsql as $body$
+/** Ends a claim and remembers it, so that a late acquire of the same claim is refused. */
+const FORGET: Sql = ({ leases, ended, fn }) => `
+create or replace function ${fn('forget')}(inout r ${leases}, c text, us bigint, keep_ms bigint, by_revocation boolean) language plpgsql as $body$
 begin
-  delete from E where key = r.key and until_us <= us;
-  insert into E (key, claim, until_us, revoked) values (r.key, c, us + greatest(keep_ms, 2 * r.ttl_ms) * 1000, by_revocation)
+  delete from ${ended} where key = r.key and until_us <= us;
+  insert into ${ended} (key, claim, until_us, revoked) values (r.key, c, us + greatest(keep_ms, 2 * r.ttl_ms) * 1000, by_revocation)
     on conflict (key, claim) do update set until_us = excluded.until_us, revoked = excluded.revoked;
-  r := F_end_claim(r, c, us);
+  r := ${fn('end_claim')}(r, c, us);
   r.more := true;
 end $body$;
 `
 
 /** After a claim has ended: reserves a free key, and notifies the waiters that have room, or else the watchers. */
-const FREED = `
-create or replace function F_freed(inout r L, us bigint) language plpgsql as $body$
-declare head W;
+const FREED: Sql = ({ leases, waiters, channel, fn }) => `
+create or replace function ${fn('freed')}(inout r ${leases}, us bigint) language plpgsql as $body$
+declare head ${waiters};
 begin
   if not r.more or (${HELD_ALONE}) then return; end if;
-  r := F_pass_turn(r, us);
-  select * into head from W where key = r.key order by place limit 1;
+  r := ${fn('pass_turn')}(r, us);
+  select * into head from ${waiters} where key = r.key order by place limit 1;
   if head.max_holders = 1 and not (${HELD}) then
-    perform pg_notify(CHANNEL, '!' || head.claim);
+    perform pg_notify(${literal(channel)}, '!' || head.claim);
   elsif found then
-    perform F_wake(r, us);
+    perform ${fn('wake')}(r, us);
   elsif r.watched then
     r.watched := false;
-    perform pg_notify(CHANNEL, '*' || r.key);
+    perform pg_notify(${literal(channel)}, '*' || r.key);
   end if;
 end $body$;
 `
 
 /** Writes the row back. */
-const WRITE = `
-create or replace function F_write(r L) returns void language plpgsql as $body$
+const WRITE: Sql = ({ leases, waiters, ended, fn }) => `
+create or replace function ${fn('write')}(r ${leases}) returns void language plpgsql as $body$
 begin
-  r.more := r.more and (r.watched or exists (select from W where key = r.key) or exists (select from E where key = r.key));
-  update L set token = r.token, claim = r.claim, holder = r.holder, ttl_ms = r.ttl_ms, granted_us = r.granted_us,
+  r.more := r.more and (r.watched or exists (select from ${waiters} where key = r.key) or exists (select from ${ended} where key = r.key));
+  update ${leases} set token = r.token, claim = r.claim, holder = r.holder, ttl_ms = r.ttl_ms, granted_us = r.granted_us,
     expires_us = r.expires_us, changes = r.changes, revoked = r.revoked, last_ended = r.last_ended, meta = r.meta,
     reserved_us = r.reserved_us, watched = r.watched, more = r.more
   where key = r.key;
@@ -135,18 +131,18 @@ end $body$;
  * The answer to a refused acquire: the code `because`, the holder or first waiter, its token, and for how many ms it
  * keeps the key.
  */
-const REFUSAL = `
-create or replace function F_refusal(r L, because int, us bigint, replaced int) returns jsonb language plpgsql as $body$
+const REFUSAL: Sql = ({ leases, waiters, holders, fn }) => `
+create or replace function ${fn('refusal')}(r ${leases}, because int, us bigint, replaced int) returns jsonb language plpgsql as $body$
 declare head text;
 begin
   if ${IS_SHARED} then
-    select holder, min(expires_us) over () into r.holder, r.expires_us from S where key = r.key and us < expires_us order by token limit 1;
+    select holder, min(expires_us) over () into r.holder, r.expires_us from ${holders} where key = r.key and us < expires_us order by token limit 1;
   end if;
   if ${HELD} then
     return jsonb_build_array(because, r.holder, r.token, (r.expires_us - us + 999) / 1000, replaced);
   end if;
   if r.more then
-    select holder into head from W where key = r.key order by place limit 1;
+    select holder into head from ${waiters} where key = r.key order by place limit 1;
     if found then
       return jsonb_build_array(because, head, r.token, greatest(0, (r.reserved_us - us + 999) / 1000), replaced);
     end if;
@@ -158,20 +154,20 @@ end $body$;
 /**
  * Whether the claim has released the key itself and was the last to hold it: a repeated release then succeeds again.
  */
-const HAS_RELEASED = `
-create or replace function F_has_released(r L, c text) returns boolean language sql as $body$
-  select r.last_ended = c and not exists (select from E where key = r.key and claim = c and revoked)
+const HAS_RELEASED: Sql = ({ leases, ended, fn }) => `
+create or replace function ${fn('has_released')}(r ${leases}, c text) returns boolean language sql as $body$
+  select r.last_ended = c and not exists (select from ${ended} where key = r.key and claim = c and revoked)
 $body$;
 `
 
 /** Why a claim does not hold the key: 0 expired, -1 taken, -2 revoked, -3 released. */
-const WHY_LOST = `
-create or replace function F_why_lost(r L, c text) returns int language plpgsql as $body$
+const WHY_LOST: Sql = ({ leases, ended, fn }) => `
+create or replace function ${fn('why_lost')}(r ${leases}, c text) returns int language plpgsql as $body$
 declare by_revocation boolean;
 begin
   if r.claim = c then return case when r.revoked then -2 else 0 end; end if;
   if r.more then
-    select revoked into by_revocation from E where key = r.key and claim = c;
+    select revoked into by_revocation from ${ended} where key = r.key and claim = c;
     if found then return case when by_revocation then -2 else -3 end; end if;
   end if;
   if r.last_ended = c then return -3; end if;
@@ -180,106 +176,106 @@ end $body$;
 `
 
 /**
- * An acquire with all its cases. Returns [1, token, replaced] when granted, [-8] when no token is left, else what
- * F_refusal returns; null if the row is locked and `waits` is false. `replaced`: whether the claim that this one
- * replaces held the key; -1 if there is none.
+ * An acquire with all its cases. Returns [1, token, replaced] when granted, [-8] when no token is left, else a
+ * refusal. Returns null if the row is locked and `waits` is false. `replaced` says whether the
+ * replaced claim held the key, and is -1 without such a claim.
  */
-const ACQUIRE_ONE = `
-create or replace function F_acquire_one(k text, c text, h text, ttl bigint, poll bigint, other jsonb, waits boolean)
+const ACQUIRE_ONE: Sql = ({ leases, waiters, holders, ended, fn }) => `
+create or replace function ${fn('acquire_one')}(k text, c text, h text, ttl bigint, poll bigint, other jsonb, waits boolean)
 returns jsonb language plpgsql as $body$
 declare
-  r L;
+  r ${leases};
   us bigint;
-  head W;
+  head ${waiters};
   replaces text := other->>'replaces';
   floor bigint := coalesce((other->>'floor')::bigint, 0);
   lim int := coalesce((other->>'limit')::int, 1);
-  own S;
-  before L;
+  own ${holders};
+  before ${leases};
   has_room boolean;
   replaced int := -1;
   reserved_before bigint;
   next_token bigint;
   answer jsonb;
 begin
-  r := F_lock(k, waits);
+  r := ${fn('lock')}(k, waits);
   if r.key is null then return null; end if;
   us := ${NOW};
   if not (${HELD}) or r.claim = replaces then
     -- A new holder has to wait for transactions that are tied to the old lease (whileHeld of the fence), which lock the row for key share.
     if waits then
-      perform from L where key = k for update;
+      perform from ${leases} where key = k for update;
     else
-      perform from L where key = k for update skip locked;
+      perform from ${leases} where key = k for update skip locked;
       if not found then return null; end if;
     end if;
     us := ${NOW};
   end if;
 
-  if r.last_ended = c or (r.more and exists (select from E where key = k and claim = c)) then
-    return F_refusal(r, -3, us, -1);
+  if r.last_ended = c or (r.more and exists (select from ${ended} where key = k and claim = c)) then
+    return ${fn('refusal')}(r, -3, us, -1);
   end if;
   reserved_before := r.reserved_us;
   if replaces is not null then
-    replaced := ((r.claim = replaces and us < r.expires_us) or F_has_released(r, replaces))::int;
-    if ${IS_SHARED} and (F_holder(r, replaces, us)).claim is not null then replaced := 1; end if;
-    r := F_end_claim(r, replaces, us);
+    replaced := ((r.claim = replaces and us < r.expires_us) or ${fn('has_released')}(r, replaces))::int;
+    if ${IS_SHARED} and (${fn('holder')}(r, replaces, us)).claim is not null then replaced := 1; end if;
+    r := ${fn('end_claim')}(r, replaces, us);
   end if;
-  r := F_pass_turn(r, us);
+  r := ${fn('pass_turn')}(r, us);
 
   if (${HELD}) and r.claim = c then
     if r.revoked then
-      answer := F_refusal(r, -4, us, replaced);
-      if replaced <> -1 then perform F_write(r); end if;
+      answer := ${fn('refusal')}(r, -4, us, replaced);
+      if replaced <> -1 then perform ${fn('write')}(r); end if;
       return answer;
     end if;
     r.token := greatest(r.token, floor);
     r.expires_us := greatest(r.expires_us, us + ttl * 1000);
-    perform F_write(r);
+    perform ${fn('write')}(r);
     return jsonb_build_array(1, r.token, replaced);
   end if;
 
   if ${IS_SHARED} then
-    own := F_holder(r, c, us);
+    own := ${fn('holder')}(r, c, us);
     if own.claim is not null then
       if not own.revoked then
-        update S set expires_us = greatest(expires_us, us + ttl * 1000) where key = k and claim = c;
+        update ${holders} set expires_us = greatest(expires_us, us + ttl * 1000) where key = k and claim = c;
         r.expires_us := greatest(r.expires_us, us + ttl * 1000);
       end if;
-      perform F_write(r);
-      return case when own.revoked then F_refusal(r, -4, us, replaced) else jsonb_build_array(1, own.token, replaced) end;
+      perform ${fn('write')}(r);
+      return case when own.revoked then ${fn('refusal')}(r, -4, us, replaced) else jsonb_build_array(1, own.token, replaced) end;
     end if;
   end if;
 
-  if r.more then select * into head from W where key = k order by place limit 1; end if;
+  if r.more then select * into head from ${waiters} where key = k order by place limit 1; end if;
   has_room := not (${HELD}) and coalesce(head.claim, c) = c;
-  if lim > 1 and not has_room and not (${HELD_ALONE}) then has_room := F_has_room(r, c, lim, us); end if;
+  if lim > 1 and not has_room and not (${HELD_ALONE}) then has_room := ${fn('has_room')}(r, c, lim, us); end if;
   if not has_room then
-    answer := F_refusal(r, case when ${HELD} then -1 else -2 end, us, replaced);
+    answer := ${fn('refusal')}(r, case when ${HELD} then -1 else -2 end, us, replaced);
     if poll > 0 then
-      update W set poll_ms = poll, fresh_us = us + 2000 * poll, max_holders = lim where key = k and claim = c;
+      update ${waiters} set poll_ms = poll, fresh_us = us + 2000 * poll, max_holders = lim where key = k and claim = c;
       if not found then
-        delete from W where key = k and fresh_us <= us;
-        insert into W (key, place, claim, holder, since_us, poll_ms, fresh_us, max_holders)
-          values (k, (select coalesce(max(place), 0) + 1 from W where key = k), c, h, us, poll, us + 2000 * poll, lim);
+        delete from ${waiters} where key = k and fresh_us <= us;
+        insert into ${waiters} (key, place, claim, holder, since_us, poll_ms, fresh_us, max_holders)
+          values (k, (select coalesce(max(place), 0) + 1 from ${waiters} where key = k), c, h, us, poll, us + 2000 * poll, lim);
         if not r.more then
           r.more := true;
-          perform F_write(r);
+          perform ${fn('write')}(r);
           return answer;
         end if;
       end if;
     end if;
     if r.reserved_us <> reserved_before or replaced <> -1 then
-      if head.claim is not null and not (${HELD_ALONE}) then perform F_wake(r, us); end if;
-      perform F_write(r);
+      if head.claim is not null and not (${HELD_ALONE}) then perform ${fn('wake')}(r, us); end if;
+      perform ${fn('write')}(r);
     end if;
     return answer;
   end if;
 
   next_token := greatest(r.token + 1, case when floor > 0 then floor else us end);
   if next_token > 9007199254740991 then return jsonb_build_array(-8); end if;
-  if head.claim is not null then delete from W where key = k and claim = c; end if;
-  if r.more then delete from E where key = k and until_us <= us; end if;
+  if head.claim is not null then delete from ${waiters} where key = k and claim = c; end if;
+  if r.more then delete from ${ended} where key = k and until_us <= us; end if;
   before := r;
   r.token := next_token;
   r.claim := c;
@@ -292,63 +288,63 @@ begin
   r.meta := other->>'meta';
   r.reserved_us := 0;
   if lim > 1 then
-    r := F_share(before, r, lim, us);
+    r := ${fn('share')}(before, r, lim, us);
     -- The first holder wakes the others: an expiry wakes no waiter, and a release by version 1 only the first.
-    if head.claim is not null and (before.reserved_us <> 0 or replaced <> -1) then perform F_wake(r, us); end if;
+    if head.claim is not null and (before.reserved_us <> 0 or replaced <> -1) then perform ${fn('wake')}(r, us); end if;
   end if;
-  perform F_write(r);
+  perform ${fn('write')}(r);
   return jsonb_build_array(1, r.token, replaced);
 end $body$;
 `
 
 /** Returns 1 when renewed, -7 when the row is locked and `waits` is false, else why the lease is lost. */
-const RENEW_ONE = `
-create or replace function F_renew_one(k text, c text, ttl bigint, is_last boolean, waits boolean) returns int language plpgsql as $body$
+const RENEW_ONE: Sql = ({ leases, fn }) => `
+create or replace function ${fn('renew_one')}(k text, c text, ttl bigint, is_last boolean, waits boolean) returns int language plpgsql as $body$
 declare
-  r L;
+  r ${leases};
   us bigint;
 begin
   if waits then
-    select * into r from L where key = k for no key update;
+    select * into r from ${leases} where key = k for no key update;
     if not found then return 0; end if;
   else
-    select * into r from L where key = k for no key update skip locked;
-    if not found then return case when exists (select from L where key = k) then -7 else 0 end; end if;
+    select * into r from ${leases} where key = k for no key update skip locked;
+    if not found then return case when exists (select from ${leases} where key = k) then -7 else 0 end; end if;
   end if;
   us := ${NOW};
-  if ${IS_SHARED} then return F_renew_shared(r, c, ttl, is_last, us); end if;
-  if r.claim <> c or not (${HELD}) or r.revoked then return F_why_lost(r, c); end if;
-  update L set expires_us = greatest(expires_us, us + ttl * 1000), ttl_ms = ttl where key = k;
+  if ${IS_SHARED} then return ${fn('renew_shared')}(r, c, ttl, is_last, us); end if;
+  if r.claim <> c or not (${HELD}) or r.revoked then return ${fn('why_lost')}(r, c); end if;
+  update ${leases} set expires_us = greatest(expires_us, us + ttl * 1000), ttl_ms = ttl where key = k;
   return 1;
 end $body$;
 `
 
 /** Returns 1 when released, -7 when the row is locked and `waits` is false, else why the lease is lost. */
-const RELEASE_ONE = `
-create or replace function F_release_one(k text, c text, waits boolean) returns int language plpgsql as $body$
+const RELEASE_ONE: Sql = ({ leases, fn }) => `
+create or replace function ${fn('release_one')}(k text, c text, waits boolean) returns int language plpgsql as $body$
 declare
-  r L;
+  r ${leases};
   us bigint;
 begin
   if waits then
-    select * into r from L where key = k for no key update;
+    select * into r from ${leases} where key = k for no key update;
     if not found then return 0; end if;
   else
-    select * into r from L where key = k for no key update skip locked;
-    if not found then return case when exists (select from L where key = k) then -7 else 0 end; end if;
+    select * into r from ${leases} where key = k for no key update skip locked;
+    if not found then return case when exists (select from ${leases} where key = k) then -7 else 0 end; end if;
   end if;
   us := ${NOW};
-  if (case when ${IS_SHARED} then (F_holder(r, c, us)).claim is null else r.claim <> c or not (${HELD}) end) then
-    return case when F_has_released(r, c) then 1 else F_why_lost(r, c) end;
+  if (case when ${IS_SHARED} then (${fn('holder')}(r, c, us)).claim is null else r.claim <> c or not (${HELD}) end) then
+    return case when ${fn('has_released')}(r, c) then 1 else ${fn('why_lost')}(r, c) end;
   end if;
-  r := F_end_claim(r, c, us);
-  r := F_freed(r, us);
-  perform F_write(r);
+  r := ${fn('end_claim')}(r, c, us);
+  r := ${fn('freed')}(r, us);
+  perform ${fn('write')}(r);
   return 1;
 end $body$;
 `
 
-export const ONE_KEY_FUNCTIONS: readonly string[] = [
+export const ONE_KEY_FUNCTIONS: readonly Sql[] = [
   LOCK,
   PASS_TURN,
   END_CLAIM,

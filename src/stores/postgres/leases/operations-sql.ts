@@ -9,11 +9,12 @@
 // a renewal is the last, o the rest (replaces, floor, meta, limit). The answer has two columns: `plain`, a JSON array
 // with a number for each common case and null for the others, and `rest`, a JSON object with the answers to those, by
 // index. Both are null if the transaction is not READ COMMITTED, and then nothing was changed.
+
+import { NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
-import { NOW } from './one-key-sql.js'
 
 /**
- * Plans are cached: without these settings one from the time when the table was small would scan it after it has grown.
+ * Plans are cached. Without these settings, a plan that was made for a small table would go on scanning it as it grows.
  */
 const INDEX_PLANS =
   'set enable_seqscan = off set enable_indexonlyscan = off set enable_hashjoin = off set enable_mergejoin = off set jit = off'
@@ -21,30 +22,29 @@ const INDEX_PLANS =
 const NOT_READ_COMMITTED = `if current_setting('transaction_isolation') <> 'read committed' then return; end if;`
 
 /**
- * Joins L by its key with one index lookup for each requested key. For `l.key = ...` the planner may read the whole
+ * Joins the leases by key, with one index lookup for each requested key. For `l.key = ...` the planner may read the whole
  * index instead, and does if it plans while the table is small.
  */
 const keyIs = (key: string) => `l.key = any(array[${key}])`
 
 /**
- * Whether the row is unlocked, judged by its header and without locking it, which is cheaper. If another transaction
- * locks the row just afterwards, the update waits, for `lock_timeout` at most, and its clock was read before the wait.
- * Only a release can accept that: a renewal could revive a lease that expired during the wait, and an acquire has to
- * take the lock that `whileHeld` of the fence conflicts with.
+ * Whether the row's header shows no lock, which is cheaper than taking one. If another transaction locks the row just
+ * afterwards, the update waits with an outdated time. Only a release can accept that. A renewal could revive a lease
+ * that expired during the wait, and an acquire must take the lock that conflicts with the fence's `whileHeld`.
  */
 const UNLOCKED = '(l.xmax = 0 or l.xmax = l.xmin)'
 
-/** Whether all operations are for one key, as those of holders with a limit can be. They then wait for its row. */
+/** Whether all operations are for one key, which happens with a limit. Such a batch waits for the key's row. */
 const ONE_KEY = `jsonb_build_array(j->'k'->0) @> (j->'k')`
 
 /** The last token that leaves room for another one below 2^53. */
 const TOKEN_MAX = '9007199254740990'
 
-const ACQUIRE = `
-create or replace function F_acquire_plain(j jsonb, out places int[], out tokens bigint[]) language plpgsql ${INDEX_PLANS} as $body$
+const ACQUIRE: Sql = ({ leases, meta, fn }) => `
+create or replace function ${fn('acquire_plain')}(j jsonb, out places int[], out tokens bigint[]) language plpgsql ${INDEX_PLANS} as $body$
 begin
   with granted as (
-    update L l set token = greatest(a.token + 1, a.us), claim = a.c, holder = a.h, ttl_ms = a.ttl, granted_us = a.us,
+    update ${leases} l set token = greatest(a.token + 1, a.us), claim = a.c, holder = a.h, ttl_ms = a.ttl, granted_us = a.us,
       expires_us = a.us + a.ttl * 1000, revoked = false, changes = l.changes + 1, meta = null
     from (
       select *, ${NOW} as us from (
@@ -53,7 +53,7 @@ begin
             jsonb_array_elements_text(j->'k'), jsonb_array_elements_text(j->'c'), jsonb_array_elements_text(j->'h'),
             jsonb_array_elements_text(j->'t')) with ordinality as asked (k, c, h, t, i)
           where j->'o'->(i::int - 1) is null or j->'o'->(i::int - 1) = 'null'
-        ) asked join L l on ${keyIs('asked.k')} for update of l skip locked
+        ) asked join ${leases} l on ${keyIs('asked.k')} for update of l skip locked
       ) locked
     ) a
     where ${keyIs('a.k')} and not a.more and (a.claim = '' or a.expires_us <= a.us) and a.last_ended <> a.c
@@ -63,7 +63,7 @@ begin
   select array_agg(i), array_agg(token) into places, tokens from (select i, token from granted order by i) granted;
 end $body$;
 
-create or replace function F_acquire_new(j jsonb, inout tokens bigint[]) language plpgsql ${INDEX_PLANS} as $body$
+create or replace function ${fn('acquire_new')}(j jsonb, inout tokens bigint[]) language plpgsql ${INDEX_PLANS} as $body$
 declare
   made jsonb;
 begin
@@ -73,10 +73,10 @@ begin
       jsonb_array_elements_text(j->'t')) with ordinality as asked (k, c, h, t, i)
     where (j->'o'->(i::int - 1) is null or j->'o'->(i::int - 1) = 'null') and tokens[i] is null
   ), made as (
-    insert into L as l (key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
+    insert into ${leases} as l (key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
     select a.k, greatest(n.us, n.pruned_token + 1), a.c, a.h, a.ttl, n.us, n.us + a.ttl * 1000, 1
-    from asked a cross join (select pruned_token, ${NOW} as us from M offset 0) n
-    where not exists (select from L l where ${keyIs('a.k')})
+    from asked a cross join (select pruned_token, ${NOW} as us from ${meta} offset 0) n
+    where not exists (select from ${leases} l where ${keyIs('a.k')})
     order by a.k collate "C"
     on conflict do nothing
     returning key, token
@@ -88,7 +88,7 @@ begin
   end loop;
 end $body$;
 
-create or replace function F_acquire(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
+create or replace function ${fn('acquire')}(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
 declare
   j jsonb := ops;
   n int := jsonb_array_length(j->'k');
@@ -101,19 +101,19 @@ declare
   given bigint[];
   answers jsonb := '{}';
   answer jsonb;
-  r L;
+  r ${leases};
   us bigint;
   i int;
 begin
   ${NOT_READ_COMMITTED}
   if n = 1 then -- statements of its own: they take the server a quarter less CPU time than those for batches
     if j->'o' is null then
-      select * into r from L where key = k for update skip locked;
+      select * into r from ${leases} where key = k for update skip locked;
       us := ${NOW};
       if found then
         if not r.more and (r.claim = '' or r.expires_us <= us) and r.last_ended <> c and r.token < ${TOKEN_MAX} then
           r.token := greatest(r.token + 1, us);
-          update L set token = r.token, claim = c, holder = h, ttl_ms = ttl, granted_us = us, expires_us = us + ttl * 1000,
+          update ${leases} set token = r.token, claim = c, holder = h, ttl_ms = ttl, granted_us = us, expires_us = us + ttl * 1000,
             revoked = false, changes = r.changes + 1, meta = null
           where key = k;
           plain := '[' || r.token || ']';
@@ -121,8 +121,8 @@ begin
         end if;
       else
         perform set_config('lock_timeout', wait, true); -- the insert may wait for another one of the same key
-        insert into L (key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
-        select k, greatest(us, pruned_token + 1), c, h, ttl, us, us + ttl * 1000, 1 from M
+        insert into ${leases} (key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
+        select k, greatest(us, pruned_token + 1), c, h, ttl, us, us + ttl * 1000, 1 from ${meta}
         on conflict do nothing returning token into r.token;
         if found then
           plain := '[' || r.token || ']';
@@ -132,11 +132,11 @@ begin
     end if;
     perform set_config('lock_timeout', wait, true);
     plain := '[null]';
-    rest := jsonb_build_object('0', F_acquire_one(k, c, h, ttl, (j->'p'->>0)::bigint, coalesce(j->'o'->0, '{}'), true));
+    rest := jsonb_build_object('0', ${fn('acquire_one')}(k, c, h, ttl, (j->'p'->>0)::bigint, coalesce(j->'o'->0, '{}'), true));
     return;
   end if;
 
-  select p.places, p.tokens into places, tokens from F_acquire_plain(j) p;
+  select p.places, p.tokens into places, tokens from ${fn('acquire_plain')}(j) p;
   if cardinality(places) is distinct from n then
     given := tokens;
     tokens := array_fill(null::bigint, array[n]);
@@ -144,11 +144,11 @@ begin
       tokens[places[i]] := given[i];
     end loop;
     perform set_config('lock_timeout', wait, true); -- the inserts may wait for others of the same keys
-    tokens := F_acquire_new(j, tokens);
+    tokens := ${fn('acquire_new')}(j, tokens);
   end if;
   if array_position(tokens, null) is not null then
     for i in select place from generate_series(1, n) place where tokens[place] is null order by (j->'k'->>(place - 1)) collate "C" loop
-      answer := F_acquire_one(j->'k'->>(i - 1), j->'c'->>(i - 1), j->'h'->>(i - 1), (j->'t'->>(i - 1))::bigint,
+      answer := ${fn('acquire_one')}(j->'k'->>(i - 1), j->'c'->>(i - 1), j->'h'->>(i - 1), (j->'t'->>(i - 1))::bigint,
         (j->'p'->>(i - 1))::bigint, coalesce(nullif(j->'o'->(i - 1), 'null'), '{}'), false);
       answers := jsonb_set(answers, array[(i - 1)::text], coalesce(answer, '[-7]'));
     end loop;
@@ -159,17 +159,17 @@ end $body$;
 `
 
 /** Answers: 1 renewed, -7 locked, or why the lease is lost (0 to -3, see one-key-sql.ts). */
-const RENEW = `
-create or replace function F_renew_plain(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
+const RENEW: Sql = ({ leases, fn }) => `
+create or replace function ${fn('renew_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
 begin
   with renewed as (
-    update L l set expires_us = greatest(a.expires_us, a.us + a.t::bigint * 1000), ttl_ms = a.t::bigint
+    update ${leases} l set expires_us = greatest(a.expires_us, a.us + a.t::bigint * 1000), ttl_ms = a.t::bigint
     from (
       select *, ${NOW} as us from (
         select l.claim, l.expires_us, l.revoked, asked.* from rows from (
           jsonb_array_elements_text(j->'k'), jsonb_array_elements_text(j->'c'), jsonb_array_elements_text(j->'t'))
           with ordinality as asked (k, c, t, i)
-        join L l on ${keyIs('asked.k')} for no key update of l skip locked
+        join ${leases} l on ${keyIs('asked.k')} for no key update of l skip locked
       ) locked
     ) a
     where ${keyIs('a.k')} and a.claim = a.c and a.us < a.expires_us and not a.revoked
@@ -178,7 +178,7 @@ begin
   select array_agg(i) into places from renewed;
 end $body$;
 
-create or replace function F_renew(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
+create or replace function ${fn('renew')}(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
 declare
   j jsonb := ops;
   n int := jsonb_array_length(j->'k');
@@ -190,10 +190,10 @@ begin
   ${NOT_READ_COMMITTED}
   if n = 1 then
     perform set_config('lock_timeout', wait, true);
-    plain := '[' || F_renew_one(j->'k'->>0, j->'c'->>0, (j->'t'->>0)::bigint, j->'l' is not null, true) || ']';
+    plain := '[' || ${fn('renew_one')}(j->'k'->>0, j->'c'->>0, (j->'t'->>0)::bigint, j->'l' is not null, true) || ']';
     return;
   end if;
-  places := F_renew_plain(j);
+  places := ${fn('renew_plain')}(j);
   if cardinality(places) = n then
     plain := array_to_json(array_fill(1, array[n]));
     return;
@@ -205,7 +205,7 @@ begin
   end loop;
   perform set_config('lock_timeout', wait, true);
   for i in select place from generate_series(1, n) place where done[place] is null loop
-    done[i] := F_renew_one(j->'k'->>(i - 1), j->'c'->>(i - 1), (j->'t'->>(i - 1))::bigint,
+    done[i] := ${fn('renew_one')}(j->'k'->>(i - 1), j->'c'->>(i - 1), (j->'t'->>(i - 1))::bigint,
       (j->'l'->>(i - 1))::boolean is true, waits);
   end loop;
   plain := array_to_json(done);
@@ -214,14 +214,13 @@ end $body$;
 
 /**
  * Answers: 1 released, else as for a renewal. A release is committed without waiting for the disk. If a crash undoes
- * it, the key stays taken until the lease expires; and the next acquire of the key waits for the disk, and thereby for
- * the release as well.
+ * it, the key stays taken until the lease expires. The commit of the next acquire makes the release durable too.
  */
-const RELEASE = `
-create or replace function F_release_plain(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
+const RELEASE: Sql = ({ leases, fn }) => `
+create or replace function ${fn('release_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
 begin
   with released as (
-    update L l set claim = '', expires_us = a.us, revoked = false, last_ended = a.c
+    update ${leases} l set claim = '', expires_us = a.us, revoked = false, last_ended = a.c
     from (
       select *, ${NOW} as us from rows from (
         jsonb_array_elements_text(j->'k'), jsonb_array_elements_text(j->'c')) with ordinality as asked (k, c, i)
@@ -232,7 +231,7 @@ begin
   select array_agg(i) into places from released;
 end $body$;
 
-create or replace function F_release(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
+create or replace function ${fn('release')}(ops text, wait text, out plain text, out rest text) language plpgsql as $body$
 declare
   j jsonb := ops;
   n int := jsonb_array_length(j->'k');
@@ -249,16 +248,16 @@ begin
   perform set_config('lock_timeout', wait, true);
   if n = 1 then
     us := ${NOW};
-    update L l set claim = '', expires_us = us, revoked = false, last_ended = c
+    update ${leases} l set claim = '', expires_us = us, revoked = false, last_ended = c
     where l.key = k and l.claim = c and us < l.expires_us and not l.more and ${UNLOCKED};
     if found then
       plain := '[1]';
       return;
     end if;
-    plain := '[' || F_release_one(k, c, true) || ']';
+    plain := '[' || ${fn('release_one')}(k, c, true) || ']';
     return;
   end if;
-  places := F_release_plain(j);
+  places := ${fn('release_plain')}(j);
   if cardinality(places) = n then
     plain := array_to_json(array_fill(1, array[n]));
     return;
@@ -269,88 +268,88 @@ begin
     done[places[i]] := 1;
   end loop;
   for i in select place from generate_series(1, n) place where done[place] is null order by (j->'k'->>(place - 1)) collate "C" loop
-    done[i] := F_release_one(j->'k'->>(i - 1), j->'c'->>(i - 1), waits);
+    done[i] := ${fn('release_one')}(j->'k'->>(i - 1), j->'c'->>(i - 1), waits);
   end loop;
   plain := array_to_json(done);
 end $body$;
 `
 
 /** Operations that are too rare for batches. They take one key, and wait for its row. */
-const SINGLE = `
-create or replace function F_withdraw(k text, c text, keep_ms bigint, wait text, out plain text) language plpgsql as $body$
+const SINGLE: Sql = ({ leases, waiters, holders, ended, meta, fn }) => `
+create or replace function ${fn('withdraw')}(k text, c text, keep_ms bigint, wait text, out plain text) language plpgsql as $body$
 declare
-  r L;
+  r ${leases};
   us bigint;
 begin
   ${NOT_READ_COMMITTED}
   perform set_config('lock_timeout', wait, true);
-  r := F_lock(k, true);
+  r := ${fn('lock')}(k, true);
   us := ${NOW};
-  r := F_forget(r, c, us, keep_ms, false);
-  r := F_freed(r, us);
-  perform F_write(r);
+  r := ${fn('forget')}(r, c, us, keep_ms, false);
+  r := ${fn('freed')}(r, us);
+  perform ${fn('write')}(r);
   plain := '1';
 end $body$;
 
-create or replace function F_record(r L, us bigint) returns text language plpgsql stable as $body$
+create or replace function ${fn('record')}(r ${leases}, us bigint) returns text language plpgsql stable as $body$
 declare holders json;
 begin
   if ${IS_SHARED} then
     select json_agg(json_build_array(holder, claim, token, max_holders, greatest(0, us - granted_us) / 1000,
-      (expires_us - us + 999) / 1000, meta, revoked) order by token) into holders from S where key = r.key and us < expires_us;
+      (expires_us - us + 999) / 1000, meta, revoked) order by token) into holders from ${holders} where key = r.key and us < expires_us;
   end if;
   return json_build_array(r.key, r.claim <> '' and us < r.expires_us, r.holder, r.claim, r.token, r.ttl_ms,
     case when r.claim <> '' and us < r.expires_us then (r.expires_us - us + 999) / 1000 else 0 end,
     case when r.claim <> '' and us < r.expires_us then greatest(0, us - r.granted_us) / 1000 else 0 end,
     r.changes, r.revoked, r.meta,
-    (select json_agg(json_build_array(holder, greatest(0, us - since_us) / 1000) order by place) from W
+    (select json_agg(json_build_array(holder, greatest(0, us - since_us) / 1000) order by place) from ${waiters}
       where key = r.key and fresh_us > us), holders)::text;
 end $body$;
 
-create or replace function F_revoke(k text, force boolean, keep_ms bigint, wait text, out plain text) language plpgsql as $body$
+create or replace function ${fn('revoke')}(k text, force boolean, keep_ms bigint, wait text, out plain text) language plpgsql as $body$
 declare
   c text;
-  r L;
+  r ${leases};
   us bigint;
 begin
   ${NOT_READ_COMMITTED}
   perform set_config('lock_timeout', wait, true);
   plain := 'null';
-  select * into r from L where key = k for no key update;
+  select * into r from ${leases} where key = k for no key update;
   us := ${NOW};
   if not found or r.claim = '' or us >= r.expires_us then return; end if;
-  plain := F_record(r, us);
+  plain := ${fn('record')}(r, us);
   if force then
     if ${IS_SHARED} then
-      for c in select claim from S where key = k and us < expires_us order by token loop
-        r := F_forget(r, c, us, keep_ms, true);
+      for c in select claim from ${holders} where key = k and us < expires_us order by token loop
+        r := ${fn('forget')}(r, c, us, keep_ms, true);
       end loop;
     else
-      r := F_forget(r, r.claim, us, keep_ms, true);
+      r := ${fn('forget')}(r, r.claim, us, keep_ms, true);
     end if;
-    r := F_freed(r, us);
+    r := ${fn('freed')}(r, us);
   else
     r.revoked := true;
   end if;
-  perform F_write(r);
+  perform ${fn('write')}(r);
 end $body$;
 
-create or replace function F_look(k text, c text, wait text, out plain text) language plpgsql as $body$
+create or replace function ${fn('look')}(k text, c text, wait text, out plain text) language plpgsql as $body$
 declare
-  r L;
+  r ${leases};
   us bigint;
 begin
   ${NOT_READ_COMMITTED}
   perform set_config('lock_timeout', wait, true);
-  select * into r from L where key = k for no key update;
+  select * into r from ${leases} where key = k for no key update;
   plain := '1';
-  if not found or r.watched or exists (select from W where key = k and claim = c) then return; end if;
+  if not found or r.watched or exists (select from ${waiters} where key = k and claim = c) then return; end if;
   r.watched := true;
   r.more := true;
-  perform F_write(r);
+  perform ${fn('write')}(r);
 end $body$;
 
-create or replace function F_prune(after text, older_ms bigint, most int, out plain text) language plpgsql ${INDEX_PLANS} as $body$
+create or replace function ${fn('prune')}(after text, older_ms bigint, most int, out plain text) language plpgsql ${INDEX_PLANS} as $body$
 declare
   us bigint := ${NOW};
   last text;
@@ -358,24 +357,24 @@ declare
   biggest bigint;
 begin
   ${NOT_READ_COMMITTED}
-  select max(key) into last from (select key from L where key > after order by key limit most) page;
-  perform from M for no key update;
+  select max(key) into last from (select key from ${leases} where key > after order by key limit most) page;
+  perform from ${meta} for no key update;
   with old as materialized (
-    select l.key, l.token from L l
+    select l.key, l.token from ${leases} l
     where l.key > after and l.key <= last and not (l.claim <> '' and us < l.expires_us) and l.expires_us <= us - older_ms * 1000
       and l.token <= us -- a token ahead of the clock stays: remembered as the biggest, it would lift the tokens of all keys
-      and not exists (select from W where key = l.key and fresh_us > us)
-      and not exists (select from E where key = l.key and until_us > us)
+      and not exists (select from ${waiters} where key = l.key and fresh_us > us)
+      and not exists (select from ${ended} where key = l.key and until_us > us)
     for update of l skip locked
   )
   select array_agg(key), max(token) into forgotten, biggest from old;
   if forgotten is not null then
-    update M set pruned_token = greatest(pruned_token, biggest);
-    delete from W where key = any(forgotten);
-    delete from E where key = any(forgotten);
-    delete from L where key = any(forgotten);
+    update ${meta} set pruned_token = greatest(pruned_token, biggest);
+    delete from ${waiters} where key = any(forgotten);
+    delete from ${ended} where key = any(forgotten);
+    delete from ${leases} where key = any(forgotten);
     begin
-      delete from S where key = any(forgotten);
+      delete from ${holders} where key = any(forgotten);
     exception when insufficient_privilege then null; -- a role that uses no limit needs no rights on this table
     end;
   end if;
@@ -383,4 +382,4 @@ begin
 end $body$;
 `
 
-export const OPERATION_FUNCTIONS: readonly string[] = [ACQUIRE, RENEW, RELEASE, SINGLE]
+export const OPERATION_FUNCTIONS: readonly Sql[] = [ACQUIRE, RENEW, RELEASE, SINGLE]

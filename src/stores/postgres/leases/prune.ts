@@ -1,37 +1,31 @@
-// Deletes the rows of keys that have not been used for long. The biggest deleted token is kept in the meta table, and a
-// key without a row starts above it, so that tokens rise even if the server's clock was set back in the meantime.
+// Deletes the rows of keys that have long been unused. The meta table keeps the biggest deleted token, and a new row
+// starts above it. So tokens rise even if the server's clock was set back.
 import type { Prunable } from '../../shared/pruning.js'
-import type { Names } from '../driver/names.js'
-import { isNewCall } from '../driver/proxies.js'
-import type { Server } from '../driver/server.js'
+import { NOW } from '../driver/names.js'
+import { passStartSql } from '../driver/pruning.js'
+import type { LeaseDatabase } from './database.js'
 
 const KEYS_PER_PASS = 1_000
 
 /** Prunes keys that were last used more than `olderThanMs` ago. */
-export const pruningOf = (server: Server, olderThanMs: number): Prunable<string> => ({
-  start: '',
-  rowsPerPass: KEYS_PER_PASS,
-  async pass(limit, after) {
-    const statement = (version: number) => ({
-      text: passSql(server.names, version),
-      values: [after === undefined, after ?? '', olderThanMs, limit],
-    })
-    const [row] = await server.run('a pruning', statement)
-    const [forgotten, last] = JSON.parse(String(row?.[0])) as [number, string | null]
-    return { forgotten, last: last ?? undefined }
-  },
-})
-
-/**
- * (in the background, after, age, limit). Background passes of all processes share one position. It is stored as the
- * `holder` of a waiter for the empty key, which no lease can have. So it needs no migration and no further rights.
- */
-const passSql = ({ waiters, fn }: Names, version: number): string => `with pass as materialized (
-  select plain from ${fn('prune', version)}(
-    coalesce((select holder from ${waiters} where key = '' and $1::boolean), $2::text), $3::bigint, $4::int)
-), saved as (
-  insert into ${waiters} (key, place, claim, holder, since_us, poll_ms, fresh_us)
-  select '', 0, '', coalesce(plain::json->>1, ''), 0, 0, 0 from pass where $1::boolean
-  on conflict (key, claim) do update set holder = excluded.holder
-)
-select plain from pass where ${isNewCall(5)}`
+export function pruningOf(database: LeaseDatabase, olderThanMs: number): Prunable<string> {
+  const { leases, meta, fn } = database.names
+  const isOld = `expires_us <= ${NOW} - $1::bigint * 1000 and token <= ${NOW}`
+  // Without its row in the meta table the statement returns no row, and deletes nothing.
+  const text = (version: number) => `with start as materialized (
+    select coalesce($3::text, ${passStartSql(leases, isOld, '$2::int')}) as after
+  )
+  select case when after is null then '[0,null]' else ${fn('prune', version)}(after, $1::bigint, $2::int) end as plain
+  from start, ${meta}`
+  return {
+    start: '',
+    rowsPerPass: KEYS_PER_PASS,
+    async pass(limit, after) {
+      const values = [olderThanMs, limit, after ?? null]
+      const row = await database.callWith((version) => ({ text: text(version), values }), { label: 'a pruning' })
+      if (row === undefined) await database.repair()
+      const [forgotten, last] = JSON.parse(String(row?.[0] ?? '[0,null]')) as [number, string | null]
+      return { forgotten, last: last ?? undefined }
+    },
+  }
+}

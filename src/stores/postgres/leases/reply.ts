@@ -9,11 +9,11 @@ import {
   releaseOutcome,
   renewOutcome,
 } from '../../shared/answer-codes.js'
+import type { Cells } from '../../shared/sql/driver.js'
 import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
-import type { Cells } from '../driver/client.js'
 
 /**
- * The answer to one operation of a batch: for an acquire its token, or the array that F_acquire_one returns; for the
+ * The answer to one operation of a batch: for an acquire its token, or the array that `acquire_one` returns; for the
  * others a code.
  */
 export type Reply = number | readonly unknown[]
@@ -49,7 +49,7 @@ export const readRenew = (reply: Reply, ttlMs: number): RenewOutcome => renewOut
 
 export const readRelease = (reply: Reply): ReleaseOutcome => releaseOutcome(Number(reply))
 
-/** Reads what F_record returns. Null for a key that was never granted and has no waiters. */
+/** Reads the result of the function `record`. Null for a key that was never granted and has no waiters. */
 export function readRecord(text: unknown): LeaseRecord | null {
   if (typeof text !== 'string' || text === 'null') return null
   const fields = JSON.parse(text) as unknown[]

@@ -1,17 +1,22 @@
-// The SQL that creates the store's tables and functions. The store runs it at its first use, or the user by hand; it
-// can run again, and in several processes at once. No index covers a column that a renewal changes, and pages keep free
-// space, so that renewals are HOT updates: the new version of the row stays in its page, and the old one needs no
-// vacuum.
+// The tables and functions of the store of leases. No index covers a column that a renewal changes, and pages keep free
+// space. So renewals are HOT updates, which stay in their page and need no vacuum.
+
+import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
-import { VERSION } from '../../shared/sql/schema-version.js'
-import { closedToHttp } from '../driver/http-api.js'
-import { literal, type Names, namesOf, type PostgresNames, STORE_OPTIONS } from '../driver/names.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Condition, Schema } from '../../shared/sql/schema.js'
+import { type SchemaVersion, VERSION } from '../../shared/sql/schema-version.js'
+import type { PostgresDriver } from '../driver/driver.js'
+import { codeOf, FOREIGN_TABLE } from '../driver/failure.js'
+import { denyApiRolesSql } from '../driver/http-api.js'
+import { literal, type Names, namesOf, type PostgresNames, type Sql, STORE_OPTIONS } from '../driver/names.js'
+import { beginInstallSql, existing, INSTALL_CALL, inspectTables, schemaCommand } from '../driver/tables.js'
 import { LIMIT_FUNCTIONS } from './limit-sql.js'
 import { ONE_KEY_FUNCTIONS } from './one-key-sql.js'
 import { OPERATION_FUNCTIONS } from './operations-sql.js'
 
-const TABLES = `
-create table if not exists L (
+const TABLES: Sql = ({ leases, waiters, holders, ended, meta }) => `
+create table if not exists ${leases} (
   key text collate "C" primary key,
   token bigint not null,
   claim text not null default '',
@@ -29,7 +34,7 @@ create table if not exists L (
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_threshold = 1000,
   autovacuum_analyze_scale_factor = 0.2, autovacuum_vacuum_cost_delay = 1);
 
-create table if not exists W (
+create table if not exists ${waiters} (
   key text collate "C" not null,
   place bigint not null,
   claim text not null,
@@ -42,7 +47,7 @@ create table if not exists W (
   unique (key, place)
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_threshold = 1000);
 
-create table if not exists S (
+create table if not exists ${holders} (
   key text collate "C" not null,
   claim text not null,
   holder text not null,
@@ -55,7 +60,7 @@ create table if not exists S (
   primary key (key, claim)
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_threshold = 1000);
 
-create table if not exists E (
+create table if not exists ${ended} (
   key text collate "C" not null,
   claim text not null,
   until_us bigint not null,
@@ -63,21 +68,21 @@ create table if not exists E (
   primary key (key, claim)
 );
 
-create table if not exists M (
+create table if not exists ${meta} (
   one boolean primary key default true check (one),
   version int not null,
   pruned_token bigint not null default 0
 );
-insert into M (version) values (${VERSION}) on conflict do nothing;
+insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
 `
 
 /** Upgrades version 1. It comes last and waits only briefly for its table lock, since acquires queue behind it. */
-const UPGRADE = `
+const UPGRADE: Sql = ({ waiters, meta }) => `
 do $do$ begin
-  update M set version = ${VERSION} where version < ${VERSION};
-  if not found then return; end if;
+  update ${meta} set version = ${VERSION} where version < ${VERSION};
+  if exists (select from pg_attribute where attrelid = ${literal(waiters)}::regclass and attname = 'max_holders') then return; end if;
   perform set_config('lock_timeout', '500', true);
-  alter table W add column if not exists max_holders int not null default 1;
+  alter table ${waiters} add column if not exists max_holders int not null default 1;
 end $do$;
 `
 
@@ -97,33 +102,36 @@ export function postgresSchema(options: PostgresNames = {}): string {
   return `-- Holdfast: leases, version ${VERSION}\nbegin;\n${schemaText(namesOf(options))}\ncommit;\n`
 }
 
-/**
- * The same without `begin` and `commit`. Sent as one query it is one transaction, which does not stay open when it
- * fails.
- */
+/** The SQL without `begin` and `commit`. Sent as one query it is one transaction, which a failure does not leave open. */
 export function schemaText(names: Names): string {
-  const body = [TABLES, ...LIMIT_FUNCTIONS, ...ONE_KEY_FUNCTIONS, ...OPERATION_FUNCTIONS, UPGRADE]
-    .map((part) => named(part, names).trim())
-    .join('\n\n')
-  return `do $do$ begin
-  perform set_config('client_min_messages', 'warning', true), pg_advisory_xact_lock(hashtextextended(${literal(names.channel)}, 0));
-  if to_regnamespace(${literal(names.schema)}) is null then execute ${literal(`create schema ${names.schema}`)}; end if;
-end $do$;
-
-${body}
-
-${closeTables(names)};
-`
+  const parts = [TABLES, ...LIMIT_FUNCTIONS, ...ONE_KEY_FUNCTIONS, ...OPERATION_FUNCTIONS, UPGRADE]
+  const body = parts.map((sql) => sql(names).trim()).join('\n\n')
+  return `${beginInstallSql(names.schema, names.channel)};\n\n${body}\n\n${denyApiRolesSql(tablesOf(names))};\n`
 }
 
-/** The SQL that closes the tables to roles of an HTTP API. */
-export const closeTables = ({ leases, waiters, holders, ended, meta }: Names): string =>
-  closedToHttp([leases, waiters, holders, ended, meta])
+/** Version 1 has no table of holders. */
+export const tablesOf = ({ leases, waiters, holders, ended, meta }: Names, version = VERSION): string[] =>
+  version === 1 ? [leases, waiters, ended, meta] : [leases, waiters, holders, ended, meta]
 
-/** Puts the names into an SQL text: see one-key-sql.ts. */
-const named = (text: string, names: Names): string =>
-  text.replaceAll(/\b(?:([LWSEM])|F_(\w+)|CHANNEL)\b/g, (_, table?: string, fn?: string) => {
-    if (fn !== undefined) return names.fn(fn)
-    if (table === undefined) return literal(names.channel)
-    return { L: names.leases, W: names.waiters, S: names.holders, E: names.ended, M: names.meta }[table] ?? ''
-  })
+export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
+  // This function has no table in its signature, so it survives `drop table ... cascade`.
+  const functions = [1, VERSION].map((version) => names.fn('withdraw', version))
+  const found = await existing(executor, { tables: [], functions })
+  const tables = tablesOf(names, found.length === 1 && found[0] === functions[0] ? 1 : VERSION)
+  return inspectTables(executor, { tables, functions, requiredRow: { table: names.meta, where: 'true' } })
+}
+
+export const leasesSchema = (driver: PostgresDriver, names: Names, version: SchemaVersion): Schema => ({
+  name: 'the tables of the leases',
+  command: schemaCommand(names.given),
+  api: 'postgresSchema()',
+  loss: "Holders may have lost their leases, and learn that at their next renewal. Tokens rise only by the server's clock",
+  inspect: (executor) => inspectLeases(executor, names),
+  async create() {
+    await driver.script(schemaText(names), INSTALL_CALL).catch((cause: unknown) => {
+      if (!['42P01', '42703'].includes(codeOf(cause) ?? '')) throw cause
+      throw new StoreError(FOREIGN_TABLE, { outcome: 'none', permanent: true, cause })
+    })
+    version.pin()
+  },
+})

@@ -18,18 +18,21 @@ import type {
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
-import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
+import { lockedRenewalMs } from '../../shared/sql/batches.js'
+import type { Statement } from '../../shared/sql/driver.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
-import { driverOf, type PostgresClient, type Statement } from '../driver/client.js'
+import { adapterOf, type PostgresClient } from '../driver/client.js'
+import { PostgresDriver } from '../driver/driver.js'
 import { noWakeUps } from '../driver/failure.js'
-import { type Names, namesOf, type PostgresNames, STORE_OPTIONS } from '../driver/names.js'
-import { isNewCall, ON_PRIMARY } from '../driver/proxies.js'
-import { Server } from '../driver/server.js'
-import { Batches, callSingle } from './batches.js'
+import { denyApiRolesSql } from '../driver/http-api.js'
+import { type Names, NOW, namesOf, type PostgresNames, STORE_OPTIONS } from '../driver/names.js'
+import { migrateOnce } from '../driver/tables.js'
+import { batchesOf, callSingle } from './batches.js'
+import { LeaseDatabase } from './database.js'
 import { list } from './list.js'
-import { NOW } from './one-key-sql.js'
 import { pruningOf } from './prune.js'
 import { readAcquire, readRecord, readRelease, readRenew } from './reply.js'
+import { tablesOf } from './schema.js'
 
 /** The options of `postgresStore`. */
 export interface PostgresStoreOptions extends PostgresNames {
@@ -75,6 +78,8 @@ export interface PostgresStore extends LeaseStore {
   serverId(): Promise<string>
 }
 
+const PROBE_CALL = { label: 'a probe', timeoutMs: 2_000 }
+
 /** What the Postgres store supports. */
 export const postgresCapabilities: StoreCapabilities = {
   clock: 'server',
@@ -107,41 +112,34 @@ export const postgresCapabilities: StoreCapabilities = {
 export function postgresStore(client: PostgresClient, options: PostgresStoreOptions = {}): PostgresStore {
   checkOptions(options, STORE_OPTIONS)
   const { clock = systemClock, random = systemRandom, migrate = true, prepare = true } = options
-  const driver = driverOf(client, clock)
+  const driver = new PostgresDriver(client, clock, { prepare })
   const names = namesOf(options)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
-  const server = new Server({ driver, names, migrate, prepare, clock })
+  const database = new LeaseDatabase(driver, names, { migrate, clock, random })
+  const denyApiRoles = migrateOnce(driver, denyApiRolesSql(tablesOf(names)))
   const listens = options.listen !== false
-  const listener = listens && options.listen !== undefined ? driverOf(options.listen, clock, 'listen') : driver
+  const listener = listens && options.listen !== undefined ? adapterOf(options.listen, clock, 'listen') : driver.adapter
   const watches = new PushedWatches({
     silenceError: noWakeUps,
     clock,
     random,
     open: (events) => listener.listen(names.channel, events),
-    watchKey: (key, claim) => server.call('a watch', 'look', [key, claim, '250']),
-    probe(message) {
-      const text = `${ON_PRIMARY} select pg_notify($1, $2) where ${isNewCall(3)}`
-      return server.run('a probe', { text, values: [names.channel, message] }, 2_000)
-    },
+    watchKey: (key, claim) => database.call('look', [key, claim, '250'], { label: 'a watch' }),
+    probe: (message) => database.executor(PROBE_CALL).query('select pg_notify($1, $2)', [names.channel, message]),
   })
-  const pruning = new Pruning(pruningOf(server, retentionMs), { clock, name: 'the leases in Postgres' })
-  const schema = server.schemaVersion
+  const pruning = new Pruning(pruningOf(database, retentionMs), { clock, name: 'the leases in Postgres' })
+  const schema = database.version
   let closed = false
 
   function check(): void {
     if (closed) throw closedError('postgres')
   }
 
-  const common = { server, clock }
-  const acquires = new Batches<AcquireRequest>({
-    ...common,
-    fn: 'acquire',
-    label: 'an acquire',
-    encode: encodeAcquires,
-  })
-  const renewals = new Batches<RenewRequest>({ ...common, fn: 'renew', label: 'a renewal', encode: encodeRenewals })
-  const releases = new Batches<Grant>({ ...common, fn: 'release', label: 'a release', encode: encodeReleases })
+  const operation = (fn: string, label: string) => ({ database, clock, fn, label })
+  const acquires = batchesOf(operation('acquire', 'an acquire'), encodeAcquires)
+  const renewals = batchesOf(operation('renew', 'a renewal'), encodeRenewals)
+  const releases = batchesOf(operation('release', 'a release'), encodeReleases)
 
   function acquire(request: AcquireRequest, call: CallOptions | undefined) {
     const { generation } = watches
@@ -149,15 +147,15 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
       const answer = readAcquire(reply, request.key, request.ttlMs)
       watches.answered(request, answer, generation)
       pruning.countWrite()
-      server.closeTablesOnce()
+      if (migrate) denyApiRoles()
       return answer
     })
   }
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
     if (lease.last === true) {
-      const renewed = await server.run('a renewal', lastRenewal(names, lease), call?.timeoutMs)
-      if (renewed.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
+      const { rows } = await database.run(lastRenewal(names, lease), { label: 'a renewal', timeoutMs: call?.timeoutMs })
+      if (rows.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
       // The lease is lost or has a limit. The function handles both.
     }
     return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
@@ -190,30 +188,30 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     async withdraw(key, claim, call) {
       check()
       watches.unqueued(claim)
-      await callSingle(common, 'a withdrawal', 'withdraw', [key, claim, endedRetentionMs], call)
+      await callSingle(operation('withdraw', 'a withdrawal'), [key, claim, endedRetentionMs], call)
     },
 
     async inspect(key, call) {
       check()
       await schema.refresh(call)
       const statement = (version: number) => ({
-        text: `${ON_PRIMARY} select ${names.fn('record', version)}(l, ${NOW}) as record from ${names.leases} l
-        where key = $1 and ${isNewCall(2)}`,
+        text: `select ${names.fn('record', version)}(l, ${NOW}) as record from ${names.leases} l
+        where key = $1`,
         values: [key],
       })
-      const [row] = await server.read('an inspection', statement, call?.timeoutMs)
+      const [row] = await database.select(statement, { label: 'an inspection', timeoutMs: call?.timeoutMs })
       return readRecord(row?.[0])
     },
 
     async *list(listOptions) {
       check()
-      yield* list(server, listOptions)
+      yield* list(database, listOptions)
     },
 
     async revoke(key, { force = false } = {}, call) {
       check()
       await schema.refresh(call)
-      const row = await callSingle(common, 'a revocation', 'revoke', [key, force, endedRetentionMs], call)
+      const row = await callSingle(operation('revoke', 'a revocation'), [key, force, endedRetentionMs], call)
       return readRecord(row?.[0])
     },
 
@@ -221,20 +219,19 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
     async serverId() {
       check()
-      const text = `${ON_PRIMARY} select (select system_identifier from pg_control_system())::text || ' ' || current_database() as id
-        where ${isNewCall(1)}`
-      const [row] = await server.run('a check of the server', { text, values: [] })
-      return `postgres ${row?.[0]}`
+      const text = `select (select system_identifier from pg_control_system())::text || ' ' || current_database() as id`
+      const { rows } = await driver.run({ text, values: [] }, { label: 'a check of the server' })
+      return `postgres ${rows[0]?.[0]}`
     },
 
     async install() {
       check()
-      await server.install()
+      await database.install()
     },
 
     async prune({ olderThanMs = retentionMs } = {}) {
       check()
-      return pruneAll(pruningOf(server, checkInteger('olderThanMs', olderThanMs)))
+      return pruneAll(pruningOf(database, checkInteger('olderThanMs', olderThanMs)))
     },
 
     async close() {
@@ -271,16 +268,16 @@ function rareFieldsOf({ replaces, tokenFloor, meta = null, limit = 1 }: AcquireR
 }
 
 /**
- * The last renewal may shorten the lease. It is a statement, not a function, since the functions of version 1
- * lack it. It wakes the first waiter, whose next poll may be due only after the new end.
+ * The last renewal may shorten the lease. The functions of version 1 cannot do that, so this is a plain statement.
+ * It wakes the first waiter, whose next poll may come after the new expiry.
  */
 const lastRenewal = ({ leases, waiters, channel }: Names, { key, claim, ttlMs }: RenewRequest): Statement => ({
-  text: `${ON_PRIMARY} with renewed as (
+  text: `with renewed as (
       update ${leases} set expires_us = ${NOW} + $3::bigint * 1000, ttl_ms = $3::bigint
       where key = $1 and claim = $2 and expires_us > ${NOW} and not revoked returning key
     )
     select (select pg_notify($4, '!' || claim) from (select claim from ${waiters} where key = $1 order by place limit 1) head)
-    from renewed where ${isNewCall(5)}`,
+    from renewed`,
   values: [key, claim, ttlMs, channel],
 })
 

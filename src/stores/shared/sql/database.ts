@@ -6,7 +6,6 @@ import { StoreError } from '../../../core/errors.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import { singleFlight } from '../../../core/single-flight.js'
 import { sleep } from '../../../core/sleep.js'
-import { warn } from '../../../core/warnings.js'
 import {
   type Call,
   DEFAULT_TIMEOUT_MS,
@@ -16,7 +15,7 @@ import {
   type Result,
   type Statement,
 } from './driver.js'
-import { missingTablesError, repairTrouble, type Schema } from './schema.js'
+import { missingTablesError, reportRepair, type Schema } from './schema.js'
 
 const RETRY_BACKOFF = { minMs: 2, maxMs: 50 }
 
@@ -105,10 +104,13 @@ export class Database<Answer extends Result = Result> {
     }
   })
 
-  /** Creates missing tables in the application's transaction, for an engine whose DDL is transactional. */
-  async installIn(tx: Executor): Promise<void> {
+  /**
+   * Installs the tables for a caller that found them missing, unless `migrate` is false. `tx` is the application's
+   * transaction, for an engine whose DDL is transactional.
+   */
+  async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)
-    await this.#install(tx)
+    await (tx === undefined ? this.install() : this.#install(tx))
   }
 
   /** Waits before a retry. `attempt` counts from 1. */
@@ -129,9 +131,7 @@ export class Database<Answer extends Result = Result> {
     await this.#schema.create(tx)
     // The application may still roll its transaction back.
     if (tx === undefined) this.#hasSeenTables = true
-    if (missing.length > 0 && (wasInstalled || hadSeenTables)) {
-      warn(this.#options.clock, repairTrouble(this.#schema, missing))
-    }
+    reportRepair(this.#options.clock, this.#schema, { missing, wasInstalled: wasInstalled || hadSeenTables })
   }
 
   #catalog(timeoutMs: number): Executor {

@@ -1,13 +1,17 @@
 // The tables of one feature, and the messages for tables that were dropped or emptied.
+
+import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import type { Trouble } from '../../../core/warnings.js'
+import { type Trouble, warn } from '../../../core/warnings.js'
 import type { Executor } from './driver.js'
 
 export interface Schema {
   /** Names the tables in messages: "the tables of the leases". */
   readonly name: string
-  /** The command that prints the SQL of the tables: "holdfast schema postgres --records". */
-  readonly command: string
+  /** The command that prints the SQL of the tables, for a feature with `migrate: false`. */
+  readonly command?: string
+  /** The expression that returns the same SQL: "postgresRecordsSchema()". */
+  readonly api?: string
   /** What is lost with the tables, as a sentence without its full stop. */
   readonly loss: string
   /** Reads the catalog. Must not fail for a missing table, since that would abort a transaction. */
@@ -33,10 +37,21 @@ export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, mis
   nextStep: `${loss}. Exclude Holdfast's tables from migrations and cleanup scripts`,
 })
 
+/** Warns of a loss of data if `before`, the condition before an installation, shows that it was a repair. */
+export function reportRepair(clock: Clock, schema: Schema, before: Condition): void {
+  if (before.missing.length > 0 && before.wasInstalled) warn(clock, repairTrouble(schema, before.missing))
+}
+
 /** The error for missing tables that this call may not create. */
-export const missingTablesError = ({ name, command }: Pick<Schema, 'name' | 'command'>, cause?: unknown): StoreError =>
-  new StoreError(`cannot use ${name}: something is missing or was emptied. Run the SQL that \`${command}\` prints`, {
+export function missingTablesError(
+  { name, command = 'holdfast schema', api }: Pick<Schema, 'name' | 'command' | 'api'>,
+  cause?: unknown,
+): StoreError {
+  const advice = `run the SQL that \`${command}\` prints${api === undefined ? '' : `, or that of ${api}`}`
+  return new StoreError(`cannot use ${name}: something is missing or was emptied: ${advice}`, {
     outcome: 'none',
     permanent: true,
-    cause,
+    // As in every StoreError, the cause is the error of the client library.
+    cause: cause instanceof StoreError ? (cause.cause ?? cause) : cause,
   })
+}

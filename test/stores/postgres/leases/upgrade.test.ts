@@ -9,11 +9,13 @@ import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/v
 import { Bench, errorOf, fresh, granted } from '../harness.js'
 
 const bench = Bench.here()
+/** Keeps the free key of the stored sample from being pruned. */
+const CENTURY_MS = 100 * 365 * 86_400_000
 const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
 
 it.each(['unchanged', 'after install()'])('leases, fences and idempotency records of version 1, %s', async (how) => {
   const { pool } = await version1()
-  const store = bench.store({ migrate: false }, pool)
+  const store = bench.store({ migrate: false, retentionMs: CENTURY_MS }, pool)
   const records = postgresRecords(pool, { migrate: false })
   const fence = postgresFence()
   if (how !== 'unchanged') {
@@ -55,11 +57,11 @@ async function version1() {
 limitCases(async () => {
   const { database, url, pool } = await version1()
   return {
-    store: (options) => bench.store(options, pool),
+    store: (options) => bench.store({ retentionMs: CENTURY_MS, ...options }, pool),
     async restrictedStore() {
       await pool.query(`create role ${database};
         grant select, insert, update, delete on all tables in schema public to ${database}`)
-      return bench.store({}, bench.pool({ options: `-c role=${database}` }, url))
+      return bench.store({ retentionMs: CENTURY_MS }, bench.pool({ options: `-c role=${database}` }, url))
     },
     rows: async (sql) => (await pool.query(sql)).rows,
     revoke: (force) => pool.query(`select holdfast_lease_v1_revoke('k', ${force}, 60000, '1000')`),

@@ -1,12 +1,13 @@
-// Transactions that `fence.transaction` opens on the application's pool. While one is open, the server ends it if the
-// process does not send a statement for 30 s: a frozen holder would otherwise keep its locks, and the next one waiting.
+// Opens transactions on the application's pool. The server ends one that sends no statement for 30 s, since a frozen
+// process would otherwise keep its locks.
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { sleep } from '../../../core/sleep.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
-import type { PostgresTransaction } from '../driver/application.js'
-import { checkClient, type PostgresClient } from '../driver/client.js'
-import { connected, type PgPool } from '../driver/pg-pool.js'
-import type { PostgresJs } from '../driver/postgres-js.js'
+import type { PostgresClient } from './client.js'
+import type { PostgresTransaction } from './join.js'
+import { connected, type PgPool } from './pg-pool.js'
+import type { PostgresJs } from './postgres-js.js'
 
 const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
 
@@ -24,14 +25,13 @@ export type PostgresTransactionOf<Client> = Client extends {
 
 /** Runs `use` in a new transaction, and commits if it resolves. */
 export function inTransaction<T>(client: PostgresClient, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
-  checkClient(client)
   return typeof client === 'function' ? withPostgresJs(client, use) : withPg(client, use)
 }
 
 /**
- * When the connection of a transaction closes, postgres.js 3.4 goes on using it: the next statement throws outside of
- * any promise, or runs on a new connection, without the transaction and its fence. So from then on `tx` refuses all
- * statements, and the callback of `begin` stays pending, which keeps postgres.js from sending COMMIT or ROLLBACK.
+ * postgres.js 3.4 goes on using a transaction whose connection has closed. The next statement then throws outside of any
+ * promise, or runs on a new connection without the fence. So after a close, `tx` refuses all statements. The callback of
+ * `begin` stays pending, which keeps postgres.js from sending COMMIT or ROLLBACK.
  */
 async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
   const ended = new AbortController()
@@ -42,7 +42,7 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
       working = Promise.resolve(tx.unsafe(IDLE_LIMIT))
         .then(async () => {
           const result = await use(guarded(tx, AbortSignal.any([ended.signal, returned.signal])))
-          // A statement runs only when it is awaited. Like `begin`, we run those of a returned array.
+          // A statement runs only when it is awaited. Statements in a returned array are run, as `begin` does.
           if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
           return result
         })
@@ -60,7 +60,7 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
 /** Settles like `working`. If the signal has aborted by then, it calls `onAborted` and stays pending. */
 async function pendingIfAborted<T>(working: Promise<T>, signal: AbortSignal, onAborted?: () => void): Promise<T> {
   // A statement can fail just before postgres.js reports that its connection has closed.
-  await working.catch(() => new Promise<void>((resolve) => systemClock.setTimer(0, resolve)))
+  await working.catch(() => sleep(systemClock, 0))
   if (!signal.aborted) return working
   onAborted?.()
   return new Promise<never>(() => {})

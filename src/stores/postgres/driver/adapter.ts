@@ -1,0 +1,40 @@
+// The interface that hides the differences between the client libraries pg and postgres.js.
+import type { Cells, Statement } from '../../shared/sql/driver.js'
+
+export type Row = Readonly<Record<string, unknown>>
+
+/** Reads a row by position, since `transform` of postgres.js can rename columns and replace null. */
+export const cellsOf = (row: object): Cells => Object.values(row).map((cell: unknown) => cell ?? null)
+
+export interface RunOptions {
+  /** Names the statement in error messages: "an acquire". */
+  readonly label: string
+  /** The promise rejects after this time at the latest. */
+  readonly timeoutMs: number
+  /** Wraps the statement in a READ COMMITTED, READ WRITE transaction, whatever the session's defaults are. */
+  readonly isolated: boolean
+  /** Uses a named prepared statement, which the server parses once for each connection. */
+  readonly prepared?: boolean
+}
+
+/** Every method rejects with StoreError. */
+export interface Adapter {
+  /** The pool's maximum number of connections. */
+  readonly connections: number
+  run(statement: Statement, options: RunOptions): Promise<readonly Cells[]>
+  /** Runs several statements without parameters, as one transaction. */
+  script(text: string, options: RunOptions): Promise<void>
+  /** Sends LISTEN on a connection that all stores of the client share. Resolves when the server has confirmed it. */
+  listen(channel: string, events: ListenEvents): Promise<Subscription>
+}
+
+export interface ListenEvents {
+  onMessage(payload: string): void
+  /** The connection was lost, so notifications may be missing. `reconnected`: the client has subscribed again. */
+  onLost(reconnected: boolean): void
+}
+
+export interface Subscription {
+  /** `halfOpen`: the connection receives nothing, so its other subscriptions must move to a new connection. */
+  close(halfOpen?: boolean): void
+}

@@ -1,0 +1,84 @@
+// The Postgres driver of the SQL layer. It sends each statement to the primary, replaces connections after a failover,
+// and adapts to proxies without prepared statements and to sessions that are read-only by default.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { type Call, DEFAULT_TIMEOUT_MS, type Driver, type Result, type Statement } from '../../shared/sql/driver.js'
+import type { Adapter, RunOptions } from './adapter.js'
+import { adapterOf, type PostgresClient } from './client.js'
+import { isReadOnly, serverBehind } from './failover.js'
+import { classify, codeOf } from './failure.js'
+import { join, type PostgresTransaction } from './join.js'
+import { viaPrimary } from './proxies.js'
+import { inTransaction } from './transaction.js'
+
+/** A failover takes one attempt for each connection of the pool at most. These attempts come on top. */
+const SPARE_ATTEMPTS = 5
+
+/** A proxy has sent a prepared statement over a connection that has not parsed it. */
+const NOT_PREPARED = new Set(['26000', '42P05'])
+
+export class PostgresDriver implements Driver {
+  readonly adapter: Adapter
+  readonly join = join
+  readonly classify = classify
+  /** Whether each statement gets a READ COMMITTED, READ WRITE transaction, to override the session's defaults. */
+  isolates = false
+  readonly #client: PostgresClient
+  readonly #clock: Clock
+  #prepares: boolean
+
+  constructor(client: PostgresClient, clock: Clock, { prepare = true }: { readonly prepare?: boolean } = {}) {
+    this.adapter = adapterOf(client, clock)
+    this.#client = client
+    this.#clock = clock
+    this.#prepares = prepare
+  }
+
+  async run(statement: Statement, call: Call): Promise<Result> {
+    const send = (options: RunOptions) => this.adapter.run(viaPrimary(statement), options)
+    return { rows: await this.#send(call, statement.prepared === true, send) }
+  }
+
+  /** Runs several statements without parameters, as one transaction. */
+  script(text: string, call: Call): Promise<void> {
+    return this.#send(call, false, (options) => this.adapter.script(text, options))
+  }
+
+  /** Runs `use` in a new transaction, and commits if it resolves. Errors of the client library pass through. */
+  transaction<T>(use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+    return inTransaction(this.#client, use)
+  }
+
+  /** Takes an error of `transaction`. If a standby caused it, ends old connections and returns whether that helped. */
+  async failOver(error: unknown): Promise<boolean> {
+    if (!isReadOnly(codeOf(error) ?? '', false)) return false
+    const sinceMonoMs = this.#clock.monoMs()
+    const call = { sinceMonoMs, untilMonoMs: sinceMonoMs + DEFAULT_TIMEOUT_MS }
+    return (await serverBehind(this.adapter, this.#clock, call)) === 'primary'
+  }
+
+  async #send<T>(call: Call, isFrequent: boolean, send: (options: RunOptions) => Promise<T>): Promise<T> {
+    const clock = this.#clock
+    const sinceMonoMs = clock.monoMs()
+    const untilMonoMs = sinceMonoMs + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
+    for (let attempt = 1; ; attempt++) {
+      const timeoutMs = Math.max(1, untilMonoMs - clock.monoMs())
+      const isolated = this.isolates
+      const prepared = isFrequent && this.#prepares
+      try {
+        return await send({ label: call.label, timeoutMs, isolated, prepared })
+      } catch (error) {
+        if (!(error instanceof StoreError) || error.outcome !== 'none' || clock.monoMs() >= untilMonoMs) throw error
+        const code = codeOf(error) ?? ''
+        if (prepared && NOT_PREPARED.has(code)) {
+          this.#prepares = false
+          continue
+        }
+        if (!isReadOnly(code, isolated) || attempt > SPARE_ATTEMPTS + this.adapter.connections) throw error
+        const server = await serverBehind(this.adapter, clock, { sinceMonoMs, untilMonoMs })
+        if (server === 'read-only' && !isolated) this.isolates = true
+        else if (server !== 'primary') throw error
+      }
+    }
+  }
+}

@@ -1,0 +1,60 @@
+// Runs statements in an open transaction. Errors of the client library pass through: the application decides on a retry.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import type { Executor, Statement } from '../../shared/sql/driver.js'
+import { cellsOf } from './adapter.js'
+import { codeOf } from './failure.js'
+import { isQuery, viaPrimary } from './proxies.js'
+
+/** The application's transaction: a client of pg after `begin`, the `tx` of postgres.js, or a wrapper of either. */
+export type PostgresTransaction =
+  | { query(text: string, values: unknown[]): PromiseLike<{ rows: unknown[] }> }
+  | { unsafe(text: string, values: never[]): PromiseLike<readonly unknown[]> }
+
+export const outsideTransaction = (tx: unknown): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'tx',
+    tx,
+    "must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), or the tx of postgres.js's sql.begin; for a fence with a query builder use fence.statement and fence.verify",
+  )
+
+/** Returns an executor for `tx`. Rejects with InvalidArgumentError unless it is an open transaction. */
+export async function join(tx: unknown): Promise<Executor> {
+  const executor = executorOf(tx)
+  if (isKnownToBeOpen(tx)) return executor
+  // The server refuses LOCK TABLE outside a transaction. Every role may read this catalog, which hardly ever changes.
+  await executor.query('lock table pg_catalog.pg_am in access share mode').catch((error: unknown) => {
+    throw codeOf(error) === '25P01' ? outsideTransaction(tx) : error
+  })
+  return executor
+}
+
+/** Like `join`, without the check that a transaction is open. */
+export const executorOf = (tx: unknown): Executor => ({
+  async query(text, values = []) {
+    const rows = await send(tx, viaPrimary({ text, values }))
+    if (Array.isArray(rows)) return { rows: Array.from(rows, cellsOf) }
+    if (isQuery(text)) throw unsupported(tx)
+    return { rows: [] }
+  },
+})
+
+async function send(tx: unknown, { text, values }: Statement): Promise<unknown> {
+  const client = Object(tx) as PostgresTransaction
+  if ('query' in client && typeof client.query === 'function') return (await client.query(text, [...values])).rows
+  if ('unsafe' in client && typeof client.unsafe === 'function') return client.unsafe(text, values as never[])
+  throw unsupported(tx)
+}
+
+const unsupported = (tx: unknown): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'tx',
+    tx,
+    "must be a client of pg inside a transaction, or the tx of postgres.js's sql.begin; with other libraries use the fence's statement",
+  )
+
+/** Saves a round trip. Clients of pg before 8.21, and most wrappers, do not know their state. */
+function isKnownToBeOpen(tx: unknown): boolean {
+  if (typeof tx === 'function') return 'savepoint' in tx
+  const { getTransactionStatus } = Object(tx) as { getTransactionStatus?: () => string | null }
+  return typeof getTransactionStatus === 'function' && getTransactionStatus.call(tx) === 'T'
+}

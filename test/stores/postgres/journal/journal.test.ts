@@ -1,0 +1,73 @@
+// A standby must never answer for the journal or the change log: it may lack the newest entries.
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { JournalBackend } from '../../../../src/cache/write/journal.js'
+import { postgresChanges, postgresJournal } from '../../../../src/stores/postgres/index.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { pgPool } from '../clients.js'
+
+let primary: PostgresServer
+let standby: PostgresServer
+
+function poolAt(url: string) {
+  const pool = pgPool(url, { max: 1 })
+  onTestFinished(() => pool.end())
+  return pool
+}
+
+const journalOn = (pool: ReturnType<typeof pgPool>) =>
+  postgresJournal(pool, { save: async () => {} }) as JournalBackend<string, string>
+
+beforeAll(async () => {
+  primary = await PostgresServer.start()
+  standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
+  const pool = pgPool(primary.url)
+  await pool.query('create table items (id int)')
+  await (postgresChanges(pool) as ChangeDatabase).open(['items'])
+  await journalOn(pool).append('n', [{ name: 'k', text: 'old' }])
+  await waitUntil('the entry on the standby', () =>
+    standby.sql('select 1 from holdfast_journal').then(
+      (rows) => rows.length > 0,
+      () => false,
+    ),
+  )
+  await standby.sql('select pg_wal_replay_pause()')
+  await journalOn(pool).append('n', [{ name: 'k', text: 'new' }])
+  await pool.end()
+})
+afterAll(async () => {
+  await standby?.stop()
+  await primary?.stop()
+})
+
+/** A pool with one connection to the standby, whose address leads to the primary. */
+async function poolAfterFailover() {
+  const address = { port: standby.port }
+  const proxy = await tcpProxy(address)
+  onTestFinished(() => proxy.close())
+  const pool = poolAt(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`)
+  await pool.query('select 1')
+  address.port = primary.port
+  return pool
+}
+
+it('after a failover, the journal reads from the new primary', async () => {
+  expect(await journalOn(await poolAfterFailover()).newest(['k'])).toEqual([{ name: 'k', text: 'new' }])
+})
+
+it('after a failover, the change log is opened on the new primary', async () => {
+  const log = await (postgresChanges(await poolAfterFailover()) as ChangeDatabase).open(['items'])
+  const position = await log.end()
+  await primary.sql('insert into items values (7)')
+  expect(await log.read(position)).toMatchObject({ changes: [{ table: 'items', row: { id: 7 } }] })
+})
+
+it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads from the primary', async () => {
+  const pgpool = await PgpoolII.start(primary, standby)
+  onTestFinished(() => pgpool.stop())
+  const journal = journalOn(poolAt(pgpool.url))
+  expect(await journal.newest(['cached'])).toEqual([])
+  await journalOn(poolAt(primary.url)).append('n', [{ name: 'cached', text: 'new' }])
+  expect(await journal.newest(['cached'])).toEqual([{ name: 'cached', text: 'new' }])
+})

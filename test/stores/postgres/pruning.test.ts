@@ -1,0 +1,104 @@
+// Processes that make one call each keep the tables of leases and records small.
+import type pg from 'pg'
+import { expect, it } from 'vitest'
+import { once, onceInTransaction } from '../../../src/idempotency/index.js'
+import { postgresRecords, postgresStore } from '../../../src/stores/postgres/index.js'
+import { pgPool } from './clients.js'
+import { Bench, fresh, granted } from './harness.js'
+
+const bench = Bench.here()
+const OLD = 1_000
+
+const addOldRecords = (table: string, rows = OLD) =>
+  bench.server.sql(`insert into ${table} select 'old-' || n, 2, 'same', 'c', 'h', n, 1, false, 0, 1, '1'
+    from generate_series(1, ${rows}) n`)
+
+const count = async (table: string, prefix: string) =>
+  (await bench.server.sql(`select 1 from ${table} where key like '${prefix}%'`)).length
+
+interface Feature {
+  fill(table: string): Promise<unknown>
+  /** The whole life of a process. */
+  callOnce(pool: pg.Pool, table: string, key: string): Promise<void>
+}
+
+async function fillRecords(table: string, rows = OLD): Promise<void> {
+  await postgresRecords(bench.pool(), { table }).install()
+  await addOldRecords(table, rows)
+}
+
+const FEATURES: Record<string, Feature> = {
+  acquire: {
+    async fill(table) {
+      await bench.store({ table }).install()
+      await bench.server.sql(
+        `insert into ${table} (key, token) select 'old-' || n, n from generate_series(1, ${OLD}) n`,
+      )
+    },
+    async callOnce(pool, table, key) {
+      const store = postgresStore(pool, { table, migrate: false })
+      await granted(store, key, 'a')
+      await store.close()
+    },
+  },
+  once: {
+    fill: fillRecords,
+    async callOnce(pool, table, key) {
+      const records = postgresRecords(pool, { table, migrate: false })
+      await once(records, { key, fingerprint: 'same' }, () => 1)
+      await records.close()
+    },
+  },
+  onceInTransaction: {
+    fill: fillRecords,
+    async callOnce(pool, table, key) {
+      const records = postgresRecords(pool, { table, migrate: false })
+      const tx = await pool.connect()
+      await tx.query('begin')
+      await onceInTransaction(tx, records, { key, fingerprint: 'same' }, () => 1)
+      await tx.query('commit')
+      tx.release()
+      await records.close()
+    },
+  },
+}
+
+it.each(Object.entries(FEATURES))(
+  'processes with one %s each delete old rows, and keep the others',
+  async (_, feature) => {
+    const table = fresh('short')
+    await feature.fill(table)
+    let starts = 0
+    for (; starts < 80 && (await count(table, 'old-')) > OLD / 10; starts++) {
+      const pool = pgPool(bench.server.url, { max: 1 })
+      await feature.callOnce(pool, table, `new-${starts}`)
+      await pool.end()
+    }
+    expect(await count(table, 'old-')).toBeLessThanOrEqual(OLD / 10)
+    expect(await count(table, 'new-')).toBe(starts)
+  },
+)
+
+it('a pass over a big table of records deletes a bounded number of rows, and reads no more than a sample', async () => {
+  const table = fresh('big')
+  await fillRecords(table, 50_000)
+  const pool = bench.pool({ max: 1 })
+  // The statistics of an open transaction are exact.
+  await pool.query('begin')
+  await FEATURES.once?.callOnce(pool, table, 'new')
+  const { rows } = await pool.query(`select n_tup_del::int as deleted, (seq_tup_read + idx_tup_fetch)::int as read
+    from pg_stat_xact_user_tables where relname = '${table}'`)
+  await pool.query('rollback')
+  expect(rows[0].deleted).toBeGreaterThan(0)
+  expect(rows[0].deleted).toBeLessThanOrEqual(100)
+  expect(rows[0].read).toBeLessThan(5_000)
+})
+
+it('pruning skips a record that a transaction has locked', async () => {
+  const table = fresh('locked')
+  await fillRecords(table)
+  const locker = await bench.session()
+  await locker.query(`begin; select from ${table} where key = 'old-1' for update`)
+  expect(await postgresRecords(bench.pool(), { table }).prune()).toBe(OLD - 1)
+  await locker.query('rollback')
+})
