@@ -1,8 +1,15 @@
 // `doctor` on Postgres: checks the settings that a session of this role gets, and the role's privileges.
 
-import { namesOf } from '../../../stores/postgres/driver/names.js'
+import { systemClock } from '../../../core/clock.js'
+import { changeLogObjects } from '../../../stores/postgres/changes/sql.js'
+import { PostgresDriver } from '../../../stores/postgres/driver/driver.js'
+import { type Names, namesOf } from '../../../stores/postgres/driver/names.js'
+import { viaPrimary } from '../../../stores/postgres/driver/proxies.js'
+import { inspectTables, markerOf } from '../../../stores/postgres/driver/tables.js'
 import type { PostgresNames, PostgresStore } from '../../../stores/postgres/index.js'
-import { schemaText } from '../../../stores/postgres/leases/schema.js'
+import { inspectLeases, schemaText } from '../../../stores/postgres/leases/schema.js'
+import type { Executor } from '../../../stores/shared/sql/driver.js'
+import type { Condition } from '../../../stores/shared/sql/schema.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, type Rating, warning } from '../../doctor/finding.js'
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
@@ -12,20 +19,28 @@ import type { PostgresPool, Row } from './client.js'
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>
 
+/** Stands for tables that this role may not read. The check of the rights reports that. */
+const UNREADABLE: Condition = { missing: [], wasInstalled: true }
+
 export async function doctorOfPostgres(
   pool: PostgresPool,
   store: PostgresStore,
-  names: PostgresNames,
+  given: PostgresNames,
 ): Promise<Finding[]> {
   const read = await ask(pool, 'select name, setting from pg_settings')
   const settings: Settings = new Map(read.map(({ name, setting }) => [String(name), String(setting)]))
   const server = await ask(pool, 'select pg_is_in_recovery() as standby')
   const clock = await clockOfPostgres(pool)
   const standby = server[0]?.standby === true
+  const names = namesOf(given)
+  const driver = new PostgresDriver(pool.client, systemClock)
+  const catalog: Executor = { query: (text) => driver.run({ text, values: [] }, { label: 'a check of the tables' }) }
+  const leases = await inspectLeases(catalog, names).catch(() => UNREADABLE)
   return [
     versionFinding(settings),
     finding('primary', standby ? 'no, a standby' : 'yes', ['G1'], standby && problem('only the primary grants leases')),
-    ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names))]),
+    await tablesFinding(catalog, names, leases),
+    ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
     ...sessionFindings(settings),
     fsyncFinding(settings),
@@ -42,10 +57,26 @@ export const clockOfPostgres = (pool: PostgresPool): Promise<ClockReading> =>
     return Number(row?.ms)
   })
 
-/** Runs a SELECT on the primary. The random value bypasses a proxy's cache, and the comment its load balancing. */
-async function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
-  const text = `/*NO LOAD BALANCE*/ select * from (${select}) asked where $1::text is not null`
-  return pool.query(text, [crypto.randomUUID()])
+function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
+  const { text, values } = viaPrimary({ text: select, values: [] })
+  return pool.query(text, values.map(String))
+}
+
+/** Reports dropped or emptied tables. Those of other features than leases are looked for under their default names. */
+async function tablesFinding(catalog: Executor, { schema }: Names, leases: Condition): Promise<Finding> {
+  const name = (suffix: string) => `${schema}."holdfast_${suffix}"`
+  const others = ['record', 'fence', 'journal']
+    .map(name)
+    .map((table) => ({ tables: [table], functions: [markerOf(schema, table).name] }))
+  const conditions = [leases]
+  for (const objects of [...others, changeLogObjects(name('changes'), name('changes_log'), name('changes_record'))]) {
+    conditions.push(await inspectTables(catalog, objects).catch(() => ({ missing: [], wasInstalled: false })))
+  }
+  const lost = conditions.flatMap(({ missing, wasInstalled }) => (wasInstalled ? missing : []))
+  if (lost.length === 0) return finding('tables', leases.wasInstalled ? 'none missing' : 'not created yet')
+  const advice =
+    'their data is lost, and the next call repairs them. With migrate: false, run the SQL of holdfast schema postgres (also with --records and --fence)'
+  return finding('tables', `dropped or emptied: ${lost.join(', ')}`, ['G1', 'G2'], problem(advice))
 }
 
 function versionFinding(settings: Settings): Finding {
@@ -54,11 +85,9 @@ function versionFinding(settings: Settings): Finding {
   return finding('version', `PostgreSQL ${version}`, [], isOlder(version, '12') && problem(advice))
 }
 
-/** Acquires and deletes a lease. If the tables are missing, it creates them in a transaction that is rolled back. */
-async function tryRights(pool: PostgresPool, store: PostgresStore, given: PostgresNames): Promise<void> {
-  const names = namesOf(given)
-  const [row] = await pool.query('select to_regclass($1) is null as missing', [names.leases])
-  if (row?.missing === true) {
+/** Acquires and deletes a lease. If tables are missing, it creates them in a transaction that is rolled back. */
+async function tryRights(pool: PostgresPool, store: PostgresStore, names: Names, leases: Condition): Promise<void> {
+  if (leases.missing.length > 0) {
     const undo = new Error('to be rolled back')
     const making = pool.transaction(async (_, query) => {
       await query(schemaText(names))
