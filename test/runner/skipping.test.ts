@@ -1,6 +1,6 @@
 // Runs the test runner on files that need a missing program in each possible place, and reads the summary.
 import { spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { lastLines } from '../../scripts/test/last-lines.js'
@@ -40,7 +40,7 @@ function run(texts: Record<string, string>, env: NodeJS.ProcessEnv) {
   })
   const summary: Summary = JSON.parse(readFileSync(path, 'utf8'))
   const { text, ok } = lastLines(summary, env.CI !== undefined)
-  return { status, ok, text: text.replaceAll(`${relative(ROOT, folder)}/`, '') }
+  return { status, ok, folder, text: text.replaceAll(`${relative(ROOT, folder)}/`, '') }
 }
 
 it('a test, suite or file whose server is missing is skipped, and the last lines name its file and a command', () => {
@@ -61,4 +61,11 @@ it('other errors of tests and hooks stay failures beside a missing server', () =
   const { status, ok, text } = run({ inside: `${LACKING}\nit('fails', () => expect(1).toBe(2))`, hook }, {})
   expect({ status, ok }).toEqual({ status: 1, ok: false })
   expect(text).toMatch(/\n2 passed, 2 failed, 3 skipped$/)
+})
+
+it('the exit handlers of a skipped test run, which stop the servers that it has started', () => {
+  // The timer keeps the worker alive, as a running server does.
+  const handler = "setInterval(() => {}, 1000); process.once('exit', () => writeFileSync('stopped', ''))"
+  const text = `import { writeFileSync } from 'node:fs'\nit('starts a server', () => { ${handler}; ${NEEDS} })`
+  expect(existsSync(join(run({ text }, {}).folder, 'stopped'))).toBe(true)
 })

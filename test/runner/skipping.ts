@@ -25,6 +25,18 @@ export default class SkippingRunner extends TestRunner {
     await super.onAfterRunSuite(suite)
     skipIfMissing(suite)
   }
+
+  /**
+   * A skipped or failed test can leave servers behind, which exit handlers stop.
+   * Vitest ends a worker with SIGTERM, and Node runs no exit handler for a signal.
+   */
+  override onAfterRunFiles(): void {
+    super.onAfterRunFiles()
+    process.once('SIGTERM', () => {
+      process.emit('exit', 0)
+      process.kill(process.pid, 'SIGTERM')
+    })
+  }
 }
 
 /** The task's other errors are dropped too: they come from hooks that clean up a server which has never started. */
