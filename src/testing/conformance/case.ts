@@ -1,5 +1,5 @@
 // The types of the conformance suite. Cases are data, so that any test runner can run them on any store.
-import type { LeaseStore } from '../../protocol/contract.js'
+import type { ConformanceTarget } from './target.js'
 import type { ConformanceWorld } from './world.js'
 
 /** The guarantees of the contract that cases cite (docs/guarantees.md). */
@@ -31,24 +31,6 @@ export interface ConformanceCase {
   readonly needs?: readonly ConformanceNeed[]
   /** Rejects if the store does not meet the requirement. */
   run(world: ConformanceWorld): Promise<void>
-}
-
-/** The store under test, and functions that control its environment. */
-export interface ConformanceTarget {
-  readonly store: LeaseStore
-  /** Lets at least `ms` pass on the clock that decides expiry: moves a virtual clock, or waits. */
-  passMs(ms: number): Promise<void>
-  /**
-   * The ttl of the leases that cases let expire, in ms. Default 10,000, for virtual clocks. On a real clock it must
-   * exceed the time between two commands on a busy machine: about 500.
-   */
-  readonly ttlMs?: number
-  /** Another handle on the same data, as another process would have it. Closed after the case. */
-  open?(): LeaseStore | Promise<LeaseStore>
-  /** Prunes all free keys that the store may forget. */
-  prune?(): unknown
-  /** Runs after the case, after every handle has been closed. */
-  close?(): unknown
 }
 
 /** Makes a target for one case. Its data may be shared with other cases: each uses keys of its own. */

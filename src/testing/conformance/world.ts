@@ -14,8 +14,8 @@ import type {
   WakeUps,
 } from '../../protocol/contract.js'
 import type { Turn } from '../../protocol/deprecated.js'
-import type { ConformanceTarget } from './case.js'
 import { check, equal, show } from './check.js'
+import type { ConformanceTarget } from './target.js'
 
 /** The fields of an acquire that differ from the defaults: the key of the case, a label from the claim, a long ttl. */
 export type AcquireOverrides = Partial<Omit<AcquireRequest, 'claim'>>

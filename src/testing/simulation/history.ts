@@ -1,7 +1,7 @@
 // The history of a run, as plain data. It is the checkers' only input, and a failing run prints it.
 import type { LeaseEvent } from '../../core/events.js'
 import type { Granted, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../protocol/contract.js'
-import type { Program } from './plan.js'
+import type { Program } from './kinds.js'
 
 /** The store has taken one atomic step. */
 export interface Served {

@@ -1,12 +1,11 @@
 // The plan of one run, drawn from the seed before it starts: a list of calls and faults, each with its time. A plan is
 // plain data, so that a failing one can be shortened by removing items.
+
 import { Draws } from './draws.js'
+import type { FaultKind, Program } from './kinds.js'
 import type { NetworkFaults } from './network.js'
 import type { Rates } from './process.js'
 import { type Scenario, type ScenarioName, scenarios } from './scenarios.js'
-
-/** What a caller does. */
-export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'
 
 /** One call, or several at once, of one process. */
 export interface Task {
@@ -44,22 +43,6 @@ export interface Task {
   readonly abortAfterMs: number
   readonly limit?: number
 }
-
-/** What can go wrong, or be done by an operator, beside what happens to single messages. */
-export type FaultKind =
-  | 'pause'
-  | 'crash'
-  | 'sleep'
-  | 'step'
-  | 'cut'
-  | 'mute'
-  | 'close'
-  | 'revoke'
-  | 'force'
-  | 'prune'
-  | 'store-restart'
-  | 'store-amnesia'
-  | 'store-step'
 
 /** A fault, or something that an operator does. */
 export interface PlannedFault {

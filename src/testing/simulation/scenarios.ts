@@ -1,8 +1,8 @@
 // The scenarios, as data: what callers do, how bad the network is, which faults strike and how often, and which of the
 // assumptions behind the guarantees a scenario breaks on purpose.
 import type { Allowances } from './history.js'
+import type { FaultKind, Program } from './kinds.js'
 import { CALM, type NetworkFaults } from './network.js'
-import type { FaultKind, Program } from './plan.js'
 
 /** One kind of world. */
 export interface Scenario {

@@ -1,0 +1,20 @@
+// The kinds of calls and faults that plans, scenarios and histories name.
+
+/** The client method that a simulated caller uses. */
+export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'
+
+/** A fault or an operator's action. Faults of single messages are in `NetworkFaults`. */
+export type FaultKind =
+  | 'pause'
+  | 'crash'
+  | 'sleep'
+  | 'step'
+  | 'cut'
+  | 'mute'
+  | 'close'
+  | 'revoke'
+  | 'force'
+  | 'prune'
+  | 'store-restart'
+  | 'store-amnesia'
+  | 'store-step'
