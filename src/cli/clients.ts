@@ -7,7 +7,7 @@ import { pathToFileURL } from 'node:url'
 import { messageOf } from '../core/causes.js'
 import type { SqliteDatabaseClass } from '../stores/sqlite/index.js'
 import { CliError, EXIT } from './exit.js'
-import type { KubernetesClient } from './stores/kubernetes/client.js'
+import type { KubernetesClient } from './stores/kubernetes/client-node.js'
 
 /** The packages that the command can use. */
 interface Packages {

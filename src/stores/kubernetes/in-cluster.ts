@@ -12,30 +12,30 @@ import { ApiError, type Body, readLines, readText } from './driver/http.js'
 
 /** Options of `inClusterLeases`. In a pod, none is needed. */
 export interface InClusterOptions {
-  /** Where the service account is mounted: `token`, `ca.crt`, `namespace`. Default where Kubernetes mounts it. */
+  /** Where the service account is mounted: `token`, `ca.crt`, `namespace`. Default: the standard mount. */
   readonly folder?: string
-  /** The API server. Default `KUBERNETES_SERVICE_HOST`. */
+  /** The API server's host. Default `KUBERNETES_SERVICE_HOST`. */
   readonly host?: string
-  /** Its port. Default `KUBERNETES_SERVICE_PORT`. */
+  /** The API server's port. Default `KUBERNETES_SERVICE_PORT`. */
   readonly port?: number
   /** The clock that decides when the token file is read again. Default: this machine's. */
   readonly clock?: Clock
 }
 
-/** Leases and their watch, for `kubernetesStore`, and the pod's own namespace. */
+/** A Lease client with a watch, to pass to `kubernetesStore`. */
 export interface InClusterLeases extends KubernetesLeases, KubernetesWatch {
   /** The namespace of this pod, from the mount. */
   readonly namespace: string
   /** Sends any other request to the API server and returns the parsed response. */
   ask(method: string, path: string, body?: unknown): Promise<unknown>
-  /** Ends idle connections. */
+  /** Closes the client's connections. */
   close(): void
 }
 
 const FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
-/** The kubelet rotates tokens long before they expire. The file is read again at this interval, as in client-go. */
-const FRESH_MS = 60_000
-/** The timeout for callers that set none. */
+/** The kubelet rotates tokens long before they expire. The token file is read at this interval, as in client-go. */
+const RELOAD_MS = 60_000
+/** A request fails when its connection has been silent for this long. Watches are exempt. */
 const REQUEST_MS_MAX = 60_000
 
 /**
@@ -98,31 +98,31 @@ class Mount {
   constructor(folder: string, clock: Clock) {
     this.#folder = folder
     this.#clock = clock
-    this.#token = this.#now('token')
-    this.#ca = this.#now('ca.crt')
-    this.namespace = this.#now('namespace')
+    this.#token = this.#readOrThrow('token')
+    this.#ca = this.#readOrThrow('ca.crt')
+    this.namespace = this.#readOrThrow('namespace')
     this.#readMs = clock.monoMs()
   }
 
   /** Returns the token and CA certificates, cached for a minute. If a file is unreadable, its last value is used. */
   async current(): Promise<{ token: string; ca: string }> {
-    if (this.#clock.monoMs() - this.#readMs >= FRESH_MS) await this.again()
+    if (this.#clock.monoMs() - this.#readMs >= RELOAD_MS) await this.reload()
     return { token: this.#token, ca: this.#ca }
   }
 
   /** Reads both files again and returns whether the token has changed. */
-  async again(): Promise<boolean> {
+  async reload(): Promise<boolean> {
     const before = this.#token
-    const read = async (name: string, otherwise: string) => {
+    const read = async (name: string, fallback: string) => {
       const text = await readFile(join(this.#folder, name), 'utf8').catch(() => '')
-      return text.trim() === '' ? otherwise : text.trim()
+      return text.trim() === '' ? fallback : text.trim()
     }
     ;[this.#token, this.#ca] = await Promise.all([read('token', this.#token), read('ca.crt', this.#ca)])
     this.#readMs = this.#clock.monoMs()
     return this.#token !== before
   }
 
-  #now(name: string): string {
+  #readOrThrow(name: string): string {
     const path = join(this.#folder, name)
     let text = ''
     try {
@@ -184,8 +184,8 @@ class InCluster implements InClusterLeases {
       ending.abort()
       done(error)
     }
-    const to = `${path}${queryOf({ ...query, watch: true })}`
-    void this.#send('GET', to, { signal: ending.signal }, async (body) => {
+    const url = `${path}${queryOf({ ...query, watch: true })}`
+    void this.#send('GET', url, { signal: ending.signal }, async (body) => {
       await readLines(body, (line) => {
         const { type, object } = JSON.parse(line) as { type: string; object: KubernetesLease }
         callback(type, object)
@@ -203,25 +203,30 @@ class InCluster implements InClusterLeases {
   }
 
   /**
-   * Sends a request. It is retried once after a 401 if the token has changed. A GET is also retried if its idle
-   * connection had been closed; the store resolves a write in that case by reading the Lease.
+   * Sends a request, and retries it once after a 401 if the token has changed. A GET is also retried if the server had
+   * closed the idle connection. A write may have been applied in that case, so the store reads the Lease instead.
    */
-  async #ask<Answer>(method: string, path: string, how: How): Promise<Answer> {
-    const limited = { ...how, timeoutMs: REQUEST_MS_MAX }
+  async #ask<Answer>(method: string, path: string, call: Call): Promise<Answer> {
+    const limited = { ...call, timeoutMs: REQUEST_MS_MAX }
     const read = async (body: Body) => JSON.parse(await readText(body)) as Answer
     try {
       return await this.#send(method, path, limited, read)
     } catch (error) {
-      const hasNewToken = error instanceof ApiError && error.code === 401 && (await this.#mount.again())
+      const hasNewToken = error instanceof ApiError && error.code === 401 && (await this.#mount.reload())
       if (!hasNewToken && !(method === 'GET' && error instanceof IdleConnectionClosed)) throw error
       return this.#send(method, path, limited, read)
     }
   }
 
-  async #send<Answer>(method: string, path: string, how: How, read: (body: Body) => Promise<Answer>): Promise<Answer> {
+  async #send<Answer>(
+    method: string,
+    path: string,
+    call: Call,
+    read: (body: Body) => Promise<Answer>,
+  ): Promise<Answer> {
     const { token, ca } = await this.#mount.current()
     const { host, port } = this.#address
-    const text = how.body === undefined ? undefined : JSON.stringify(how.body)
+    const text = call.body === undefined ? undefined : JSON.stringify(call.body)
     const options: RequestOptions = {
       agent: this.#agent,
       host,
@@ -237,8 +242,8 @@ class InCluster implements InClusterLeases {
           ? {}
           : { 'Content-Type': 'application/json', 'Content-Length': String(new TextEncoder().encode(text).length) }),
       },
-      ...(how.signal === undefined ? {} : { signal: how.signal }),
-      ...(how.timeoutMs === undefined ? {} : { timeout: how.timeoutMs }),
+      ...(call.signal === undefined ? {} : { signal: call.signal }),
+      ...(call.timeoutMs === undefined ? {} : { timeout: call.timeoutMs }),
     }
     return new Promise<Answer>((resolve, reject) => {
       const sent = request(options, (response) => {
@@ -267,7 +272,7 @@ class IdleConnectionClosed extends Error {
   }
 }
 
-interface How {
+interface Call {
   readonly body?: unknown
   readonly signal?: AbortSignal | undefined
   readonly timeoutMs?: number

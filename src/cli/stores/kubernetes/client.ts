@@ -8,6 +8,7 @@ import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernet
 import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
 import { quote } from '../../text.js'
+import type { Review } from './client-node.js'
 
 export interface Cluster {
   readonly api: KubernetesLeases
@@ -17,9 +18,9 @@ export interface Cluster {
   /** The address of the API server, for messages. */
   readonly server: string
   /** The source of the credentials, for messages. */
-  readonly way: string
+  readonly credentials: string
   version(): Promise<string>
-  /** Asks the API server whether this account has an RBAC verb on Leases. */
+  /** Asks the API server whether this account may use an RBAC verb on Leases. */
   may(verb: string, namespace: string): Promise<boolean>
   close(): void
 }
@@ -38,7 +39,7 @@ export function clusterOfPod(): Cluster {
     api,
     namespace: api.namespace,
     server: `the cluster of this pod`,
-    way: 'the service account of this pod',
+    credentials: 'the service account of this pod',
     version: async () => ((await api.ask('GET', '/version')) as { gitVersion: string }).gitVersion,
     async may(verb, namespace) {
       const body = reviewOf(verb, namespace)
@@ -77,7 +78,7 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
     watch: new client.Watch(config),
     namespace: config.getContextObject(current)?.namespace ?? 'default',
     server,
-    way: `context ${quote(current)} of the kubeconfig`,
+    credentials: `context ${quote(current)} of the kubeconfig`,
     version: async () => (await versions.getCode()).gitVersion,
     async may(verb, namespace) {
       const answer = await reviews.createSelfSubjectAccessReview({ body: reviewOf(verb, namespace) })
@@ -87,37 +88,8 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
   }
 }
 
-interface Review {
-  readonly status?: { readonly allowed?: boolean }
-}
-
 const reviewOf = (verb: string, namespace: string) => ({
   apiVersion: 'authorization.k8s.io/v1',
   kind: 'SelfSubjectAccessReview',
   spec: { resourceAttributes: { verb, namespace, group: 'coordination.k8s.io', resource: 'leases' } },
 })
-
-/** The parts of @kubernetes/client-node that are used here. */
-export interface KubernetesClient {
-  readonly KubeConfig: new () => Config
-  readonly CoordinationV1Api: Api<KubernetesLeases>
-  readonly AuthorizationV1Api: Api<{ createSelfSubjectAccessReview(what: { body: object }): Promise<Review> }>
-  readonly VersionApi: Api<{ getCode(): Promise<{ gitVersion: string }> }>
-  readonly Watch: new (config: Config) => KubernetesWatch
-}
-
-/** An API class of the client. `makeApiClient` returns an instance of it. */
-interface Api<Calls> {
-  readonly prototype: Calls
-}
-
-interface Config {
-  loadFromDefault(): void
-  loadFromFile(file: string): void
-  getContexts(): readonly { readonly name: string }[]
-  getCurrentContext(): string
-  setCurrentContext(name: string): void
-  getContextObject(name: string): { readonly namespace?: string } | null
-  getCurrentCluster(): { readonly server: string } | null
-  makeApiClient<Calls>(api: Api<Calls>): Calls
-}

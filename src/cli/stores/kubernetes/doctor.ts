@@ -3,7 +3,7 @@
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import type { Cluster } from './client.js'
 
-/** The RBAC verbs that the store uses, and the consequence if one is missing. */
+/** The RBAC verbs that the store uses, each with the consequence of lacking it. */
 const VERBS = {
   get: problem('the store cannot work without it'),
   create: problem('new keys cannot be acquired'),
@@ -15,7 +15,7 @@ const VERB_NAMES = Object.keys(VERBS) as (keyof typeof VERBS)[]
 
 export async function doctorOfKubernetes(cluster: Cluster, namespace: string): Promise<Finding[]> {
   return [
-    finding('way', cluster.way),
+    finding('way', cluster.credentials),
     await versionFinding(cluster),
     ...(await Promise.all(VERB_NAMES.map((verb) => permissionFinding(cluster, namespace, verb)))),
     await leasesFinding(cluster, namespace),
@@ -44,7 +44,7 @@ async function permissionFinding(cluster: Cluster, namespace: string, verb: keyo
   })
 }
 
-/** A missing namespace looks empty here. Kubernetes reports it only on a write. */
+/** Counts the Leases. A missing namespace looks empty, because Kubernetes reports it only on a write. */
 async function leasesFinding({ api }: Cluster, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })

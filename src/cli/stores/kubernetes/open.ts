@@ -24,13 +24,13 @@ export const open: Open = async (url) => {
   return {
     store,
     shown,
-    ready: () => reached(cluster, shown),
+    ready: () => checkReachable(cluster, shown),
     doctor: () => doctorOfKubernetes(cluster, namespace),
   }
 }
 
-/** Any HTTP response counts as success. The store reports missing permissions itself. */
-async function reached(cluster: Cluster, shown: string): Promise<void> {
+/** Throws if the server is unreachable. An HTTP error passes, because the store reports missing permissions itself. */
+async function checkReachable(cluster: Cluster, shown: string): Promise<void> {
   const timeout = AbortSignal.timeout(CONNECT_MS)
   const late = new Promise<never>((_, reject) =>
     timeout.addEventListener('abort', () => reject(new Error(`no answer within ${CONNECT_MS} ms`))),

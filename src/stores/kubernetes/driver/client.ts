@@ -6,7 +6,7 @@ export interface KubernetesMetadata {
   namespace?: string
   uid?: string
   resourceVersion?: string
-  /** Text, or the Date that a client makes of it. */
+  /** A string, or the Date into which a client parses it. */
   creationTimestamp?: unknown
   annotations?: { [name: string]: string }
   managedFields?: unknown

@@ -1,5 +1,7 @@
 // Turns a failed API request into a StoreError that says whether it may have been applied, and what to do.
+import { messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
+import { wasNeverSent } from '../../../core/socket-errors.js'
 import { kubernetesRole } from '../leases/role.js'
 
 /** A request to the API server. `verb` is the name that RBAC rules use. */
@@ -12,6 +14,7 @@ export interface ApiRequest {
 /** Statuses of permanent errors: wrong credentials, permissions or namespace, or an invalid Lease. */
 const PERMANENT = new Set([400, 401, 403, 404, 413, 422])
 
+/** An error response of the API server. */
 interface Refusal {
   readonly code: number
   readonly reason: string
@@ -21,29 +24,22 @@ interface Refusal {
   readonly retryAfterMs: number | undefined
 }
 
-/** Reasons for a 403 other than a missing permission. */
-const OTHER_RULES = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
+/** The messages of quotas and admission rules. Their status is often 403, as for a missing permission. */
+const CLUSTER_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
 
-/** Connecting or verifying the certificate failed. EHOSTUNREACH is absent, as it can also occur after sending. */
-const NOT_SENT = new Set([
-  'ECONNREFUSED',
-  'ENOTFOUND',
-  'EAI_AGAIN',
-  'DEPTH_ZERO_SELF_SIGNED_CERT',
-  'SELF_SIGNED_CERT_IN_CHAIN',
-  'UNABLE_TO_VERIFY_LEAF_SIGNATURE',
-  'UNABLE_TO_GET_ISSUER_CERT_LOCALLY',
-  'CERT_HAS_EXPIRED',
-  'ERR_TLS_CERT_ALTNAME_INVALID',
-])
+/** A new quota refuses every creation until the cluster's controller has counted its objects. */
+const UNCOUNTED_QUOTA = /status unknown for quota/
 
-/** Parses an error that holds a response of the server: `code` (`statusCode` for a watch) and `body`. */
+/** @kubernetes/client-node drops the `syscall` of a socket error. Only the message shows that a connection was open. */
+const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
+
+/** Parses the response in a client's error: `code` (`statusCode` for a watch) and `body`. Undefined if there is none. */
 function refusalOf(error: unknown): Refusal | undefined {
   if (typeof error !== 'object' || error === null) return undefined
-  const { statusCode, body, headers, ...said } = error as Partial<Record<'code' | 'statusCode' | 'body', unknown>> & {
+  const { statusCode, body, headers, ...rest } = error as Partial<Record<'code' | 'statusCode' | 'body', unknown>> & {
     headers?: Record<string, unknown>
   }
-  const code = said.code ?? statusCode
+  const code = rest.code ?? statusCode
   if (typeof code !== 'number' || code < 300) return undefined
   let status: unknown = body
   if (typeof body === 'string') {
@@ -73,55 +69,55 @@ function refusalOf(error: unknown): Refusal | undefined {
 export const isConflict = (error: unknown): boolean => refusalOf(error)?.code === 409
 
 /**
- * Whether the server refuses the credentials or a permission, as it does for every account just after its start. A 403
- * from a quota, an admission rule or a terminating namespace does not count.
+ * Whether the server refuses the credentials or a permission. A server that has just started does so for every account.
+ * An exceeded quota, an admission rule and a terminating namespace do not count.
  */
 export function refusesAccount(error: unknown): boolean {
   const { code = 0, message = '', causes = [] } = refusalOf(error) ?? {}
-  return code === 401 || (code === 403 && !OTHER_RULES.test(message) && !causes.includes('NamespaceTerminating'))
+  return code === 401 || (code === 403 && !CLUSTER_RULE.test(message) && !causes.includes('NamespaceTerminating'))
 }
 
-/** Whether there is no such Lease. */
+/** Whether the Lease is missing. */
 export const isNotFound = (error: unknown): boolean => refusalOf(error)?.code === 404
 
-/** The delay that a 429 asks for. Such a request was not applied. */
+/** Returns the delay that a 429 asks for, or undefined for other errors. A 429 means that nothing was applied. */
 export const retryAfterMs = (error: unknown): number | undefined => {
   const refusal = refusalOf(error)
   return refusal?.code === 429 ? (refusal.retryAfterMs ?? 1_000) : undefined
 }
 
-/** Builds the StoreError. `mayPass` marks an otherwise permanent error as temporary. */
-export function failure(error: unknown, request: ApiRequest, mayPass = false): StoreError {
+/** Builds the StoreError. `isTemporary` overrides a status that is otherwise permanent. */
+export function toStoreError(error: unknown, request: ApiRequest, isTemporary = false): StoreError {
   if (error instanceof StoreError) return error
   const { verb, namespace, name } = request
-  const what = `${verb} of ${name === undefined ? 'leases' : `lease "${name}"`} in namespace "${namespace}"`
+  const operation = `${verb} of ${name === undefined ? 'leases' : `lease "${name}"`} in namespace "${namespace}"`
+  const isWrite = verb === 'create' || verb === 'update'
   const refusal = refusalOf(error)
   if (refusal === undefined) {
-    const said = error instanceof Error ? error.message : String(error)
-    const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } }
-    if (verb !== 'create' && verb !== 'update')
-      return new StoreError(`${what} was not answered (${said})`, { outcome: 'none', cause: error })
-    return NOT_SENT.has(String(code ?? cause?.code))
-      ? new StoreError(`${what}: the API server cannot be reached (${said})`, { outcome: 'none', cause: error })
-      : new StoreError(`${what} was not answered; whether it was applied is unknown (${said})`, {
+    const detail = messageOf(error)
+    if (!isWrite) return new StoreError(`${operation} was not answered (${detail})`, { outcome: 'none', cause: error })
+    return wasNeverSent(error) && !BROKEN_CONNECTION.test(detail)
+      ? new StoreError(`${operation}: the API server cannot be reached (${detail})`, { outcome: 'none', cause: error })
+      : new StoreError(`${operation} was not answered; whether it was applied is unknown (${detail})`, {
           outcome: 'unknown',
           cause: error,
         })
   }
   const { code, reason, message } = refusal
-  const isWrite = verb === 'create' || verb === 'update'
-  return new StoreError(`${what}: ${advice(refusal, request)} (${[code, reason].join(' ').trim()}: ${message})`, {
+  return new StoreError(`${operation}: ${advice(refusal, request)} (${[code, reason].join(' ').trim()}: ${message})`, {
     outcome: isWrite && code >= 500 ? 'unknown' : 'none',
-    permanent: PERMANENT.has(code) && !mayPass,
+    permanent: PERMANENT.has(code) && !isTemporary,
     cause: error,
   })
 }
 
 function advice({ code, causes, kind, message }: Refusal, { verb, namespace }: ApiRequest): string {
+  if (code < 500 && CLUSTER_RULE.test(message))
+    return 'a quota or an admission rule of the cluster forbids it, no missing right'
   if (code === 401)
     return 'the API server does not know the credentials: the token is bad, expired, or its account is gone'
   if (code === 403) {
-    if (OTHER_RULES.test(message)) return 'a quota or an admission rule of the cluster forbids it, no missing right'
+    if (UNCOUNTED_QUOTA.test(message)) return 'a quota of the namespace has not been counted yet: try again later'
     return causes.includes('NamespaceTerminating')
       ? `the namespace is being deleted, and takes nothing new: use another`
       : `the right to ${verb} leases is missing; what is needed is this, bound to the account:\n${kubernetesRole({ namespace })}`

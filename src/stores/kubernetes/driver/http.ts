@@ -21,16 +21,16 @@ export class ApiError extends Error {
 export async function readText(body: Body): Promise<string> {
   const decoder = new TextDecoder()
   let text = ''
-  for await (const piece of body) text += decoder.decode(piece, { stream: true })
+  for await (const chunk of body) text += decoder.decode(chunk, { stream: true })
   return text + decoder.decode()
 }
 
-/** Calls back with each line; a character, or a line, may come in several pieces. */
+/** Calls `onLine` with each line. A chunk of the body may end within a line or within a character. */
 export async function readLines(body: Body, onLine: (line: string) => void): Promise<void> {
   const decoder = new TextDecoder()
   let rest = ''
-  for await (const piece of body) {
-    const lines = (rest + decoder.decode(piece, { stream: true })).split('\n')
+  for await (const chunk of body) {
+    const lines = (rest + decoder.decode(chunk, { stream: true })).split('\n')
     rest = lines.pop() ?? ''
     for (const line of lines) if (line.trim() !== '') onLine(line)
   }

@@ -1,10 +1,11 @@
-// Stores records in Lease objects. Each PUT carries the resourceVersion and the uid that were read; without the uid it
-// would recreate a deleted Lease. A new Lease is created free and is granted a second later.
+// Stores records in Lease objects. Each PUT carries the resourceVersion and the uid that were read. Without the uid, a
+// PUT would recreate a deleted Lease. A new Lease is created without a holder, and is granted a second later.
 
 import type { Clock } from '../../../core/clock.js'
+import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { EMPTY_RECORD, NotYet, type VersionedRecords } from '../../shared/versioned/entries.js'
+import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import type { KubernetesLease, KubernetesLeases } from '../driver/client.js'
 import { type ApiRequest, isConflict, isNotFound, retryAfterMs } from '../driver/failure.js'
 import { Refusals } from '../driver/refusals.js'
@@ -14,10 +15,10 @@ import type { WatchHub } from './watch.js'
 
 /** The longest timeout of a request. */
 const REQUEST_MS_MAX = 30_000
-/** Two Leases of one name that were created in the same second would issue the same tokens. */
+/** The delay of a first grant. Two Leases with the same name and second of creation would issue the same tokens. */
 const SECOND_MS = 1_000
-const PAGE = 500
-const YOUNG_MAX = 10_000
+const PAGE_SIZE = 500
+const UNGRANTED_MAX = 10_000
 
 export function kubernetesRecords(
   api: KubernetesLeases,
@@ -25,12 +26,11 @@ export function kubernetesRecords(
   clock: Clock,
   hub: WatchHub | undefined,
 ): VersionedRecords<LeaseRead> {
-  /** When each Lease without a grant was first seen, by uid. */
-  const young = new BoundedMap<number>(YOUNG_MAX)
+  /** When this process first saw each Lease that was never granted, by uid. */
+  const ungrantedSinceMs = new BoundedMap<number>(UNGRANTED_MAX)
   const refusals = new Refusals(clock)
-  const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
 
-  /** Sends a request with a timeout. After a 429 it retries while there is time. */
+  /** Sends a request with a timeout. Retries after a 429 if the timeout allows it. */
   async function ask<T>(
     request: ApiRequest,
     call: CallOptions | undefined,
@@ -39,19 +39,19 @@ export function kubernetesRecords(
     const untilMs = clock.monoMs() + Math.min(call?.timeoutMs ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
     for (;;) {
       try {
-        const answer = await bounded(send, untilMs - clock.monoMs())
-        refusals.answered(request)
+        const answer = await withTimeout(send, untilMs - clock.monoMs())
+        refusals.record(request)
         return answer
       } catch (error) {
-        refusals.answered(request, error)
+        refusals.record(request, error)
         const afterMs = retryAfterMs(error)
         if (afterMs === undefined || clock.monoMs() + afterMs >= untilMs) throw error
-        await pause(afterMs)
+        await sleep(clock, afterMs)
       }
     }
   }
 
-  function bounded<T>(send: (signal: AbortSignal) => Promise<T>, leftMs: number): Promise<T> {
+  function withTimeout<T>(send: (signal: AbortSignal) => Promise<T>, leftMs: number): Promise<T> {
     const ending = new AbortController()
     return new Promise<T>((resolve, reject) => {
       const timer = clock.setTimer(Math.max(0, leftMs), () => {
@@ -71,7 +71,7 @@ export function kubernetesRecords(
       return readLease(key, await ask(request, call, (signal) => api.readNamespacedLease({ name, namespace, signal })))
     } catch (error) {
       if (isNotFound(error)) return null
-      throw refusals.failure(error, request)
+      throw refusals.toStoreError(error, request)
     }
   }
 
@@ -84,7 +84,7 @@ export function kubernetesRecords(
       )
     } catch (error) {
       if (isConflict(error)) return undefined // Another client has created it.
-      throw refusals.failure(error, request)
+      throw refusals.toStoreError(error, request)
     }
   }
 
@@ -98,23 +98,23 @@ export function kubernetesRecords(
       )
     } catch (error) {
       if (isConflict(error)) return undefined // Another client has written or deleted it.
-      throw refusals.failure(error, request)
+      throw refusals.toStoreError(error, request)
     }
   }
 
   /**
-   * Waits until the second of the Lease's creation is certainly over, and returns 0. If that would take more than half
-   * of the call's time, returns the remaining ms at once.
+   * Waits until the Lease is at least a second old, and returns 0. If the wait would use more than half of the call's
+   * remaining time, returns the length of the wait instead.
    */
   async function waitOutCreation({ lease }: LeaseRead, untilMs: number): Promise<number> {
     const uid = lease.metadata?.uid ?? ''
     const nowMs = clock.monoMs()
-    const sinceMs = young.get(uid) ?? nowMs
-    young.set(uid, sinceMs)
+    const sinceMs = ungrantedSinceMs.get(uid) ?? nowMs
+    ungrantedSinceMs.set(uid, sinceMs)
     const endMs = sinceMs + SECOND_MS
     if (endMs - nowMs > (untilMs - nowMs) / 2) return endMs - nowMs
     // A timer may fire a moment early.
-    for (let leftMs = endMs - nowMs; leftMs > 0; leftMs = endMs - clock.monoMs()) await pause(Math.ceil(leftMs))
+    for (let leftMs = endMs - nowMs; leftMs > 0; leftMs = endMs - clock.monoMs()) await sleep(clock, Math.ceil(leftMs))
     return 0
   }
 
@@ -134,7 +134,7 @@ export function kubernetesRecords(
       const leftMs = kind === 'grant' && base.transitions === 0 ? await waitOutCreation(base, untilMs) : 0
       if (leftMs > 0) return new NotYet(base, leftMs)
       const written = await replace(key, leaseOf(key, namespace, record, base, kind, clock.wallMs()), call)
-      if (written !== undefined) young.delete(written.lease.metadata?.uid ?? '')
+      if (written !== undefined) ungrantedSinceMs.delete(written.lease.metadata?.uid ?? '')
       return written
     },
 
@@ -148,13 +148,13 @@ export function kubernetesRecords(
           page = await ask(request, undefined, (signal) =>
             api.listNamespacedLease({
               namespace,
-              limit: PAGE,
+              limit: PAGE_SIZE,
               signal,
               ...(from === undefined ? {} : { _continue: from }),
             }),
           )
         } catch (error) {
-          throw refusals.failure(error, request)
+          throw refusals.toStoreError(error, request)
         }
         for (const lease of page.items) {
           const key = keyOf(lease)

@@ -1,5 +1,6 @@
 // Converts between records and Lease objects. Holder and expiry are in `spec`, which every elector reads. The rest is
-// in one annotation. client-go keeps annotations when it takes over, so each field about a holder names its identity.
+// in one annotation. client-go keeps that annotation when it takes over a Lease. So each field that describes a holder
+// includes the `holderIdentity`, and is ignored once the identity differs.
 import { StoreError } from '../../../core/errors.js'
 import type { Json } from '../../../protocol/contract.js'
 import type { ObservedRecord, Versioned, WriteKind } from '../../shared/versioned/entries.js'
@@ -16,52 +17,56 @@ export interface LeaseRead extends Versioned {
 
 const RECORD = 'holdfast/record'
 const KEY = 'holdfast/key'
-/** The grants that `leaseTransitions` does not include, because it was restarted. */
+/** The annotation that counts the grants which `leaseTransitions` lost when it restarted. */
 const CARRIED = 'holdfast/carried-transitions'
 /**
- * A token is the second of the Lease's creation times this, plus its number of grants. Tokens therefore keep rising
- * when a Lease is deleted and recreated: no API server grants this often in a second.
+ * A token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. No API server can write this many grants
+ * in a second, so tokens keep rising when a Lease is deleted and recreated.
  */
 const TOKENS_PER_SECOND = 2 ** 21
 /** `leaseTransitions` is an int32. */
 const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
- * Where an exhausted `leaseTransitions` restarts. Holdfast 0.1.0 ignores CARRIED and would issue old tokens again, but
- * it refuses to grant from this count on. Deleting the Lease instead would lose its meta and its withdrawn claims.
+ * The value at which an exhausted `leaseTransitions` restarts. Holdfast 0.1.0 ignores CARRIED, so a restart at 0 would
+ * make it repeat tokens. From this value on, 0.1.0 refuses to grant. Deleting the Lease is no alternative: that would
+ * lose its meta and its withdrawn claims.
  */
 const TRANSITIONS_RESTART = 2 ** 21
-/** The duration of a Lease that states none: the default of client-go. */
+/** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */
 const DEFAULT_SECONDS = 15
 const SECOND_US = 1e6
-/** With renewals more often than once a second `renewTime` runs ahead of the clock, by no more than this. */
+/** How far `renewTime` may run ahead of the clock. Each renewal adds a second, however frequent renewals are. */
 const AHEAD_US_MAX = 3_600e6
-/** For errors that an operator must fix. They end a wait at once. */
+/** Marks an error that an operator must fix. A waiting acquire fails at once. */
 const PERMANENT = { outcome: 'none', permanent: true } as const
 
-interface Annotated {
-  /** The label of the last holder. */
+/** The JSON in the annotation RECORD. */
+interface Annotation {
+  /** The name of the last holder, while the Lease is free. */
   readonly last?: string
   readonly lastEnded?: string
   readonly ended?: readonly { claim: string; revoked: boolean }[]
-  /** The identity that is revoked. */
+  /** The `holderIdentity` of the revoked holder. */
   readonly revoked?: string
   readonly meta?: { readonly of: string; readonly value: Json }
-  /** Until when the key stays taken after its holder has ended the lease. */
+  /** The end of `minHoldMs`: the key stays taken until then, although its holder has released it. */
   readonly kept?: { readonly of: string; readonly untilMs: number }
 }
 
-/** `_` separates holder and claim, so it is escaped in the claim. */
+/** Builds `holderIdentity`. `_` separates holder and claim, so a `_` in the claim is escaped. */
 const identityOf = (holder: string, claim: string) =>
   claim === '' ? '' : `${holder}_${claim.replaceAll(/[%_]/g, (character) => (character === '%' ? '%25' : '%5F'))}`
 
-function partsOf(identity: string): { holder: string; claim: string } {
-  const place = identity.lastIndexOf('_')
-  const claim = identity.slice(place + 1).replaceAll(/%5F|%25/g, (code) => (code === '%25' ? '%' : '_'))
+function parseIdentity(identity: string): { holder: string; claim: string } {
+  const separator = identity.lastIndexOf('_')
+  const claim = identity.slice(separator + 1).replaceAll(/%5F|%25/g, (code) => (code === '%25' ? '%' : '_'))
   // An identity in another elector's format serves as both holder and claim.
-  return place < 0 || claim === '' ? { holder: identity, claim: identity } : { holder: identity.slice(0, place), claim }
+  return separator < 0 || claim === ''
+    ? { holder: identity, claim: identity }
+    : { holder: identity.slice(0, separator), claim }
 }
 
-/** Parses a Lease. Throws StoreError if it belongs to another key. */
+/** Parses a Lease. Throws StoreError if it is malformed or belongs to another key. */
 export function readLease(key: string, lease: KubernetesLease): LeaseRead {
   const { name = '', uid = '', resourceVersion = '', creationTimestamp, annotations } = lease.metadata ?? {}
   const spec = lease.spec ?? {}
@@ -70,7 +75,7 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
       `lease "${name}" belongs to another key ("${annotations?.[KEY]}") with the same digest as "${key}", or its annotation ${KEY} is gone: rename the key`,
       PERMANENT,
     )
-  const annotation = annotated(name, annotations?.[RECORD])
+  const annotation = parseAnnotation(name, annotations?.[RECORD])
   const { holderIdentity: identity = '', leaseTransitions = 0 } = spec
   const carried = annotations?.[CARRIED] ?? '0'
   if (!/^\d{1,15}$/.test(carried))
@@ -79,7 +84,7 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
       PERMANENT,
     )
   const transitions = Number(carried) + leaseTransitions
-  const { holder, claim } = partsOf(identity)
+  const { holder, claim } = parseIdentity(identity)
   const createdUs = fromMicroTime(creationTimestamp)
   if (createdUs === undefined)
     throw new StoreError(`lease "${name}" has no creationTimestamp: is this an API server?`, PERMANENT)
@@ -114,20 +119,21 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
 }
 
 /**
- * A client may return Dates from reads and strings from watches. The lost microseconds must not look like a renewal.
+ * Drops the microseconds of a time. A client may return Dates from reads and strings from watches, and a Date has no
+ * microseconds. The difference must not look like a renewal.
  */
 const toWholeMs = (time: unknown): number | null => {
   const us = fromMicroTime(time)
   return us === undefined ? null : Math.floor(us / 1e3)
 }
 
-function annotated(name: string, text: string | undefined): Annotated {
+function parseAnnotation(name: string, text: string | undefined): Annotation {
   if (text === undefined) return {}
   let annotation: unknown
   try {
     annotation = JSON.parse(text)
   } catch {}
-  if (isAnnotated(annotation)) return annotation
+  if (isAnnotation(annotation)) return annotation
   throw new StoreError(
     `the annotation ${RECORD} of lease "${name}" is not what Holdfast writes: remove it by hand (${text.slice(0, 100)})`,
     PERMANENT,
@@ -135,13 +141,13 @@ function annotated(name: string, text: string | undefined): Annotated {
 }
 
 /** Validates the annotation, which may have been edited by hand. */
-function isAnnotated(annotation: unknown): annotation is Annotated {
+function isAnnotation(annotation: unknown): annotation is Annotation {
   if (typeof annotation !== 'object' || annotation === null) return false
   const { ended = [] } = annotation as { ended?: unknown }
-  return Array.isArray(ended) && ended.every((one) => typeof one?.claim === 'string')
+  return Array.isArray(ended) && ended.every((entry) => typeof entry?.claim === 'string')
 }
 
-/** The key of a Lease that Holdfast has written; undefined for all others. */
+/** Returns the key of a Lease, or undefined if Holdfast has never written that Lease. */
 export function keyOf({ metadata }: KubernetesLease): string | undefined {
   const { name = '', annotations } = metadata ?? {}
   if (annotations?.[RECORD] === undefined) return undefined
@@ -149,7 +155,7 @@ export function keyOf({ metadata }: KubernetesLease): string | undefined {
   return key !== undefined && toLeaseName(key) === name ? key : undefined
 }
 
-/** The Lease to write: over the one that was read, with its uid and resourceVersion, or a new one. */
+/** Builds the Lease to write. It keeps the uid and resourceVersion of `over`, or is new if `over` is null. */
 export function leaseOf(
   key: string,
   namespace: string,
@@ -163,7 +169,7 @@ export function leaseOf(
   const spec = specOf(record, over, kind, wallMs)
   const identity = spec.holderIdentity ?? ''
   const isRestart = (spec.leaseTransitions ?? 0) > TRANSITIONS_MAX
-  const annotation: Annotated = {
+  const annotation: Annotation = {
     ...(record.claim === '' && record.holder !== '' ? { last: record.holder } : {}),
     ...(record.lastEnded === '' ? {} : { lastEnded: record.lastEnded }),
     ...(record.ended.length === 0 ? {} : { ended: record.ended }),
@@ -193,7 +199,7 @@ function specOf(record: ObservedRecord, over: LeaseRead | null, kind: WriteKind,
   const nowUs = Math.floor(wallMs * 1e3)
   const before = over?.lease.spec ?? unheldSpec(toMicroTime(nowUs))
   if (kind === 'other') {
-    // Electors take any change of `spec` for a renewal, so it changes only if the claim does.
+    // Electors take any change of `spec` for a renewal, so `spec` changes only with the claim.
     if (record.claim === (over?.record.claim ?? '')) return before
     return { ...before, holderIdentity: identityOf(record.holder, record.claim) }
   }
@@ -210,7 +216,7 @@ function specOf(record: ObservedRecord, over: LeaseRead | null, kind: WriteKind,
   }
 }
 
-/** A Lease without a holder, as client-go writes it: its versions before 0.17 crash where a time is missing. */
+/** The spec of a Lease without a holder. It has both times, because client-go before 0.17 crashes without them. */
 const unheldSpec = (now: string): KubernetesLeaseSpec => ({
   holderIdentity: '',
   leaseDurationSeconds: 1,

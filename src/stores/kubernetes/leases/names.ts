@@ -1,5 +1,5 @@
-// Maps keys to Lease names one-to-one (G11). A key that is a valid name stays as it is, so other electors can share the
-// Lease. Other keys are escaped with `-` and two hexadecimal digits per byte, or hashed if that is too long.
+// Maps keys to Lease names one-to-one. A key that is a valid name stays as it is, so other electors can share the Lease.
+// Other keys are escaped with `-` and two hexadecimal digits per byte. A key is hashed if its escaped form is too long.
 
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { sha256 } from '../../../idempotency/sha256.js'
@@ -7,9 +7,9 @@ import { unescapeKey } from '../../shared/escaped-keys.js'
 
 const LENGTH_MAX = 253
 const SUBDOMAIN = /^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$/
-const OURS = 'holdfast-'
-const ESCAPED = `${OURS}k-`
-const DIGEST = `${OURS}h-`
+const RESERVED = 'holdfast-'
+const ESCAPED = `${RESERVED}k-`
+const DIGEST = `${RESERVED}h-`
 
 const LABEL = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
 
@@ -21,9 +21,9 @@ export function checkNamespace(namespace: unknown): asserts namespace is string 
 
 const encoder = new TextEncoder()
 
-/** The name of the Lease. */
+/** Returns the name of a key's Lease. */
 export function toLeaseName(key: string): string {
-  if (key.length <= LENGTH_MAX && SUBDOMAIN.test(key) && !key.startsWith(OURS)) return key
+  if (key.length <= LENGTH_MAX && SUBDOMAIN.test(key) && !key.startsWith(RESERVED)) return key
   let name = ESCAPED
   for (const byte of encoder.encode(key)) {
     const character = String.fromCharCode(byte)
@@ -35,9 +35,9 @@ export function toLeaseName(key: string): string {
 /** Whether the name is a hash. The key is then stored in an annotation. */
 export const isDigest = (name: string): boolean => name.startsWith(DIGEST)
 
-/** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that it cannot have produced. */
+/** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that no key maps to. */
 export function fromLeaseName(name: string): string | undefined {
-  if (!name.startsWith(OURS)) return name
+  if (!name.startsWith(RESERVED)) return name
   if (!name.startsWith(ESCAPED)) return undefined
   const key = unescapeKey(name.slice(ESCAPED.length), '-')
   return key !== undefined && toLeaseName(key) === name ? key : undefined

@@ -1,7 +1,7 @@
 // The lease store for Kubernetes Lease objects, which electors of client-go can share. The protocol, including expiry,
-// is in store/versioned.
+// is in stores/shared/versioned.
+import { checkMethods, hasMethods } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { InvalidArgumentError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
@@ -17,11 +17,11 @@ export interface KubernetesStoreOptions {
   /** The namespace of the Leases. */
   readonly namespace: string
   /**
-   * The source of wake-ups: `new Watch(kubeConfig)`. Default: the API's own, if it has one as `inClusterLeases` does.
-   * Without one, or with false, waiters poll and need no permission to watch.
+   * The source of wake-ups: `new Watch(kubeConfig)`. Default: the watch of `inClusterLeases`, or none for other clients.
+   * Without a watch, or with `false`, waiters poll and need no permission to watch.
    */
   readonly watch?: KubernetesWatch | false
-  /** The clock that measures how long a holder has not renewed. Default: this machine's. */
+  /** The clock that measures the time since a holder's last renewal. Default: this machine's. */
   readonly clock?: Clock
   /** Where jitter comes from. Default: the platform's generator. */
   readonly random?: Random
@@ -71,19 +71,14 @@ const METHODS = [
  */
 export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreOptions): LeaseStore {
   checkOptions(options, ['namespace', 'watch', 'clock', 'random'])
-  const given = api as (Partial<KubernetesLeases> & Partial<KubernetesWatch>) | null | undefined
-  if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
-    throw new InvalidArgumentError(
-      'api',
-      api,
-      'must be a CoordinationV1Api of @kubernetes/client-node: config.makeApiClient(CoordinationV1Api)',
-    )
+  const expected = 'must be a CoordinationV1Api of @kubernetes/client-node: config.makeApiClient(CoordinationV1Api)'
+  checkMethods('api', api, METHODS, expected)
   const { namespace, clock = systemClock, random } = options
   checkNamespace(namespace)
-  const ownWatch = typeof given.watch === 'function' ? (given as KubernetesWatch) : false
+  const ownWatch = hasMethods(api, 'watch') ? (api as KubernetesLeases & KubernetesWatch) : false
   const watch = options.watch ?? ownWatch
-  if (watch !== false && typeof watch?.watch !== 'function')
-    throw new InvalidArgumentError('watch', watch, 'must be a Watch of @kubernetes/client-node: new Watch(config)')
+  if (watch !== false)
+    checkMethods('watch', watch, ['watch'], 'must be a Watch of @kubernetes/client-node: new Watch(config)')
   const hub = watch === false ? undefined : new WatchHub(watch, namespace, clock)
   const { isForgettable: _, ...store } = observedStore({
     name: 'kubernetes',

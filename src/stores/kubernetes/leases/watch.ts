@@ -1,15 +1,16 @@
 // Shares one watch of the namespace among all waiters of a store. The connection may be half-open, so the watch has a
-// deadline. When it ends it is reopened, and every waiter reads its Lease again.
+// deadline. An ended watch is reopened, and every waiter reads its Lease again.
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { KubernetesLease, KubernetesWatch } from '../driver/client.js'
-import { failure } from '../driver/failure.js'
+import { toStoreError } from '../driver/failure.js'
 
 /** The server ends the watch after this long. The client aborts it GRACE_MS later. */
 const WATCH_MS = 240_000
 const GRACE_MS = 15_000
+/** The pause before an ended watch is reopened. */
 const PAUSE_MS = 1_000
 
-/** The new state of a Lease: null if it was deleted, undefined if it must be read. */
+/** The new state of a Lease: null if it was deleted, undefined if the waiter must read it. */
 type Change = KubernetesLease | null | undefined
 
 interface Listener {
@@ -33,6 +34,7 @@ export class WatchHub {
     this.#clock = clock
   }
 
+  /** Yields the changes of one Lease until the signal aborts. Throws if the watch fails. */
   async *changes(name: string, signal: AbortSignal): AsyncGenerator<Change> {
     const pending: Change[] = []
     let failed: { error: unknown } | undefined
@@ -90,13 +92,13 @@ export class WatchHub {
       if (isOver()) return
       this.close()
       if (error !== undefined && error !== null) {
-        for (const listener of this.#all())
-          listener.failed(failure(error, { verb: 'watch', namespace: this.#namespace }))
+        for (const listener of this.#allListeners())
+          listener.failed(toStoreError(error, { verb: 'watch', namespace: this.#namespace }))
         return
       }
-      if (this.#listeners.size > 0) this.#later(PAUSE_MS, () => this.#begin())
+      if (this.#listeners.size > 0) this.#setTimer(PAUSE_MS, () => this.#begin())
     }
-    this.#later(WATCH_MS + GRACE_MS, () => ended())
+    this.#setTimer(WATCH_MS + GRACE_MS, () => ended())
     // `async` turns a synchronous exception into a rejection.
     const begin = async () =>
       this.#watch.watch(
@@ -108,14 +110,14 @@ export class WatchHub {
           if (type === 'ERROR') ended()
           else this.#dispatch(type, object)
         },
-        (error) => ended(isQuiet(error) ? undefined : error),
+        (error) => ended(isEndOfStream(error) ? undefined : error),
       )
     begin().then(
       (running) => {
         if (isOver()) return running.abort()
         this.#running = running
         this.#open = true
-        for (const listener of this.#all()) listener.changed(undefined)
+        for (const listener of this.#allListeners()) listener.changed(undefined)
       },
       (error) => ended(error),
     )
@@ -126,19 +128,19 @@ export class WatchHub {
     for (const listener of this.#listeners.get(object.metadata?.name ?? '') ?? []) listener.changed(change)
   }
 
-  #all(): Listener[] {
+  #allListeners(): Listener[] {
     return [...this.#listeners.values()].flatMap((listeners) => [...listeners])
   }
 
-  #later(ms: number, fn: () => void): void {
+  #setTimer(ms: number, fn: () => void): void {
     this.#timer?.cancel()
     this.#timer = this.#clock.setTimer(ms, fn)
     this.#timer.keepAlive(false)
   }
 }
 
-/** The end of a stream, as clients report it. */
-function isQuiet(error: unknown): boolean {
+/** Whether a client reports the ordinary end of a watch, which some clients do with an error. */
+function isEndOfStream(error: unknown): boolean {
   const { name = '', message = '' } = (error ?? {}) as { name?: string; message?: string }
   return error === undefined || error === null || name === 'AbortError' || /premature close|aborted/i.test(message)
 }

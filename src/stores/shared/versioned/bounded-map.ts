@@ -1,6 +1,6 @@
 // A Map with a size limit, for caches that must not grow with the number of keys.
 
-/** When it is full, the entry that was set longest ago is evicted. */
+/** A full map evicts the entry that was set longest ago. */
 export class BoundedMap<Value> extends Map<string, Value> {
   readonly #sizeMax: number
 

@@ -4,12 +4,13 @@ import type { CallOptions, Json } from '../../../protocol/contract.js'
 
 /** The stored record of one key. */
 export interface ObservedRecord {
-  /** The claim of the holder, which may have expired. Empty after a release. */
+  /** The holder's claim. It stays after the lease has expired, and is empty after a release. */
   readonly claim: string
   readonly holder: string
   readonly ttlMs: number
   /** The biggest token granted so far. */
   readonly token: number
+  /** Counts grants. */
   readonly changes: number
   /** The time of the grant by the holder's wall clock. For display only. */
   readonly grantedAtMs: number
@@ -49,8 +50,8 @@ export interface Versioned {
   /** Changes with every write. */
   readonly version: string
   /**
-   * Changes with every heartbeat, that is, a grant or a renewal. A waiter counts the ttl from when it first saw this
-   * value, so other writes (a withdrawal, a revocation) do not extend the lease.
+   * Changes with every heartbeat: a grant or a renewal. A waiter counts the ttl from when it first saw this value.
+   * A withdrawal or a revocation leaves the value unchanged, and so does not extend the lease.
    */
   readonly beat: string
 }
@@ -69,14 +70,14 @@ export class NotYet<Read extends Versioned = Versioned> {
 /** The purpose of a write. */
 export type WriteKind = 'grant' | 'renewal' | 'last renewal' | 'other'
 
-/** Records with versions. Errors are StoreError, with `outcome` as the contract says. */
+/** A backend's records. Each method throws StoreError, whose `outcome` says whether a write may have been applied. */
 export interface VersionedRecords<Read extends Versioned = Versioned> {
   /** Reads the latest record, or null if there is none. */
   read(key: string, call?: CallOptions): Promise<Read | null>
   /**
    * Replaces the version `over`, or creates the record if `over` is null. Returns the new record, or undefined if
-   * another client wrote first. The backend gives a grant a token above all earlier ones of the key (G2). Only a grant
-   * may return NotYet.
+   * another client wrote first. For a grant, the backend chooses a token above all earlier tokens of the key. Only a
+   * grant may return NotYet.
    */
   write(
     key: string,
@@ -85,9 +86,9 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
     kind: WriteKind,
     call?: CallOptions,
   ): Promise<Read | NotYet<Read> | undefined>
-  /** All records whose key has this prefix, in any order. */
+  /** Yields all records whose key has this prefix, in any order. */
   list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
-  /** Yields the record when the watch starts and after each write. Undefined means that it must be read. */
+  /** Yields the record when the watch starts and after each write. After undefined, the caller must read it. */
   watch?(key: string, signal: AbortSignal): AsyncIterable<Read | null | undefined>
   close(): Promise<void>
 }

@@ -22,7 +22,7 @@ export class Heartbeats {
     this.#clock = clock
   }
 
-  /** Notes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
+  /** Takes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
   see(key: string, beat: string, ended: readonly { readonly claim: string }[]): FirstSeen {
     const known = this.#keys.get(key)
     const nowMs = this.#clock.monoMs()

@@ -9,7 +9,7 @@ export async function inParallel<Item, Outcome>(
   const outcomes: Outcome[] = new Array(items.length)
   let next = 0
   const worker = async () => {
-    for (let place = next++; place < items.length; place = next++) outcomes[place] = await work(items[place] as Item)
+    for (let index = next++; index < items.length; index = next++) outcomes[index] = await work(items[index] as Item)
   }
   await Promise.all(Array.from({ length: Math.min(atOnce, items.length) }, worker))
   return outcomes

@@ -3,7 +3,7 @@ import { ENDED_RETENTION_MS, type KeyState, unknownKey } from '../../../protocol
 import type { ObservedRecord, Versioned, WriteKind } from './entries.js'
 import type { Heartbeats } from './heartbeats.js'
 
-/** The most withdrawn claims in a record, which must stay small. */
+/** A record keeps at most this many withdrawn claims, so that it stays small. */
 const ENDED_MAX = 64
 
 /** The state of a key as this process sees it. */

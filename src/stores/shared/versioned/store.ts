@@ -1,13 +1,16 @@
 // A lease store for backends with compare-and-set but no server clock (NATS, Kubernetes). Each operation reads the
 // record, applies the protocol, writes the result over the version that it read, and starts again on a conflict.
 //
-// A waiter takes over when it has seen no heartbeat for the record's ttl, on its own monotonic clock. A write with an
-// unknown outcome is read back; if it arrives after another write, its version check fails.
+// A waiter takes over when it has seen no heartbeat for the record's ttl, on its own monotonic clock. After a write with
+// an unknown outcome, the record is read again. If that write arrives after a newer write, its version check fails.
 
+import { type Backoff, backoffMs } from '../../../core/backoff.js'
+import { messageOf } from '../../../core/causes.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { byText } from '../../../core/keys.js'
 import { type Random, systemRandom } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import type {
   CallOptions,
   Granted,
@@ -40,14 +43,14 @@ export interface ObservedStoreParts<Read extends Versioned> {
 
 /** How often an operation is tried while other clients write the same key. */
 const TRIES = 12
-/** Later tries are preceded by a random pause. */
+/** The number of tries without a pause between them. */
 const IMMEDIATE_TRIES = 4
-const PAUSE_MS_MAX = 50
+const BACKOFF: Backoff = { minMs: 20, maxMs: 50, jitter: 1 }
 /** A timer may fire early, so a call with this little time left counts as timed out. */
 const OVER_MS = 5
 /** The most renewals in flight per call. */
 const RENEWED_AT_ONCE = 32
-/** The size of the cache of records, which saves the last writer of a key a read. */
+/** The size of the record cache. With a cached record, a write needs no read before it. */
 const KEYS_MAX = 20_000
 
 const RULES: protocol.Rules = {
@@ -64,9 +67,9 @@ interface Done<Answer> {
   readonly token: number
 }
 
-/** A store of records with versions. */
+/** A lease store on versioned records. */
 export interface ObservedStore<Read extends Versioned> extends LeaseStore {
-  /** Whether the record may be deleted: as far as this process has observed, only its token still matters. */
+  /** Whether the record may be deleted, apart from its token. The answer rests on the heartbeats that this process saw. */
   isForgettable(key: string, read: Read): boolean
 }
 
@@ -74,88 +77,90 @@ export interface ObservedStore<Read extends Versioned> extends LeaseStore {
 export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<Read>): ObservedStore<Read> {
   const { name, capabilities, records, clock = systemClock, random = systemRandom } = parts
   const heartbeats = new Heartbeats(clock)
-  const last = new BoundedMap<Read | null>(KEYS_MAX)
+  const cache = new BoundedMap<Read | null>(KEYS_MAX)
   const closing = new Closing()
   const grainMs = capabilities.ttlMsGrain
   const rounded = (ttlMs: number) => Math.ceil(ttlMs / grainMs) * grainMs
 
   function remember(key: string, read: Read | null): Read | null {
-    last.set(key, read)
+    cache.set(key, read)
     return read
   }
 
   const instants = () => ({ monoMs: clock.monoMs(), wallMs: clock.wallMs() })
   const stateNow = (key: string, read: Read | null) => stateOf(key, read, heartbeats, instants())
 
-  function check(): void {
+  function checkOpen(): void {
     if (closing.isClosed) throw closedError(name)
   }
 
-  /** Runs one operation on one key. */
+  /** Runs one operation on one key. `tooEarly` builds the answer if the backend returns NotYet. */
   async function step<Answer>(
     key: string,
     call: CallOptions | undefined,
     kindOf: (answer: Answer, before: protocol.KeyState, after: protocol.KeyState) => WriteKind,
     run: Transition<Answer>,
-    later?: (leftMs: number, state: protocol.KeyState) => Answer,
+    tooEarly?: (leftMs: number, state: protocol.KeyState) => Answer,
   ): Promise<Done<Answer>> {
-    check()
+    checkOpen()
     const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
     const isOver = () => untilMs - clock.monoMs() <= OVER_MS
     /** All requests of the call share its timeout. */
-    const rest = (): CallOptions | undefined =>
+    const remaining = (): CallOptions | undefined =>
       call?.timeoutMs === undefined ? call : { ...call, timeoutMs: Math.max(1, untilMs - clock.monoMs()) }
-    let doubt: unknown
+    /** The error of an earlier write of this call whose outcome is unknown. */
+    let unknownWrite: unknown
+    const failed = (error: unknown): never => {
+      throw afterUnknownWrite(error, unknownWrite)
+    }
     for (let attempt = 1; ; attempt++) {
-      const isRemembered = last.has(key) && attempt === 1
-      const read = isRemembered
-        ? (last.get(key) ?? null)
-        : remember(key, await again(() => records.read(key, rest()), doubt))
+      const isCached = cache.has(key) && attempt === 1
+      const read = isCached
+        ? (cache.get(key) ?? null)
+        : remember(key, await records.read(key, remaining()).catch(failed))
       const before = stateNow(key, read)
       const at = instants()
       const { state, answer } = run(before, at.monoMs)
       if (state === before) {
-        // Without a write, nothing verifies a cached record. The answer must then come from a fresh read.
-        if (!isRemembered) return { answer, token: state.token }
-        last.delete(key)
+        // Only a write verifies a cached record, so an answer without a write needs a fresh read.
+        if (!isCached) return { answer, token: state.token }
+        cache.delete(key)
         continue
       }
       const kind = kindOf(answer, before, state)
       const next = recordOf(state, read?.record, kind, at)
       let written: Read | NotYet<Read> | undefined
       try {
-        written = await records.write(key, next, read, kind, rest())
+        written = await records.write(key, next, read, kind, remaining())
       } catch (error) {
-        last.delete(key)
-        if (!(error instanceof StoreError) || error.outcome === 'none') throw again.failed(error, doubt)
-        doubt = error
+        cache.delete(key)
+        if (!(error instanceof StoreError) || error.outcome === 'none') return failed(error)
+        unknownWrite = error
         if (attempt >= TRIES || isOver()) throw error
         continue // The next read shows whether the write was applied.
       }
       if (written instanceof NotYet) {
         const now = stateNow(key, remember(key, written.read))
-        if (later === undefined) throw new StoreError(`"${key}" cannot be written yet`, { outcome: 'none' })
-        return { answer: later(written.leftMs, now), token: now.token }
+        if (tooEarly === undefined) throw new StoreError(`"${key}" cannot be written yet`, { outcome: 'none' })
+        return { answer: tooEarly(written.leftMs, now), token: now.token }
       }
       if (written !== undefined) {
-        stateNow(key, remember(key, written)) // Notes the heartbeat.
+        stateNow(key, remember(key, written)) // Records the heartbeat.
         return { answer, token: written.record.token }
       }
-      last.delete(key)
+      cache.delete(key)
       if (attempt >= TRIES || isOver())
-        throw again.failed(
+        return failed(
           new StoreError(`${attempt} times others wrote "${key}" at the same moment: try again later`, {
             outcome: 'none',
           }),
-          doubt,
         )
-      if (attempt >= IMMEDIATE_TRIES) await pause(Math.min(PAUSE_MS_MAX, attempt * 5) * random.unit())
+      if (attempt >= IMMEDIATE_TRIES)
+        await sleep(clock, backoffMs(attempt - IMMEDIATE_TRIES + 1, BACKOFF, random.unit()))
     }
   }
 
-  const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
-
-  /** A repeated grant is a heartbeat too: waiters may have seen the first one long before its caller did. */
+  /** A repeated acquire is written as a renewal: waiters have been counting the ttl since the first grant. */
   const kindOf = (answer: Granted | Refused, before: protocol.KeyState, after: protocol.KeyState): WriteKind =>
     answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
 
@@ -163,14 +168,14 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     { key, claim, ttlMs, last = false }: RenewRequest,
     call?: CallOptions,
   ): Promise<RenewOutcome> {
-    const longMs = rounded(ttlMs)
+    const roundedMs = rounded(ttlMs)
     // A renewal is a heartbeat even if it does not extend the lease.
     const { answer } = await step<RenewOutcome>(
       key,
       call,
       () => (last ? 'last renewal' : 'renewal'),
       (state, nowMs) => {
-        const renewed = protocol.renew(state, { claim, ttlMs: longMs, last }, nowMs)
+        const renewed = protocol.renew(state, { claim, ttlMs: roundedMs, last }, nowMs)
         return renewed.answer.is === 'lost' ? { ...renewed, state } : renewed
       },
     )
@@ -196,7 +201,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     },
 
     async renew(leases, call) {
-      check()
+      checkOpen()
       return inParallel(leases, RENEWED_AT_ONCE, async (lease): Promise<RenewOutcome> => {
         try {
           return await renewOne(lease, call)
@@ -228,13 +233,13 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     },
 
     async inspect(key, call) {
-      check()
+      checkOpen()
       const read = remember(key, await records.read(key, call))
       return protocol.record(key, stateNow(key, read), clock.monoMs())
     },
 
     async *list({ prefix = '', free = false } = {}) {
-      check()
+      checkOpen()
       const found: LeaseRecord[] = []
       for await (const { key, read } of records.list(prefix)) {
         const record = protocol.record(key, stateNow(key, read), clock.monoMs())
@@ -252,7 +257,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
         (state, nowMs) => {
           const before = protocol.record(key, state, nowMs)
           const next = protocol.revoke(state, force, nowMs, RULES)
-          // If the response to a forced revocation was lost, the retry finds the claim among the revoked ones.
+          // If the response to a forced revocation was lost, the retry finds the claim among the revoked claims.
           const isDone = state.ended.some((entry) => entry.revoked && entry.claim === revoked?.claim)
           if (next.answer) revoked = before
           else if (!isDone) revoked = null
@@ -266,11 +271,11 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       ? {}
       : {
           watch: (key, { claim, signal }) =>
-            closing.until(signal, (either) =>
+            closing.until(signal, (ended) =>
               new Watch({
                 clock,
-                signal: either,
-                seen: (ending) => records.watch?.(key, ending) ?? [],
+                signal: ended,
+                records: (ending) => records.watch?.(key, ending) ?? [],
                 read: () => records.read(key),
                 availabilityOf: (read: Read | null) => {
                   const state = stateNow(key, remember(key, read))
@@ -291,15 +296,8 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
   })
 }
 
-/** Runs a request. If an earlier write has an unknown outcome (`doubt`), a failure gets that outcome too. */
-async function again<T>(ask: () => Promise<T>, doubt: unknown): Promise<T> {
-  try {
-    return await ask()
-  } catch (error) {
-    throw again.failed(error, doubt)
-  }
+/** Returns the error to throw. After a write with an unknown outcome, the outcome of the whole call is unknown. */
+function afterUnknownWrite(error: unknown, unknownWrite: unknown): unknown {
+  if (unknownWrite === undefined || (error instanceof StoreError && error.outcome === 'unknown')) return error
+  return new StoreError(messageOf(unknownWrite), { outcome: 'unknown', cause: error })
 }
-again.failed = (error: unknown, doubt: unknown): unknown =>
-  doubt === undefined || (error instanceof StoreError && error.outcome === 'unknown')
-    ? error
-    : new StoreError(doubt instanceof Error ? doubt.message : String(doubt), { outcome: 'unknown', cause: error })

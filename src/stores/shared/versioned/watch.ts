@@ -1,5 +1,5 @@
-// Wakes a waiter when a write frees the key. Expiry causes no write, so a timer also wakes it when the holder has sent
-// no heartbeat for its ttl.
+// Wakes a waiter when a write frees the key. Expiry causes no write, so a timer also wakes the waiter one ttl after
+// the holder's last heartbeat.
 import type { Clock, Timer } from '../../../core/clock.js'
 
 /** The state of a key for one waiter. */
@@ -13,8 +13,8 @@ export interface WatchParts<Read> {
   readonly clock: Clock
   /** Ends the watch. */
   readonly signal: AbortSignal
-  /** Yields the record when the watch starts and after each write. Undefined means that it must be read. */
-  seen(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
+  /** Yields the record when the watch starts and after each write. After undefined, `read` is called. */
+  records(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
   read(): Promise<Read | null>
   availabilityOf(read: Read | null): Availability
 }
@@ -31,7 +31,7 @@ export class Watch<Read> {
     this.#parts = parts
   }
 
-  /** Yields wake-ups until the signal aborts, merging unconsumed ones. Throws if the backend's watch fails. */
+  /** Yields wake-ups until the signal aborts. Pending wake-ups are merged. Throws if the backend's watch fails. */
   async *wakeUps(): AsyncGenerator<void> {
     const { signal } = this.#parts
     if (signal.aborted) return
@@ -61,9 +61,10 @@ export class Watch<Read> {
   }
 
   async #listen(): Promise<void> {
-    const { seen, read } = this.#parts
+    const { records, read } = this.#parts
     try {
-      for await (const one of seen(this.#ending.signal)) this.#onRecord(one === undefined ? await read() : one)
+      for await (const record of records(this.#ending.signal))
+        this.#onRecord(record === undefined ? await read() : record)
       if (!this.#ending.signal.aborted) throw new Error('the watch has ended by itself')
     } catch (error) {
       if (this.#ending.signal.aborted) return
@@ -82,7 +83,7 @@ export class Watch<Read> {
       this.#wakeUp()
       return
     }
-    // The timer must not evaluate this record again: the holder may have renewed without an event arriving here.
+    // The timer only wakes the waiter, which then reads the record: the watch may have missed a renewal.
     this.#timer = clock.setTimer(leftMs, () => this.#wakeUp())
     this.#timer.keepAlive(false)
   }

@@ -1,0 +1,32 @@
+// The types of @kubernetes/client-node that the command uses, so that it compiles without that package.
+import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernetes/index.js'
+
+/** The response to a SelfSubjectAccessReview. */
+export interface Review {
+  readonly status?: { readonly allowed?: boolean }
+}
+
+/** The exports of the package. */
+export interface KubernetesClient {
+  readonly KubeConfig: new () => Config
+  readonly CoordinationV1Api: Api<KubernetesLeases>
+  readonly AuthorizationV1Api: Api<{ createSelfSubjectAccessReview(what: { body: object }): Promise<Review> }>
+  readonly VersionApi: Api<{ getCode(): Promise<{ gitVersion: string }> }>
+  readonly Watch: new (config: Config) => KubernetesWatch
+}
+
+/** An API class of the client. `makeApiClient` returns an instance of it. */
+interface Api<Calls> {
+  readonly prototype: Calls
+}
+
+interface Config {
+  loadFromDefault(): void
+  loadFromFile(file: string): void
+  getContexts(): readonly { readonly name: string }[]
+  getCurrentContext(): string
+  setCurrentContext(name: string): void
+  getContextObject(name: string): { readonly namespace?: string } | null
+  getCurrentCluster(): { readonly server: string } | null
+  makeApiClient<Calls>(api: Api<Calls>): Calls
+}

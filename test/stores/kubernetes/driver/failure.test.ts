@@ -1,0 +1,19 @@
+// The outcome of a write that ends with a socket error, in the forms in which the two clients report it.
+import { expect, it } from 'vitest'
+import { toStoreError } from '../../../../src/stores/kubernetes/driver/failure.js'
+
+const byNode = (syscall: string, code: string) => Object.assign(new Error(`${syscall} ${code}`), { code, syscall })
+const byClientNode = (syscall: string, code: string) =>
+  Object.assign(new Error(`request to https://127.0.0.1/ failed, reason: ${syscall} ${code}`), { code })
+
+it.each([
+  ['connect', 'ECONNREFUSED', 'none'],
+  ['connect', 'EHOSTUNREACH', 'none'],
+  ['getaddrinfo', 'ENOTFOUND', 'none'],
+  ['read', 'EHOSTUNREACH', 'unknown'],
+  ['write', 'ENETUNREACH', 'unknown'],
+  ['read', 'ECONNRESET', 'unknown'],
+])('a write to Kubernetes that fails with %s %s has the outcome %s', (syscall, code, outcome) => {
+  for (const error of [byNode(syscall, code), byClientNode(syscall, code)])
+    expect(toStoreError(error, { verb: 'update', namespace: 'jobs', name: 'k' })).toMatchObject({ outcome })
+})
