@@ -46,7 +46,7 @@ export async function startServers(): Promise<Servers> {
     ETCD_ENDPOINTS: etcd.url,
     ETCD_TLS_ENDPOINTS: secureEtcd.url,
     NATS_URL: nats.url,
-    ...writeAccount(kubernetes),
+    ...(await writeAccount(kubernetes)),
   }
   return {
     files: ['ca.pem', 'client.pem', 'client.key'].map((name) => authority.file(name)),
@@ -72,16 +72,16 @@ export async function createDatabase(
   return { PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres', PGDATABASE: name, DATABASE_URL: url }
 }
 
-/** Writes a service account and a kubeconfig for the stand-in. Returns the environment variables that lead to them. */
-function writeAccount(server: KubernetesServer): NodeJS.ProcessEnv {
-  server.objects.addNamespace('jobs')
+/** Writes a service account and a kubeconfig. Returns the environment variables that lead to them. */
+async function writeAccount(server: KubernetesServer): Promise<NodeJS.ProcessEnv> {
+  const { token } = await server.namespace('jobs')
   const kubeconfig = JSON.stringify({
     clusters: [{ name: 'test', cluster: { server: server.url, 'certificate-authority': join(out, 'ca.crt') } }],
-    users: [{ name: 'test', user: { token: 'admin' } }],
+    users: [{ name: 'test', user: { token } }],
     contexts: [{ name: 'test', context: { cluster: 'test', user: 'test' } }],
     'current-context': 'test',
   })
-  const files = { kubeconfig, token: 'admin', namespace: 'jobs', 'ca.crt': server.ca }
+  const files = { kubeconfig, token, namespace: 'jobs', 'ca.crt': server.ca }
   for (const [name, text] of Object.entries(files)) writeFileSync(join(out, name), text)
   return {
     KUBECONFIG: join(out, 'kubeconfig'),

@@ -81,8 +81,8 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
   },
   async kubernetes() {
     const server = kept(await KubernetesServer.start(), stop)
-    server.objects.addNamespace('tasks')
-    const { api, watch } = clientOf(server)
+    const { token } = await server.namespace('tasks')
+    const { api, watch } = clientOf(server, token)
     return () => kubernetesStore(api, { namespace: 'tasks', watch })
   },
   async quorum() {

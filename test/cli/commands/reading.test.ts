@@ -115,8 +115,8 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on Kubernetes', async () => {
     const server = await KubernetesServer.start()
     stops.push(() => server.stop())
-    server.objects.addNamespace('jobs')
-    const pod = mount(server)
+    const jobs = await server.namespace('jobs')
+    const pod = mount(server, jobs)
     stops.push(() => pod.remove())
     const at = on('kubernetes:jobs')
     Object.assign(at.env, {
@@ -124,6 +124,6 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
       KUBERNETES_SERVICE_PORT: String(server.port),
       HOLDFAST_KUBERNETES_MOUNT: pod.folder,
     })
-    await readAll(at, async () => server.objects.changes.length)
+    await readAll(at, () => jobs.leases())
   })
 })

@@ -1,20 +1,23 @@
-// The command line on the stand-in of an API server: by a kubeconfig and by the mount of a pod.
+// The command line on a real API server: by a kubeconfig and by the mount of a pod.
 import { symlinkSync, writeFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { readKubernetesUrl } from '../../../src/cli/stores/kubernetes/open.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
+import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
+import { freePort } from '../../servers/ports.js'
 import { type Mounted, mount } from '../../stores/kubernetes/harness.js'
 import { type Place, place, waitUntil } from '../harness.js'
 
 const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))
 
 let server: KubernetesServer
+let jobs: KubernetesNamespace
 let pod: Mounted
 beforeAll(async () => {
   server = await KubernetesServer.start()
-  server.objects.addNamespace('jobs')
-  pod = mount(server)
+  jobs = await server.namespace('jobs')
+  pod = mount(server, jobs)
 })
 afterAll(async () => {
   pod?.remove()
@@ -22,7 +25,7 @@ afterAll(async () => {
 })
 
 /** A project in which the client is installed, and a kubeconfig. */
-function byKubeconfig(token = 'admin'): Place {
+function byKubeconfig(token = jobs.token): Place {
   const at = place()
   symlinkSync(CLIENTS, at.file('node_modules'))
   const config = {
@@ -62,7 +65,7 @@ describe.each([
     const key = way.replaceAll(' ', '-')
     const held = at.start('run', key, '--ttl', '5s', '--wait', '6s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    expect(server.objects.get('jobs', key)?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 5 })
+    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 5 })
     const shown = await at.holdfast('show', key, '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
     expect((await at.holdfast('ls')).stdout).toContain(key)
@@ -83,10 +86,11 @@ describe.each([
   }, 60_000)
 
   it('doctor says which rights the account has', async () => {
+    const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
     const { code, stdout } = await here().holdfast('doctor')
     expect(code).toBe(0)
     for (const what of [
-      /Kubernetes v1\.32/,
+      `Kubernetes ${gitVersion}`,
       /right to create leases +yes/,
       /right to watch leases +yes/,
       /not compared/,
@@ -97,21 +101,20 @@ describe.each([
 
 describe('kubernetes:', () => {
   it('doctor names each missing permission and the Role, or reports it as unknown', async () => {
-    server.accounts.set('some', { user: 'some', verbs: ['get', 'update', 'list'] })
-    const { code, stdout } = await byKubeconfig('some').holdfast('doctor')
+    const some = await jobs.account(['get', 'update', 'list'])
+    const { code, stdout } = await byKubeconfig(some.token).holdfast('doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/right to create leases +no/)
     expect(stdout).toMatch(/right to watch leases +no/)
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
-    server.accounts.set('mute', { user: 'mute', verbs: [] })
-    server.mayNotReview.add('mute')
-    const unknown = await byKubeconfig('mute').holdfast('doctor')
+    // Without a token the client is anonymous, and may not ask for its rights.
+    const unknown = await byKubeconfig('').holdfast('doctor')
     expect(unknown.stdout).toMatch(/right to get leases +unknown: this account may not ask/)
   }, 60_000)
 
   it('the error for a missing permission names the Role that is needed', async () => {
-    server.accounts.set('reader', { user: 'reader', verbs: ['get'] })
-    const { code, stderr } = await byKubeconfig('reader').holdfast('run', 'a', '--wait', '0s', '--', 'true')
+    const reader = await jobs.account(['get'])
+    const { code, stderr } = await byKubeconfig(reader.token).holdfast('run', 'a', '--wait', '0s', '--', 'true')
     expect(code).toBe(69)
     expect(stderr).toMatch(/the right to create leases is missing/)
     expect(stderr).toMatch(/verbs: \[get, create, update, list, watch\]/)
@@ -141,10 +144,8 @@ describe('kubernetes:', () => {
   })
 
   it('an unreachable server is reported in one line', async () => {
-    const gone = await KubernetesServer.start()
     const at = inPod()
-    at.env.KUBERNETES_SERVICE_PORT = String(gone.port)
-    await gone.stop()
+    at.env.KUBERNETES_SERVICE_PORT = String(await freePort())
     const { code, stderr } = await at.holdfast('ls')
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach kubernetes:jobs \(the cluster of this pod\): .*ECONNREFUSED.*\n$/)

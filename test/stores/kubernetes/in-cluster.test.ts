@@ -9,23 +9,32 @@ import { createLeases } from '../../../src/index.js'
 import { inClusterLeases } from '../../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesStore } from '../../../src/stores/kubernetes/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { KubernetesServer, Refusal } from '../../servers/kubernetes.js'
-import { waitUntil } from '../../servers/redis.js'
+import { KubernetesServer, selfSigned } from '../../servers/kubernetes.js'
+import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
+import { KubernetesProxy } from '../../servers/kubernetes-proxy.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { type Mounted, mount } from './harness.js'
 
+const namespace = 'jobs'
 let server: KubernetesServer
+let proxy: KubernetesProxy
+let jobs: KubernetesNamespace
 let pod: Mounted
 beforeAll(async () => {
   server = await KubernetesServer.start()
-  pod = mount(server)
+  proxy = await KubernetesProxy.start(server)
+  jobs = await server.namespace(namespace)
+  pod = mount(proxy, jobs)
 })
 afterAll(async () => {
   pod?.remove()
+  await proxy?.stop()
   await server?.stop()
 })
 afterEach(() => {
   vi.unstubAllEnvs()
-  server.heal()
+  proxy.heal()
+  proxy.revokedTokens.clear()
 })
 
 let names = 0
@@ -39,14 +48,14 @@ describe('where it is found', () => {
     vi.stubEnv('KUBERNETES_SERVICE_HOST', '127.0.0.1')
     vi.stubEnv('KUBERNETES_SERVICE_PORT', String(server.port))
     const api = inClusterLeases({ folder: pod.folder })
-    expect(api.namespace).toBe('default')
-    await expect(api.readNamespacedLease({ name: fresh(), namespace: 'default' })).rejects.toMatchObject({ code: 404 })
+    expect(api.namespace).toBe(namespace)
+    await expect(api.readNamespacedLease({ name: fresh(), namespace })).rejects.toMatchObject({ code: 404 })
     api.close()
   })
 
   it.each(['::1', '[::1]'])('an IPv6 address (%s)', async (host) => {
-    const six = await KubernetesServer.start('::1')
-    const other = mount(six, { host })
+    const six = await KubernetesProxy.start(server, '::1')
+    const other = mount(six, jobs, { host })
     expect(await acquire(other)).toMatchObject({ is: 'granted' })
     other.remove()
     await six.stop()
@@ -68,7 +77,7 @@ describe('where it is found', () => {
   })
 
   it.each(['token', 'ca.crt', 'namespace'] as const)('a mount without %s is refused', (file) => {
-    const bare = mount(server)
+    const bare = mount(server, jobs)
     rmSync(join(bare.folder, file))
     expect(() => inClusterLeases({ folder: bare.folder, host: '127.0.0.1', port: server.port })).toThrow(
       `must hold the file "${file}"`,
@@ -80,25 +89,24 @@ describe('where it is found', () => {
 describe('the token', () => {
   it('is read again when a minute is over, and at once when the server does not know it any more', async () => {
     const clock = new VirtualClock()
-    const rotating = mount(server, { clock }, 'first')
-    server.accounts.set('first', { user: 'first', verbs: ['get', 'create', 'update'] })
-    server.accounts.set('second', { user: 'second', verbs: ['get', 'create', 'update'] })
-    const seen = () => server.users.at(-1)
-    const look = () => rotating.api.readNamespacedLease({ name: 'x', namespace: 'default' }).catch((error) => error)
+    const [first, second] = [(await jobs.account()).token, (await jobs.account()).token]
+    const rotating = mount(proxy, { name: namespace, token: first }, { clock })
+    const seen = () => proxy.tokens.at(-1)
+    const look = () => rotating.api.readNamespacedLease({ name: 'x', namespace }).catch((error) => error)
     await look()
-    rotating.write('token', 'second')
+    rotating.write('token', second)
     await look()
-    expect(seen()).toBe('first') // within the minute the file is left alone
+    expect(seen()).toBe(first) // within the minute the file is left alone
     await clock.advance(60_000)
     await look()
-    expect(seen()).toBe('second')
+    expect(seen()).toBe(second)
 
-    rotating.write('token', 'first')
-    server.accounts.delete('second') // 401 from now on
+    rotating.write('token', first)
+    proxy.revokedTokens.add(second) // 401 from now on
     expect(await look()).toMatchObject({ code: 404 })
-    expect(seen()).toBe('first')
+    expect(seen()).toBe(first)
 
-    server.accounts.delete('first') // and nothing new in the mount
+    proxy.revokedTokens.add(first) // and nothing new in the mount
     expect(await look()).toMatchObject({ code: 401 })
     rotating.write('token', '') // a file that is just being written
     expect(await look()).toMatchObject({ code: 401 })
@@ -106,12 +114,11 @@ describe('the token', () => {
   })
 
   it('a write that is refused for its token is made once, with the new one', async () => {
-    const rotating = mount(server, {}, 'old')
-    server.accounts.set('new', { user: 'new', verbs: ['get', 'create', 'update'] })
-    rotating.write('token', 'new')
+    const rotating = mount(server, { name: namespace, token: 'old' })
+    rotating.write('token', jobs.token)
     const key = fresh()
     expect(await acquire(rotating, key)).toMatchObject({ is: 'granted' })
-    expect(server.objects.get('default', key)?.spec).toMatchObject({ leaseTransitions: 1 })
+    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
     rotating.remove()
   })
 })
@@ -119,23 +126,22 @@ describe('the token', () => {
 describe('the server', () => {
   it('the server is trusted only with a certificate of the mounted authority, which may rotate', async () => {
     const clock = new VirtualClock()
-    const stranger = await KubernetesServer.start()
-    const other = mount(server, { clock })
-    other.write('ca.crt', stranger.ca)
+    const stranger = selfSigned()
+    const other = mount(server, jobs, { clock })
+    other.write('ca.crt', stranger.cert)
     await clock.advance(60_000)
     const error = await acquire(other).catch((thrown) => thrown)
     expect(error).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(error.message).toMatch(/self-signed certificate/)
-    other.write('ca.crt', `${stranger.ca}\n${server.ca}`)
+    other.write('ca.crt', `${stranger.cert}\n${server.ca}`)
     await clock.advance(60_000)
     expect(await acquire(other)).toMatchObject({ is: 'granted' })
     other.remove()
-    await stranger.stop()
   })
 
   it('an unreachable server gives the outcome none', async () => {
-    const gone = await KubernetesServer.start()
-    const other = mount(gone)
+    const gone = await KubernetesProxy.start(server)
+    const other = mount(gone, jobs)
     await gone.stop()
     await expect(acquire(other)).rejects.toMatchObject({ outcome: 'none', message: expect.stringMatching(/answered/) })
     const created = { ...openOn(other) }
@@ -145,14 +151,13 @@ describe('the server', () => {
 
   it('its refusals arrive with status and Retry-After', async () => {
     const key = fresh()
-    server.fault({
+    proxy.fault({
       verb: 'create',
       is: 'refuse',
-      refusal: new Refusal(429, 'TooManyRequests', 'too many requests', {}, { 'Retry-After': '1' }),
+      refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
     })
     expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
-    server.accounts.set('none', { user: 'none', verbs: [] })
-    const bare = mount(server, {}, 'none')
+    const bare = mount(server, { name: namespace, token: (await server.namespace()).token }) // Its Role is elsewhere.
     await expect(acquire(bare)).rejects.toThrow(/right to get leases is missing[\s\S]*kind: Role/)
     bare.remove()
   })
@@ -160,10 +165,10 @@ describe('the server', () => {
   it('that never answers is given up with the call, and the connection with it', async () => {
     const key = fresh()
     await acquire(pod, key)
-    server.fault({ verb: 'get', is: 'hang' })
-    const before = server.connections
+    proxy.fault({ verb: 'get', is: 'hang' })
+    const before = proxy.connections
     await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no answer within 300 ms/)
-    await waitUntil('it is closed', () => server.connections < before || server.connections === 0)
+    await waitUntil('it is closed', () => proxy.connections < before || proxy.connections === 0)
   })
 
   it('a connection that was closed while it was idle is no failure of a read, nor of a write that is read back', async () => {
@@ -171,23 +176,22 @@ describe('the server', () => {
     const store = openOn(pod)
     const mine = { key, claim: 'claim', holder: 'pod', ttlMs: 60_000 }
     await store.acquire(mine)
-    server.fault({ verb: 'get', is: 'lost' })
+    proxy.fault({ verb: 'get', is: 'lost' })
     expect(await store.inspect(key)).toMatchObject({ state: 'held' })
-    server.fault({ verb: 'update', is: 'lost' })
+    proxy.fault({ verb: 'update', is: 'lost' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    server.fault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
+    proxy.fault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
     await expect(store.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('lists page by page', async () => {
     const keys = Array.from({ length: 7 }, fresh)
-    for (const name of keys)
-      await pod.api.createNamespacedLease({ namespace: 'default', body: { metadata: { name }, spec: {} } })
+    for (const name of keys) await pod.api.createNamespacedLease({ namespace, body: { metadata: { name }, spec: {} } })
     const found: string[] = []
     let next: string | undefined
     do {
       const page = await pod.api.listNamespacedLease({
-        namespace: 'default',
+        namespace,
         limit: 3,
         ...(next === undefined ? {} : { _continue: next }),
       })
@@ -205,32 +209,32 @@ describe('the server', () => {
     await store.acquire(first)
     const leases = createLeases({ store: openOn(pod) })
     const got = leases.acquire(key, { waitMs: 30_000, retry: () => 25_000 })
-    await waitUntil('the watch', () => server.watches === 1)
+    await waitUntil('the watch', () => proxy.watches === 1)
     await store.release({ ...first, token: 0 })
     await (await got).release()
     await leases.close()
-    await waitUntil('no watch', () => server.watches === 0)
+    await waitUntil('no watch', () => proxy.watches === 0)
   })
 })
 
 it('without its watch the right to get, create and update is enough', async () => {
-  server.accounts.set('few', { user: 'few', verbs: ['get', 'create', 'update'] })
-  const few = mount(server, {}, 'few')
-  const from = server.requests.length
-  const store = kubernetesStore(few.api, { namespace: 'default', watch: false })
+  const { token } = await jobs.account(['get', 'create', 'update'])
+  const few = mount(proxy, { name: namespace, token })
+  const from = proxy.requests.length
+  const store = kubernetesStore(few.api, { namespace, watch: false })
   expect(store.capabilities.wakeUp).toBe('poll')
   const leases = createLeases({ store })
   const key = fresh()
   await leases.hold(key, async () => {
     const waiting = createLeases({
-      store: kubernetesStore(few.api, { namespace: 'default', watch: false }),
+      store: kubernetesStore(few.api, { namespace, watch: false }),
       waitMs: 500,
     })
     await expect(waiting.acquire(key)).rejects.toMatchObject({ code: 'LEASE_HELD' })
     await waiting.close()
   })
   await leases.close()
-  expect(server.requests.slice(from).filter((one) => /^(watch|list)/.test(one))).toEqual([])
+  expect(proxy.requests.slice(from).filter((one) => /^(watch|list)/.test(one))).toEqual([])
   few.remove()
 })
 

@@ -1,54 +1,68 @@
 // Common faults of Kubernetes electors. Holdfast passes each test, and a naive elector fails it.
-import { expect, it } from 'vitest'
+import { afterAll, beforeAll, expect, it, vi } from 'vitest'
 import { createLeases, type LeaseEvent, type Leases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
-import { KubernetesServer, Refusal } from '../../../servers/kubernetes.js'
-import { ALL_VERBS } from '../../../servers/kubernetes-rights.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { KubernetesServer } from '../../../servers/kubernetes.js'
+import { type KubernetesNamespace, ROLE_VERBS } from '../../../servers/kubernetes-namespace.js'
+import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { type Mounted, mount } from '../harness.js'
 import { NaiveElector } from './naive.js'
 
-/** Each test has its own server, so that injected faults stay within the test. */
+// With more at once, a busy machine lets a lease expire between two steps of a test.
+vi.setConfig({ maxConcurrency: 5 })
+
+let server: KubernetesServer
+beforeAll(async () => {
+  server = await KubernetesServer.start()
+})
+afterAll(() => server?.stop())
+
+/** Each test has its own proxy and namespace, so that injected faults stay within the test. */
 class Stage {
-  readonly server: KubernetesServer
+  readonly proxy: KubernetesProxy
+  readonly namespace: KubernetesNamespace
   readonly #mounted: Mounted[] = []
   readonly #clients: Leases[] = []
 
-  constructor(server: KubernetesServer) {
-    this.server = server
+  constructor(proxy: KubernetesProxy, namespace: KubernetesNamespace) {
+    this.proxy = proxy
+    this.namespace = namespace
   }
 
-  /** A pod with an account of its own, and clients in it. */
-  readonly pod = () => {
-    const token = `pod-${++count}`
-    this.server.accounts.set(token, { user: token, verbs: ALL_VERBS })
-    const mounted = mount(this.server, {}, token)
+  /** A pod, and clients in it. */
+  readonly pod = ({ token }: { token: string } = this.namespace) => {
+    const mounted = mount(this.proxy, { name: this.namespace.name, token })
     this.#mounted.push(mounted)
     const events: LeaseEvent[] = []
     const client = (options: Partial<Parameters<typeof createLeases>[0]> = {}) => {
-      const store = kubernetesStore(mounted.api, { namespace: 'default' })
-      const made = createLeases({ store, ttlMs: 3_000, onEvent: (event) => events.push(event), ...options })
+      const store = kubernetesStore(mounted.api, { namespace: this.namespace.name })
+      // The timeout of a call follows the ttl, and must suffice on a busy machine.
+      const made = createLeases({
+        store,
+        ttlMs: 40_000,
+        waitMs: 30_000,
+        onEvent: (event) => events.push(event),
+        ...options,
+      })
       this.#clients.push(made)
       return made
     }
     return { api: mounted.api, token, client, events }
   }
 
-  readonly leaseAt = (key: string) => this.server.objects.get('default', key)
-
-  readonly spec = (key: string) =>
-    this.leaseAt(key)?.spec as { leaseDurationSeconds: number; holderIdentity: string } | undefined
+  readonly spec = async (key: string) => (await this.namespace.lease(key))?.spec
 
   async end(): Promise<void> {
-    this.server.heal()
+    this.proxy.heal()
     await Promise.all(this.#clients.map((client) => client.close({ drainMs: 0 }).catch(() => {})))
     for (const mounted of this.#mounted) mounted.remove()
-    await this.server.stop()
+    await this.proxy.stop()
   }
 }
 
 const on = (story: (stage: Stage) => Promise<void>) => async () => {
-  const stage = new Stage(await KubernetesServer.start())
+  const stage = new Stage(await KubernetesProxy.start(server), await server.namespace())
   try {
     await story(stage)
   } finally {
@@ -58,7 +72,6 @@ const on = (story: (stage: Stage) => Promise<void>) => async () => {
 
 let count = 0
 const fresh = () => `case-${++count}`
-const refusal = (code: number, reason = '', headers = {}) => new Refusal(code, reason, `it said ${code}`, {}, headers)
 
 it.concurrent(
   'a ttl in ms is rounded up to whole seconds, or refused below one; rounding down admits two holders',
@@ -66,8 +79,8 @@ it.concurrent(
     const { client, api } = pod()
     for (const ttlMs of [1_001, 1_500]) {
       const key = fresh()
-      const lease = await client().acquire(key, { ttlMs })
-      expect(spec(key)?.leaseDurationSeconds).toBe(2)
+      const lease = await client({ ttlMs, renewEveryMs: 100, callTimeoutMs: 700 }).acquire(key)
+      expect((await spec(key))?.leaseDurationSeconds).toBe(2)
       expect(lease.remainingMs).toBeLessThanOrEqual(ttlMs)
       await lease.release()
     }
@@ -77,27 +90,27 @@ it.concurrent(
       )
     const key = fresh()
     await new NaiveElector(api, key, 'naive', { ttlMs: 1_500 }).turn()
-    expect(spec(key)?.leaseDurationSeconds).toBe(1) // and half a second of two holders
+    expect((await spec(key))?.leaseDurationSeconds).toBe(1) // and half a second of two holders
   }),
 )
 
 it.concurrent(
   'renewals that take longer than their interval never overlap: no conflict, no loss',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod }) => {
     const key = fresh()
     const { client, events, api } = pod()
     const lease = await client({ ttlMs: 10_000, renewEveryMs: 100, callTimeoutMs: 5_000 }).acquire(key)
-    server.fault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
+    proxy.fault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('renewals', () => events.filter(({ type }) => type === 'renewed').length >= 5)
     expect(events.filter(({ type }) => type === 'lost' || type === 'renewal-failed')).toEqual([])
     expect(lease.held).toBe(true)
     await lease.release()
-    server.heal()
+    proxy.heal()
 
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
     await naive.turn()
-    server.fault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
+    proxy.fault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
     await Promise.all([naive.turn(), naive.turn()]) // an interval that does not wait
     expect(naive.losses).toBe(1) // against itself
   }),
@@ -105,14 +118,14 @@ it.concurrent(
 
 it.concurrent(
   'a server that fails is reported as an error, never as "held", and is asked ever more slowly',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod }) => {
     const key = fresh()
     const { client, api } = pod()
     const holder = await client().acquire(key)
     await holder.release()
-    server.fault({ verb: 'get', is: 'refuse', refusal: refusal(503), times: 10_000 })
-    server.fault({ verb: 'update', is: 'refuse', refusal: refusal(503), times: 10_000 })
-    const from = server.requests.length
+    proxy.fault({ verb: 'get', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
+    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
+    const from = proxy.requests.length
     const waits = Array.from({ length: 5 }, () =>
       pod()
         .client()
@@ -120,30 +133,30 @@ it.concurrent(
         .catch((error) => error),
     )
     for (const error of await Promise.all(waits)) expect(error).toMatchObject({ code: 'STORE_ERROR' })
-    expect((server.requests.length - from) / waits.length).toBeLessThan(40)
+    expect((proxy.requests.length - from) / waits.length).toBeLessThan(40)
 
-    const before = server.requests.length
+    const before = proxy.requests.length
     const naive = new NaiveElector(api, key, 'naive')
     for (let turn = 0; turn < 20; turn++) await naive.turn()
-    expect(server.requests.length - before).toBeGreaterThanOrEqual(20) // as often as it is called, without backoff
+    expect(proxy.requests.length - before).toBeGreaterThanOrEqual(20) // as often as it is called, without backoff
   }),
 )
 
 it.concurrent(
   'a stale cached read cannot grant a lease',
-  on(async ({ server, pod, leaseAt, spec }) => {
+  on(async ({ proxy, pod, namespace, spec }) => {
     const key = fresh()
     const [first, second] = [pod(), pod()]
     const lease = await first.client().acquire(key)
-    const cached = leaseAt(key)
-    server.objects.letCacheLag()
+    const cached = await namespace.lease(key)
+    proxy.staleLease = cached
     await lease.release()
     const next = await second.client().acquire(key)
     await expect(first.client().acquire(key, { waitMs: 0 })).rejects.toMatchObject({ code: 'LEASE_HELD' })
     expect(next.held).toBe(true)
     // The naive elector trusts a cached read.
-    expect(cached?.spec?.holderIdentity).not.toBe(spec(key)?.holderIdentity)
-    const path = `/apis/coordination.k8s.io/v1/namespaces/default/leases/${key}?resourceVersion=0`
+    expect(cached?.spec?.holderIdentity).not.toBe((await spec(key))?.holderIdentity)
+    const path = `/apis/coordination.k8s.io/v1/namespaces/${namespace.name}/leases/${key}?resourceVersion=0`
     const stale = (await first.api.ask('GET', path)) as typeof cached
     expect(stale?.spec?.holderIdentity).toBe(cached?.spec?.holderIdentity)
   }),
@@ -151,25 +164,25 @@ it.concurrent(
 
 it.concurrent(
   'a leader whose calls all fail stops before another starts, and follows when it is healed',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod, namespace }) => {
     const key = fresh()
-    const [first, second] = [pod(), pod()]
-    const lease = await first.client().acquire(key)
+    const [first, second] = [pod(await namespace.account()), pod()]
+    const lease = await first.client({ ttlMs: 4_000 }).acquire(key)
     const order: string[] = []
     lease.signal.addEventListener('abort', () => order.push('first stopped'))
-    server.accounts.delete(first.token)
+    proxy.revokedTokens.add(first.token)
     const waiting = second.client().acquire(key, { waitMs: 20_000 })
     await waiting.then(() => order.push('second leads'))
     expect(order).toEqual(['first stopped', 'second leads'])
     expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'deadline' })
-    server.accounts.set(first.token, { user: first.token, verbs: ALL_VERBS })
+    proxy.revokedTokens.clear()
     await expect(first.client().acquire(key, { waitMs: 0 })).rejects.toMatchObject({ code: 'LEASE_HELD' })
     expect([lease.held, (await waiting).held]).toEqual([false, true])
 
     const other = fresh()
     const naive = new NaiveElector(first.api, other, 'naive', { ttlMs: 1_000 })
     await naive.turn()
-    server.accounts.delete(first.token)
+    proxy.revokedTokens.add(first.token)
     const taken = await second.client().acquire(other, { waitMs: 20_000 })
     await naive.turn()
     expect([naive.leads, taken.held]).toEqual([true, true]) // for ever
@@ -178,51 +191,55 @@ it.concurrent(
 
 it.concurrent(
   'an outage that is shorter than the deadline is survived, whatever the server says meanwhile',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod }) => {
     const key = fresh()
     const { client, events, api } = pod()
-    const lease = await client({ ttlMs: 8_000, renewEveryMs: 500 }).acquire(key)
+    // The pause that the 429 asks for exceeds the timeout, so one renewal fails.
+    const lease = await client({ renewEveryMs: 500, callTimeoutMs: 1_000 }).acquire(key)
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
     await naive.turn()
 
-    server.fault({ verb: 'update', is: 'refuse', refusal: refusal(503), times: 4 })
-    server.fault({
+    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 4 })
+    proxy.fault({
       verb: 'update',
       is: 'refuse',
-      refusal: refusal(429, 'TooManyRequests', { 'Retry-After': '1' }),
+      refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
       times: 1,
     })
-    server.fault({ verb: 'update', is: 'applied', times: 1 })
+    proxy.fault({ verb: 'update', is: 'applied', times: 1 })
     await waitUntil('all of it has been said', () => events.some(({ type }) => type === 'renewal-failed'))
-    await naive.turn()
-    expect(naive.leads).toBe(false)
     const failed = events.length
     await waitUntil('it is renewed', () => events.slice(failed).some(({ type }) => type === 'renewed'))
-    await server.restart() // connections are refused, and there again
+    await proxy.restart() // connections are refused, and there again
     const restarted = events.length
     await waitUntil('it is renewed', () => events.slice(restarted).some(({ type }) => type === 'renewed'))
     expect([lease.held, events.filter(({ type }) => type === 'lost')]).toEqual([true, []])
     await lease.release()
+
+    expect(naive.leads).toBe(true)
+    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 } })
+    await naive.turn()
+    expect(naive.leads).toBe(false)
   }),
 )
 
 it.concurrent(
   'an update that was applied and answered with a timeout is read back: the same holder, the same token',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod }) => {
     const key = fresh()
     const { client, api } = pod()
-    const lease = await client({ ttlMs: 20_000 }).acquire(key)
-    server.fault({ verb: 'update', is: 'applied' })
+    const lease = await client().acquire(key)
+    proxy.fault({ verb: 'update', is: 'applied' })
     await lease.renew()
-    server.fault({ verb: 'update', is: 'late' })
+    proxy.fault({ verb: 'update', is: 'late' })
     await lease.renew()
-    expect(() => server.late.shift()?.()).toThrow(/has been modified/)
+    await expect(proxy.late.shift()?.()).rejects.toThrow(/has been modified/)
     expect(lease.held).toBe(true)
     await lease.release()
 
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
     await naive.turn()
-    server.fault({ verb: 'update', is: 'applied' })
+    proxy.fault({ verb: 'update', is: 'applied' })
     expect(await naive.turn()).toBe(false) // although the Lease names it
   }),
 )
@@ -245,21 +262,21 @@ const PERMANENT: readonly [code: number, reason: string, says: RegExp][] = [
 it.concurrent.each(PERMANENT)(
   '%i ends a wait at once, with what is wrong; the naive one stands by in silence',
   (code, reason, says) =>
-    on(async ({ server, pod }) => {
+    on(async ({ proxy, pod }) => {
       const key = fresh()
       const { client, api } = pod()
       const lease = await client().acquire(key)
       await lease.release()
       for (const verb of ['get', 'update'] as const) {
-        server.fault({ verb, is: 'refuse', refusal: refusal(code, reason), times: 1_000 })
+        proxy.fault({ verb, is: 'refuse', refusal: { code, reason }, times: 1_000 })
         await expect(pod().client().acquire(key, { waitMs: Number.POSITIVE_INFINITY })).rejects.toMatchObject({
           code: 'STORE_ERROR',
           permanent: true,
           message: expect.stringMatching(says),
         })
-        server.heal()
+        proxy.heal()
       }
-      server.fault({ verb: 'create', is: 'refuse', refusal: refusal(code, reason), times: 1_000 })
+      proxy.fault({ verb: 'create', is: 'refuse', refusal: { code, reason }, times: 1_000 })
       await expect(pod().client().acquire(fresh(), { waitMs: Number.POSITIVE_INFINITY })).rejects.toThrow(says)
 
       const naive = new NaiveElector(api, fresh(), 'naive')
@@ -270,8 +287,10 @@ it.concurrent.each(PERMANENT)(
 
 it.concurrent(
   'a namespace that is missing is reported at once; AlreadyExists, 409 and 410 are none of these',
-  on(async ({ server, pod }) => {
-    const { api, client } = pod()
+  on(async ({ proxy, pod }) => {
+    const { client } = pod()
+    // Any other account has no Role in a missing namespace, and gets 403.
+    const { api } = pod({ token: server.adminToken })
     const nowhere = createLeases({ store: kubernetesStore(api, { namespace: 'nowhere' }) })
     await expect(nowhere.acquire('a', { waitMs: Number.POSITIVE_INFINITY })).rejects.toThrow(/namespace does not exist/)
     await nowhere.close()
@@ -280,7 +299,7 @@ it.concurrent(
       ['update', 409, 'Conflict'],
       ['get', 410, 'Expired'],
     ] as const) {
-      server.fault({ verb, is: 'refuse', refusal: refusal(code, reason), times: 2 })
+      proxy.fault({ verb, is: 'refuse', refusal: { code, reason }, times: 2 })
       const lease = await client().acquire(fresh(), { waitMs: 20_000 })
       await lease.release()
     }
@@ -289,16 +308,17 @@ it.concurrent(
 
 it.concurrent(
   'in the middle of leading it is a failed renewal, reported at once, and over when the right is back',
-  on(async ({ server, pod }) => {
+  on(async ({ namespace, pod }) => {
     const key = fresh()
-    const { client, events, token } = pod()
-    const lease = await client({ ttlMs: 8_000, renewEveryMs: 500 }).acquire(key)
-    server.accounts.set(token, { user: token, verbs: ['get'] })
+    const account = await namespace.account()
+    const { client, events } = pod(account)
+    const lease = await client({ renewEveryMs: 500 }).acquire(key)
+    await account.allow(['get'])
     const failed = await waitUntil('the report', () => events.find(({ type }) => type === 'renewal-failed'))
     expect(failed).toMatchObject({
       cause: { message: expect.stringContaining('the right to update leases is missing') },
     })
-    server.accounts.set(token, { user: token, verbs: ALL_VERBS })
+    await account.allow(ROLE_VERBS)
     const from = events.length
     await waitUntil('it is renewed', () => events.slice(from).some(({ type }) => type === 'renewed'))
     expect(lease.held).toBe(true)
@@ -313,10 +333,10 @@ it.concurrent(
     const { client, api } = pod()
     const lease = await client().acquire(key)
     // The holder's clock is an hour behind: what it writes looks long over.
-    const old = await api.readNamespacedLease({ name: key, namespace: 'default' })
+    const old = await api.readNamespacedLease({ name: key, namespace: api.namespace })
     await api.replaceNamespacedLease({
       name: key,
-      namespace: 'default',
+      namespace: api.namespace,
       body: { ...old, spec: { ...old.spec, renewTime: '2001-01-01T00:00:00.000000Z' } },
     })
     await expect(pod().client().acquire(key, { waitMs: 0 })).rejects.toThrow(
@@ -329,27 +349,27 @@ it.concurrent(
 
 it.concurrent(
   'at rest each renewal is one PUT, and nothing else is asked; waiters share one watch and make no list',
-  on(async ({ server, pod }) => {
+  on(async ({ proxy, pod }) => {
     const keys = Array.from({ length: 10 }, fresh)
     const { client, events } = pod()
-    const holder = client({ ttlMs: 4_000, renewEveryMs: 300 })
+    const holder = client({ renewEveryMs: 300 })
     const leases = await Promise.all(keys.map((key) => holder.acquire(key)))
-    const from = server.requests.length
+    const from = proxy.requests.length
     const renewed = () => events.filter(({ type }) => type === 'renewed').length
     const before = renewed()
     await waitUntil('renewals', () => renewed() >= before + 40)
-    const [requests, renewals] = [server.requests.slice(from), renewed() - before]
+    const [requests, renewals] = [proxy.requests.slice(from), renewed() - before]
     expect(requests.filter((one) => !one.startsWith('update '))).toEqual([])
     // A few may be on their way, or have been at the start.
     expect(Math.abs(requests.length - renewals)).toBeLessThanOrEqual(2 * keys.length)
 
-    const watching = server.requests.length
+    const watching = proxy.requests.length
     const others = pod().client({ retry: () => 600_000 })
     const waits = keys.map((key) => others.acquire(key, { waitMs: 600_000 }))
-    await waitUntil('the watch', () => server.watches === 1)
+    await waitUntil('the watch', () => proxy.watches === 1)
     await Promise.all(leases.map((lease) => lease.release()))
     await Promise.all((await Promise.all(waits)).map((lease) => lease.release()))
-    const asked = server.requests.slice(watching)
+    const asked = proxy.requests.slice(watching)
     expect(asked.filter((one) => one === 'watch')).toHaveLength(1)
     expect(asked.filter((one) => one === 'list')).toEqual([])
     // Each waiter reads at the start, when the watch opens, and when it is woken.

@@ -1,36 +1,56 @@
-// The Kubernetes store under the whole suite, by @kubernetes/client-node, on the stand-in of an API server.
+// The conformance suite on a real API server, through both clients. The account has only the Role of the docs.
+import { Agent } from 'node:https'
 import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import type { LeaseStore } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { runConformance } from '../../../../src/testing/index.js'
 import { KubernetesServer } from '../../../servers/kubernetes.js'
-import { pass } from '../../../servers/redis.js'
+import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
+import { pass } from '../../../servers/waiting.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
-import { clientOf } from '../harness.js'
+import { clientOf, type Mounted, mount } from '../harness.js'
 
 // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
 // machine a lease expires between two steps of a case.
 vi.setConfig({ maxConcurrency: 12, testTimeout: 120_000 })
 
-describe('kubernetes', () => {
-  let server: KubernetesServer
-  let client: ReturnType<typeof clientOf>
-  let cases = 0
-  beforeAll(async () => {
-    server = await KubernetesServer.start()
-    client = clientOf(server)
-  })
-  afterAll(() => server?.stop())
+let server: KubernetesServer
+let agent: Agent
+const pods: Mounted[] = []
+beforeAll(async () => {
+  server = await KubernetesServer.start()
+  agent = new Agent({ keepAlive: true, ca: server.ca })
+})
+afterAll(async () => {
+  for (const pod of pods) pod.remove()
+  agent?.destroy()
+  await server?.stop()
+})
+
+function byClientNode({ name, token }: KubernetesNamespace): () => LeaseStore {
+  const { api, watch } = clientOf(server, token, agent)
+  return () => kubernetesStore(api, { namespace: name, watch })
+}
+
+function inPod(namespace: KubernetesNamespace): () => LeaseStore {
+  const pod = mount(server, namespace)
+  pods.push(pod)
+  return () => kubernetesStore(pod.api, { namespace: namespace.name })
+}
+
+for (const [name, connect] of [
+  ['kubernetes by client-node', byClientNode],
+  ['kubernetes by the mount of a pod', inPod],
+] as const) {
   runConformance({
     cases: ownConformance,
     describe,
     it: it.concurrent,
-    name: 'kubernetes by client-node',
-    create() {
-      // One each: watches and lists of all of them would be most of the work.
-      const namespace = `case-${++cases}`
-      server.objects.addNamespace(namespace)
-      const open = () => kubernetesStore(client.api, { namespace, watch: client.watch })
+    name,
+    async create() {
+      // In a shared namespace, each watch and list would carry the Leases of all cases.
+      const open = connect(await server.namespace())
       return { store: open(), open, passMs: pass, ttlMs: 4_000 }
     },
   })
-})
+}

@@ -19,13 +19,11 @@ export interface ElectorOptions {
   /** The version of client-go: 35 is 0.35. Default: the newest. */
   readonly version?: (typeof CLIENT_GO)[number]
   readonly clock?: Clock
+  readonly namespace?: string
 }
 
 /** The calls of client-go's LeaseLock. */
-export type LeaseLock = Pick<
-  KubernetesLeases,
-  'readNamespacedLease' | 'createNamespacedLease' | 'replaceNamespacedLease'
->
+type LeaseLock = Pick<KubernetesLeases, 'readNamespacedLease' | 'createNamespacedLease' | 'replaceNamespacedLease'>
 
 export class Elector {
   readonly #api: LeaseLock
@@ -41,7 +39,7 @@ export class Elector {
 
   constructor(api: LeaseLock, name: string, options: ElectorOptions) {
     this.#api = api
-    this.#at = { name, namespace: 'default' }
+    this.#at = { name, namespace: options.namespace ?? 'default' }
     this.#options = options
     this.#version = options.version ?? Math.max(...CLIENT_GO)
     this.#clock = options.clock ?? systemClock

@@ -4,26 +4,34 @@ import { systemRandom } from '../../../../src/core/random.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
-import { type Fault, KubernetesServer } from '../../../servers/kubernetes.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { KubernetesServer } from '../../../servers/kubernetes.js'
+import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
+import { type Fault, KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { clientOf } from '../harness.js'
 
 let server: KubernetesServer
+let proxy: KubernetesProxy
+let jobs: KubernetesNamespace
 let client: ReturnType<typeof clientOf>
 beforeAll(async () => {
   server = await KubernetesServer.start()
-  client = clientOf(server)
+  proxy = await KubernetesProxy.start(server)
+  jobs = await server.namespace()
+  client = clientOf(proxy, jobs.token)
   // The first grant of a new name takes its time: of all at once.
   pool.push(...(await Promise.all(Array.from({ length: 40 }, make))))
-}, 60_000)
-afterAll(() => server?.stop())
+}, 120_000)
+afterAll(async () => {
+  await proxy?.stop()
+  await server?.stop()
+})
 
 const open = (clock?: VirtualClock): LeaseStore =>
-  kubernetesStore(client.api, { namespace: 'default', ...(clock === undefined ? {} : { clock }) })
+  kubernetesStore(client.api, { namespace: jobs.name, ...(clock === undefined ? {} : { clock }) })
 
 let keys = 0
-const leaseOf = (key: string) => server.objects.get('default', key)
-const holderOf = (key: string) => leaseOf(key)?.spec?.holderIdentity ?? ''
+const versionOf = async (key: string) => (await jobs.lease(key))?.metadata?.resourceVersion
 
 /** A Lease that one claim holds, and the next waits for. */
 async function make() {
@@ -32,7 +40,7 @@ async function make() {
   if (mine === undefined || next === undefined) throw new Error('two claims')
   const far = open()
   const { token } = (await far.acquire(mine)) as { token: number }
-  return { key, far, mine: { ...mine, token }, next, version: leaseOf(key)?.metadata.resourceVersion }
+  return { key, far, mine: { ...mine, token }, next, version: await versionOf(key) }
 }
 type Held = Awaited<ReturnType<typeof make>>
 const pool: Held[] = []
@@ -108,37 +116,36 @@ function expectResult(reported: unknown, expected: object | undefined) {
 describe.each(Object.entries(VERBS))('%s', (_, { verb, ask, reported, stands }) => {
   it.each(['applied', 'late', 'lost'] as const)('%s: has its effect once, and is reported', async (is) => {
     const at = held()
-    server.fault({ verb, is })
+    proxy.fault({ verb, is })
     const first = await ask(open(), at).catch((error: unknown) => error)
     // What only reads is not asked again by the store: the client does that.
     if (verb === 'get' && first instanceof Error) {
       expect(first).toMatchObject({ code: 'STORE_ERROR' })
       expectResult(await ask(open(), at), reported(at))
     } else expectResult(first, reported(at))
-    expect(server.late).toHaveLength(is === 'late' ? 1 : 0) // the fault was met
-    for (const late of server.late.splice(0)) if (verb !== 'get') expect(late).toThrow(/has been modified/)
+    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0) // the fault was met
+    for (const late of proxy.late.splice(0))
+      if (verb !== 'get') await expect(late()).rejects.toThrow(/has been modified/)
     expect(await at.far.inspect(at.key)).toMatchObject(stands(at))
-    server.heal()
+    proxy.heal()
   })
 
   it('hang: fails when its time is over, a write with outcome unknown, and its repeat finds its own', async () => {
     const at = held()
     const clock = new VirtualClock()
     const store = open(clock)
-    const asked = server.requests.length
-    server.fault({ verb, is: 'hang' })
+    const asked = proxy.requests.length
+    proxy.fault({ verb, is: 'hang' })
     const outcome = ask(store, at, 2_000).catch((error: unknown) => error)
-    await waitUntil('it is done', () =>
-      verb === 'get'
-        ? server.requests.slice(asked).includes(`get ${at.key}`)
-        : leaseOf(at.key)?.metadata.resourceVersion !== at.version,
+    await waitUntil('it is done', async () =>
+      verb === 'get' ? proxy.requests.slice(asked).includes(`get ${at.key}`) : (await versionOf(at.key)) !== at.version,
     )
     await clock.advance(2_000)
     // A read does nothing, whether its answer comes or not.
     expect(await outcome).toMatchObject({ code: 'STORE_ERROR', outcome: verb === 'get' ? 'none' : 'unknown' })
     expectResult(await ask(store, at), reported(at))
     expect(await at.far.inspect(at.key)).toMatchObject(stands(at))
-    server.heal()
+    proxy.heal()
   })
 })
 
@@ -146,26 +153,25 @@ it('a creation whose response is lost is read back, and the Lease is created and
   for (const is of ['applied', 'late', 'lost'] as const) {
     const key = `lost-${++keys}`
     const mine = { key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 60_000 }
-    server.fault({ verb: 'create', is })
+    proxy.fault({ verb: 'create', is })
     expect(await open().acquire(mine)).toMatchObject({ is: 'granted' })
-    expect(server.late).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of server.late.splice(0)) expect(late).toThrow(/already exists/)
-    expect(holderOf(key)).toBe(`pod_${mine.claim}`)
-    expect(leaseOf(key)?.spec).toMatchObject({ leaseTransitions: 1 })
-    server.heal()
+    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0)
+    for (const late of proxy.late.splice(0)) await expect(late()).rejects.toThrow(/already exists/)
+    expect((await jobs.lease(key))?.spec).toMatchObject({ holderIdentity: `pod_${mine.claim}`, leaseTransitions: 1 })
+    proxy.heal()
   }
 })
 
 it('a forced revocation whose response is lost frees the key, and the holder learns of it', async () => {
   for (const is of ['applied', 'late', 'lost'] as const) {
     const at = held()
-    server.fault({ verb: 'update', is })
+    proxy.fault({ verb: 'update', is })
     expect(await open().revoke(at.key, { force: true })).toMatchObject({ state: 'held', claim: at.mine.claim })
     expect(await open().revoke(at.key, { force: true })).toBeNull()
-    expect(server.late).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of server.late.splice(0)) expect(late).toThrow(/has been modified/)
+    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0)
+    for (const late of proxy.late.splice(0)) await expect(late()).rejects.toThrow(/has been modified/)
     expect(await at.far.inspect(at.key)).toMatchObject({ state: 'free', token: at.mine.token })
     expect(await at.far.renew([at.mine])).toMatchObject([{ is: 'lost', reason: 'revoked' }])
-    server.heal()
+    proxy.heal()
   }
 })

@@ -1,6 +1,8 @@
 // A naive elector, as a negative control. It rounds seconds down, compares renewTime with its own wall clock, lets
 // renewals overlap, and either ignores errors or takes them for a loss.
-import type { KubernetesLease, KubernetesLeases } from '../../../../src/stores/kubernetes/index.js'
+
+import type { InClusterLeases } from '../../../../src/stores/kubernetes/in-cluster.js'
+import type { KubernetesLease } from '../../../../src/stores/kubernetes/index.js'
 import { toMicroTime } from '../../../../src/stores/kubernetes/leases/micro-time.js'
 
 export interface NaiveOptions {
@@ -15,13 +17,13 @@ export class NaiveElector {
   errors = 0
   /** How often it gave up what it had. */
   losses = 0
-  readonly #api: KubernetesLeases
+  readonly #api: InClusterLeases
   readonly #name: string
   readonly #me: string
   readonly #options: NaiveOptions
   #cached: KubernetesLease | undefined
 
-  constructor(api: KubernetesLeases, name: string, me: string, options: NaiveOptions = {}) {
+  constructor(api: InClusterLeases, name: string, me: string, options: NaiveOptions = {}) {
     this.#api = api
     this.#name = name
     this.#me = me
@@ -44,7 +46,7 @@ export class NaiveElector {
   }
 
   async #try(): Promise<boolean> {
-    const at = { name: this.#name, namespace: 'default' }
+    const at = { name: this.#name, namespace: this.#api.namespace }
     const now = toMicroTime(Date.now() * 1e3)
     const spec = {
       holderIdentity: this.#me,
@@ -56,7 +58,7 @@ export class NaiveElector {
       lease ??= await this.#api.readNamespacedLease(at)
     } catch (error) {
       if ((error as { code?: number }).code !== 404) throw error
-      this.#cached = await this.#api.createNamespacedLease({ namespace: 'default', body: { metadata: at, spec } })
+      this.#cached = await this.#api.createNamespacedLease({ ...at, body: { metadata: at, spec } })
       return true
     }
     const { holderIdentity, renewTime, leaseDurationSeconds = 0 } = lease.spec ?? {}

@@ -1,4 +1,5 @@
 // What is particular to leases in Kubernetes: sharing with client-go, answers of the API server, names, requests.
+import { readFileSync } from 'node:fs'
 import { afterAll, beforeAll, describe, expect, expectTypeOf, it } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
@@ -14,28 +15,39 @@ import { fromMicroTime, toMicroTime } from '../../../../src/stores/kubernetes/le
 import { fromLeaseName, toLeaseName } from '../../../../src/stores/kubernetes/leases/names.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import type { CoordinationV1Api, Watch } from '../../../clients/node_modules/@kubernetes/client-node/dist/index.js'
-import { KubernetesServer, Refusal } from '../../../servers/kubernetes.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { KubernetesServer } from '../../../servers/kubernetes.js'
+import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
+import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { clientOf } from '../harness.js'
 import { Elector } from './elector.js'
-import { protobufLeases } from './protobuf-leases.js'
 
+const namespace = 'jobs'
 let server: KubernetesServer
+let proxy: KubernetesProxy
+let jobs: KubernetesNamespace
 let client: ReturnType<typeof clientOf>
 beforeAll(async () => {
   server = await KubernetesServer.start()
-  client = clientOf(server)
+  proxy = await KubernetesProxy.start(server)
+  jobs = await server.namespace(namespace)
+  client = clientOf(proxy, jobs.token)
 })
-afterAll(() => server?.stop())
+afterAll(async () => {
+  await proxy?.stop()
+  await server?.stop()
+})
+
+const LEASE_COUNT = 'count/leases.coordination.k8s.io'
 
 let keys = 0
 const name = () => `k${++keys}`
-const open = (): LeaseStore => kubernetesStore(client.api, { namespace: 'default', watch: client.watch })
+const open = (): LeaseStore => kubernetesStore(client.api, { namespace, watch: client.watch })
 const ask = (key: string, ttlMs = 60_000) => {
   const claim = systemRandom.claim()
   return { key, claim, holder: 'pod', ttlMs }
 }
-const leaseAt = (key: string) => server.objects.get('default', toLeaseName(key))
+const leaseAt = (key: string) => jobs.lease(toLeaseName(key))
 
 /** Expects a permanent error that ends an unlimited wait. */
 async function expectPermanentError(store: LeaseStore, key: string, message: RegExp) {
@@ -70,31 +82,31 @@ describe('the object', () => {
     const [key, store] = [name(), open()]
     const first = ask(key)
     const granted = await store.acquire(first)
-    const { spec, metadata } = leaseAt(key) ?? { metadata: {} }
+    const { spec, metadata } = (await leaseAt(key)) ?? {}
     expect(spec).toMatchObject({
       holderIdentity: `pod_${first.claim}`,
       leaseDurationSeconds: 60,
       leaseTransitions: 1,
     })
-    expect(granted).toMatchObject({ token: (Date.parse(metadata.creationTimestamp ?? '') / 1_000) * 2 ** 21 + 1 })
+    expect(granted).toMatchObject({ token: (Date.parse(String(metadata?.creationTimestamp)) / 1_000) * 2 ** 21 + 1 })
     const other = open()
     await other.withdraw(key, systemRandom.claim())
     await other.revoke(key)
-    expect(leaseAt(key)?.spec).toEqual(spec)
+    expect((await leaseAt(key))?.spec).toEqual(spec)
     await store.release({ ...first, token: 0 })
     await store.acquire(ask(key))
-    expect(leaseAt(key)?.spec).toMatchObject({ leaseTransitions: 2 })
+    expect((await leaseAt(key))?.spec).toMatchObject({ leaseTransitions: 2 })
   })
 
   it('each renewal changes renewTime and nothing else of spec, and is one PUT (at rest no GET, no list)', async () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    const before = leaseAt(key)?.spec
-    const from = server.requests.length
+    const before = (await leaseAt(key))?.spec
+    const from = proxy.requests.length
     for (let i = 0; i < 5; i++) await store.renew([mine])
-    expect(server.requests.slice(from).filter((one) => one.endsWith(` ${key}`))).toEqual(Array(5).fill(`update ${key}`))
-    const { renewTime, ...rest } = leaseAt(key)?.spec ?? {}
+    expect(proxy.requests.slice(from).filter((one) => one.endsWith(` ${key}`))).toEqual(Array(5).fill(`update ${key}`))
+    const { renewTime, ...rest } = (await leaseAt(key))?.spec ?? {}
     expect({ ...rest, renewTime: before?.renewTime }).toEqual(before)
     expect(String(renewTime) > String(before?.renewTime)).toBe(true)
   })
@@ -103,22 +115,22 @@ describe('the object', () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     const first = await store.acquire(mine)
-    server.objects.delete('default', key)
+    await jobs.deleteLease(key)
     expect(await store.renew([mine])).toMatchObject([{ is: 'lost' }])
-    expect(leaseAt(key)).toBeUndefined()
+    expect(await leaseAt(key)).toBeUndefined()
     const second = await store.acquire(ask(key))
     expect((second as { token: number }).token).toBeGreaterThan((first as { token: number }).token)
     // Naive: a PUT without the uid makes it anew, held by the one that had lost it.
-    const lease = await client.api.readNamespacedLease({ name: key, namespace: 'default' })
-    server.objects.delete('default', key)
+    const lease = await client.api.readNamespacedLease({ name: key, namespace })
+    await jobs.deleteLease(key)
     const { uid: _, ...metadata } = lease.metadata ?? {}
-    await client.api.replaceNamespacedLease({ name: key, namespace: 'default', body: { ...lease, metadata } as never })
-    expect(leaseAt(key)).toBeDefined()
+    await client.api.replaceNamespacedLease({ name: key, namespace, body: { ...lease, metadata } as never })
+    expect(await leaseAt(key)).toBeDefined()
   })
 
   /** As after so many grants. */
   async function setTransitions(key: string, leaseTransitions: number) {
-    const at = { name: key, namespace: 'default' }
+    const at = { name: key, namespace }
     const lease = await client.api.readNamespacedLease(at)
     await client.api.replaceNamespacedLease({ ...at, body: { ...lease, spec: { ...lease.spec, leaseTransitions } } })
   }
@@ -135,7 +147,7 @@ describe('the object', () => {
       last = answer.token
       await store.release({ ...mine, token: 0 })
     }
-    expect(leaseAt(key)?.spec?.leaseTransitions).toBe(2 ** 21 + 1)
+    expect((await leaseAt(key))?.spec?.leaseTransitions).toBe(2 ** 21 + 1)
   })
 
   it('a lease of ten years is replaced at the end of the counter, and withdrawn claims stay refused', async () => {
@@ -172,7 +184,7 @@ describe('the object', () => {
     'an annotation that was edited to %s gives an error',
     async (record) => {
       const [key, store] = [name(), open()]
-      server.objects.create('default', { metadata: { name: key, annotations: { 'holdfast/record': record } } })
+      await jobs.createLease({ metadata: { name: key, annotations: { 'holdfast/record': record } } })
       await expectPermanentError(store, key, /remove it by hand/)
     },
   )
@@ -199,7 +211,7 @@ describe('the object', () => {
   it('a ttl is rounded up to whole seconds, never down', async () => {
     const [key, store] = [name(), open()]
     expect(await store.acquire(ask(key, 1_001))).toMatchObject({ is: 'granted', ttlMs: 2_000 })
-    expect(leaseAt(key)?.spec?.leaseDurationSeconds).toBe(2)
+    expect((await leaseAt(key))?.spec?.leaseDurationSeconds).toBe(2)
   })
 })
 
@@ -221,11 +233,11 @@ describe('names', () => {
     const found: string[] = []
     for await (const record of store.list({ prefix: 'Ä' })) found.push(record.key)
     expect(found).toEqual([long])
-    const lease = await client.api.readNamespacedLease({ name: toLeaseName(long), namespace: 'default' })
+    const lease = await client.api.readNamespacedLease({ name: toLeaseName(long), namespace })
     const metadata = { ...lease.metadata, annotations: { ...lease.metadata?.annotations, 'holdfast/key': 'other' } }
     await client.api.replaceNamespacedLease({
       name: toLeaseName(long),
-      namespace: 'default',
+      namespace,
       body: { ...lease, metadata },
     })
     await expect(store.inspect(long)).rejects.toThrow(/belongs to another key/)
@@ -252,7 +264,7 @@ it('a Lease whose times a client gives as Dates, and its watch as text, has not 
 describe('a Lease shared with client-go', () => {
   it('is not taken from an elector that renews, and is when it stops; the elector is kept out likewise', async () => {
     const [key, store] = [name(), open()]
-    const elector = new Elector(protobufLeases(server), key, { identity: 'host_1234', seconds: 2 })
+    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 2 })
     expect(await elector.turn()).toBe(true)
     const mine = ask(key, 2_000)
     const untilMs = performance.now() + 5_000
@@ -282,13 +294,13 @@ describe('a Lease shared with client-go', () => {
 
   it('that client-go has made itself is shown, and freed by force, as any other', async () => {
     const [key, store] = [name(), open()]
-    const elector = new Elector(protobufLeases(server), key, { identity: 'host_1234', seconds: 60 })
+    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 60 })
     expect(await elector.turn()).toBe(true)
     const held = { key, state: 'held', holder: 'host', changes: 1 }
     expect(await store.inspect(key)).toMatchObject(held)
     expect(await store.revoke(key, { force: true })).toMatchObject(held)
     expect(await store.revoke(key, { force: true })).toBeNull()
-    expect(leaseAt(key)?.spec?.holderIdentity).toBe('')
+    expect((await leaseAt(key))?.spec?.holderIdentity).toBe('')
     expect(await store.acquire(ask(key))).toMatchObject({ is: 'granted' })
     expect(await elector.turn()).toBe(false)
     expect(await store.inspect(key)).toMatchObject({ state: 'held', holder: 'pod', changes: 1 })
@@ -299,23 +311,23 @@ describe('answers of the API server', () => {
   it('a write that timed out is read back and granted if applied; a late write is harmless', async () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
-    server.fault({ verb: 'create', is: 'applied' })
+    proxy.fault({ verb: 'create', is: 'applied' })
     expect(await store.acquire(mine)).toMatchObject({ is: 'granted' })
-    server.fault({ verb: 'update', is: 'applied' })
+    proxy.fault({ verb: 'update', is: 'applied' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    server.fault({ verb: 'update', is: 'late' })
+    proxy.fault({ verb: 'update', is: 'late' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    expect(() => server.late.shift()?.()).toThrow(/has been modified/)
-    server.fault({ verb: 'update', is: 'lost' })
+    await expect(proxy.late.shift()?.()).rejects.toThrow(/has been modified/)
+    proxy.fault({ verb: 'update', is: 'lost' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    expect(leaseAt(key)?.spec).toMatchObject({ leaseTransitions: 1 })
+    expect((await leaseAt(key))?.spec).toMatchObject({ leaseTransitions: 1 })
   })
 
   it('that never come are given up in time, with outcome unknown', async () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    server.fault({ verb: 'update', is: 'hang' })
+    proxy.fault({ verb: 'update', is: 'hang' })
     await expect(store.renew([mine], { timeoutMs: 300 })).rejects.toMatchObject({ outcome: 'unknown' })
   })
 
@@ -323,33 +335,81 @@ describe('answers of the API server', () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    const refusal = new Refusal(429, 'TooManyRequests', 'too many requests', {}, { 'Retry-After': '1' })
-    server.fault({ verb: 'update', is: 'refuse', refusal })
+    const refusal = { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 }
+    proxy.fault({ verb: 'update', is: 'refuse', refusal })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    server.fault({ verb: 'update', is: 'refuse', refusal })
+    proxy.fault({ verb: 'update', is: 'refuse', refusal })
     await expect(store.renew([mine], { timeoutMs: 500 })).rejects.toThrow(/is busy: try again later/)
   })
 
+  it('the Role of the docs is the one that these tests run with', () => {
+    const docs = readFileSync(new URL('../../../../docs/stores/kubernetes.md', import.meta.url), 'utf8')
+    expect(docs).toContain(kubernetesRole({ namespace }))
+  })
+
   it('a missing right is named, with the Role that is needed', async () => {
-    server.accounts.set('reader', { user: 'reader', verbs: ['get'] })
-    const store = kubernetesStore(clientOf(server, 'reader').api, { namespace: 'default' })
+    const reader = await jobs.account(['get'])
+    const store = kubernetesStore(clientOf(server, reader.token).api, { namespace })
     const error = await store.acquire(ask(name())).catch((thrown) => thrown)
     expect(error).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(error.message).toContain('the right to create leases is missing')
-    expect(error.message).toContain(kubernetesRole({ namespace: 'default' }))
-    await expect(kubernetesStore(clientOf(server, 'bad').api, { namespace: 'default' }).inspect('a')).rejects.toThrow(
+    expect(error.message).toContain(kubernetesRole({ namespace }))
+    await expect(kubernetesStore(clientOf(server, 'bad').api, { namespace }).inspect('a')).rejects.toThrow(
       /does not know the credentials/,
     )
-    await expect(kubernetesStore(client.api, { namespace: 'nowhere' }).acquire(ask('a'))).rejects.toThrow(
-      /the namespace does not exist/,
-    )
+    await expect(
+      kubernetesStore(clientOf(server, server.adminToken).api, { namespace: 'nowhere' }).acquire(ask('a')),
+    ).rejects.toThrow(/the namespace does not exist/)
+  })
+
+  /** Waits until a rule of the cluster refuses new Leases in a namespace, and returns the store's error. */
+  function refusalIn({ name: namespace, token }: KubernetesNamespace): Promise<Error> {
+    const store = kubernetesStore(clientOf(server, token).api, { namespace })
+    // A withdrawal creates the Lease, without the second that a first grant takes.
+    return waitUntil('the rule applies', () => store.withdraw(name(), 'claim').catch((error) => error))
+  }
+
+  it('a namespace that is being deleted is reported as such', async () => {
+    const doomed = await server.namespace()
+    await server.ask('DELETE', `/api/v1/namespaces/${doomed.name}`)
+    const message = expect.stringContaining('the namespace is being deleted')
+    expect(await refusalIn(doomed)).toMatchObject({ outcome: 'none', permanent: true, message })
+  })
+
+  it.each([
+    { state: 'is used up', status: { hard: { [LEASE_COUNT]: '0' }, used: { [LEASE_COUNT]: '0' } }, permanent: true },
+    { state: 'has not been counted yet', status: { hard: { [LEASE_COUNT]: '0' } }, permanent: false },
+  ])('a quota that $state is reported as a quota, not as a missing right', async ({ status, permanent }) => {
+    const limited = await server.namespace()
+    const quotas = `/api/v1/namespaces/${limited.name}/resourcequotas`
+    const body = { metadata: { name: 'q' }, spec: { hard: status.hard } }
+    await server.ask('POST', quotas, { body })
+    await server.ask('PUT', `${quotas}/q/status`, { body: { ...body, status } }) // In a cluster, a controller does this.
+    const error = await refusalIn(limited)
+    expect(error).toMatchObject({ outcome: 'none', permanent, message: expect.stringMatching(/: a quota/) })
+    expect(error.message).not.toMatch(/kind: Role/)
+  })
+
+  it.each(['Forbidden', 'Invalid'])('an admission policy that refuses as %s is named as the cause', async (reason) => {
+    const guarded = await server.namespace()
+    const [path, metadata] = ['/apis/admissionregistration.k8s.io/v1', { name: guarded.name }]
+    const matchConstraints = {
+      namespaceSelector: { matchLabels: { 'kubernetes.io/metadata.name': guarded.name } },
+      resourceRules: [{ apiGroups: ['*'], apiVersions: ['*'], operations: ['CREATE'], resources: ['leases'] }],
+    }
+    const policy = { matchConstraints, validations: [{ expression: 'false', reason }] }
+    const binding = { policyName: guarded.name, validationActions: ['Deny'] }
+    await server.ask('POST', `${path}/validatingadmissionpolicies`, { body: { metadata, spec: policy } })
+    await server.ask('POST', `${path}/validatingadmissionpolicybindings`, { body: { metadata, spec: binding } })
+    const message = expect.stringMatching(/quota or an admission rule/)
+    expect(await refusalIn(guarded)).toMatchObject({ outcome: 'none', permanent: true, message })
   })
 
   it.each([
     'leases.coordination.k8s.io "a" is forbidden: exceeded quota: q, requested: count/leases.coordination.k8s.io=1',
     'admission webhook "w" denied the request: no leases here',
   ])('what a quota or an admission rule forbids is no missing right: %s', async (message) => {
-    server.fault({ verb: 'create', is: 'refuse', refusal: new Refusal(403, 'Forbidden', message) })
+    proxy.fault({ verb: 'create', is: 'refuse', refusal: { code: 403, reason: 'Forbidden', message } })
     const error = await open()
       .acquire(ask(name()))
       .catch((thrown) => thrown)
@@ -368,9 +428,9 @@ describe('answers of the API server', () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    server.fault({ verb: 'update', is: 'refuse', times: 50, refusal: new Refusal(code, '', 'no') })
+    proxy.fault({ verb: 'update', is: 'refuse', times: 50, refusal: { code } })
     await expect(store.renew([mine])).rejects.toMatchObject({ code: 'STORE_ERROR', outcome })
-    server.heal()
+    proxy.heal()
   })
 
   it('renewals that overlap are no loss', async () => {
@@ -386,7 +446,7 @@ describe('the watch', () => {
   /** A watch of one key by a store whose clock is moved by hand. */
   async function watched() {
     const [clock, key] = [new VirtualClock(), name()]
-    const store = kubernetesStore(client.api, { namespace: 'default', watch: client.watch, clock })
+    const store = kubernetesStore(client.api, { namespace, watch: client.watch, clock })
     const stop = new AbortController()
     const watching = { clock, key, store, wakeUps: 0, stop: async () => {} }
     const looking = (async () => {
@@ -395,54 +455,54 @@ describe('the watch', () => {
     watching.stop = async () => {
       stop.abort()
       await looking
-      await waitUntil('no watch', () => server.watches === 0)
+      await waitUntil('no watch', () => proxy.watches === 0)
     }
-    await waitUntil('the watch, and the look at its beginning', () => server.watches === 1 && watching.wakeUps > 0)
+    await waitUntil('the watch, and the look at its beginning', () => proxy.watches === 1 && watching.wakeUps > 0)
     return watching
   }
-  const begun = (from: number) => server.requests.slice(from).filter((one) => one === 'watch').length
+  const begun = (from: number) => proxy.requests.slice(from).filter((one) => one === 'watch').length
   /**
    * Moves the clock until another watch is asked for, and no further: what it then asks for is answered in real time.
    */
   const again = (clock: VirtualClock, from: number) =>
     waitUntil('another watch', async () => {
       if (begun(from) === 0) await clock.advance(500)
-      return begun(from) === 1 && server.watches === 1
+      return begun(from) === 1 && proxy.watches === 1
     })
 
   it('a silent watch is replaced at its deadline', async () => {
     const watching = await watched()
-    const from = server.requests.length
-    server.silent = true
-    server.objects.create('default', { metadata: { name: watching.key } })
+    const from = proxy.requests.length
+    proxy.silent = true
+    await jobs.createLease({ metadata: { name: watching.key } })
     await watching.clock.advance(254_000)
-    expect([begun(from), server.watches]).toEqual([0, 1]) // a naive one waits for ever
-    server.silent = false
+    expect([begun(from), proxy.watches]).toEqual([0, 1]) // a naive one waits for ever
+    proxy.silent = false
     await again(watching.clock, from)
     const before = watching.wakeUps
-    server.objects.delete('default', watching.key)
+    await jobs.deleteLease(watching.key)
     await waitUntil('a wake-up', () => watching.wakeUps > before)
     await watching.stop()
   })
 
   it('a watch whose version is too old (410) restarts from the current state', async () => {
     const watching = await watched()
-    const from = server.requests.length
-    server.expireWatches()
-    await waitUntil('its end', () => server.watches === 0)
+    const from = proxy.requests.length
+    proxy.expireWatches()
+    await waitUntil('its end', () => proxy.watches === 0)
     await again(watching.clock, from)
     const before = watching.wakeUps
-    server.objects.create('default', { metadata: { name: watching.key } })
+    await jobs.createLease({ metadata: { name: watching.key } })
     await waitUntil('a wake-up', () => watching.wakeUps > before)
     await watching.stop()
   })
 
   it('a forbidden watch is reported with the Role, and the waiter polls', async () => {
-    server.accounts.set('blind', { user: 'blind', verbs: ['get', 'create', 'update'] })
-    const { api, watch } = clientOf(server, 'blind')
+    const blind = await jobs.account(['get', 'create', 'update'])
+    const { api, watch } = clientOf(server, blind.token)
     const reported: string[] = []
     const leases = createLeases({
-      store: kubernetesStore(api, { namespace: 'default', watch }),
+      store: kubernetesStore(api, { namespace, watch }),
       onEvent: (event) => {
         if (event.type === 'watch-failed') reported.push(String((event.cause as Error).message))
       },
@@ -464,7 +524,7 @@ describe('the watch', () => {
         throw new Error('no such cluster')
       },
     }
-    const store = kubernetesStore(client.api, { namespace: 'default', watch })
+    const store = kubernetesStore(client.api, { namespace, watch })
     for (let i = 0; i < 2; i++) {
       const looking = (async () => {
         const { signal } = new AbortController()
@@ -481,18 +541,18 @@ describe('the watch', () => {
     await store.acquire(a)
     await store.acquire(b)
     const waiting = createLeases({ store: open(), ttlMs: 20_000 })
-    const from = server.requests.length
+    const from = proxy.requests.length
     const got = [a.key, b.key].map((key) => waiting.acquire(key, { waitMs: 30_000 }))
-    await waitUntil('the watch', () => server.watches === 1)
-    server.endWatches()
-    await waitUntil('another watch', () => server.requests.slice(from).filter((one) => one === 'watch').length === 2)
+    await waitUntil('the watch', () => proxy.watches === 1)
+    proxy.endWatches()
+    await waitUntil('another watch', () => proxy.requests.slice(from).filter((one) => one === 'watch').length === 2)
     await store.release({ ...a, token: 0 })
     await store.release({ ...b, token: 0 })
     const leases = await Promise.all(got)
     expect(leases.every(({ held }) => held)).toBe(true)
-    expect(server.requests.slice(from).filter((one) => one === 'list')).toEqual([])
+    expect(proxy.requests.slice(from).filter((one) => one === 'list')).toEqual([])
     for (const lease of leases) await lease.release()
     await waiting.close()
-    await waitUntil('no watch', () => server.watches === 0)
+    await waitUntil('no watch', () => proxy.watches === 0)
   })
 })
