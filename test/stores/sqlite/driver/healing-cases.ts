@@ -1,6 +1,5 @@
 // Tables that a migration tool has dropped or emptied are repaired by the next call, and the loss is reported.
 import assert from 'node:assert/strict'
-import { setImmediate } from 'node:timers/promises'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteRecords, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { type Case, grantOf, request, SettableClock } from '../harness.js'
@@ -11,11 +10,11 @@ async function repairsDuring(run: () => unknown): Promise<string[]> {
   const listener = (warning: Error & { code?: string }) => {
     if (warning.code === 'HOLDFAST_TABLES_REPAIRED') messages.push(warning.message)
   }
-  await setImmediate() // Lets the warnings of the previous case pass.
+  await new Promise((resolve) => setImmediate(resolve)) // Lets the warnings of the previous case pass.
   process.on('warning', listener)
   try {
     await run()
-    await setImmediate() // Node emits warnings in the next tick.
+    await new Promise((resolve) => setImmediate(resolve)) // Node emits warnings in the next tick.
   } finally {
     process.off('warning', listener)
   }
