@@ -1,9 +1,9 @@
 // `createCache`, and the methods that belong to a whole cache.
 import { checkFunction } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
+import { listOf } from '../core/lists.js'
 import { Context } from './context.js'
 import { follow } from './follow/follow.js'
-import { listOf } from './lists.js'
 import { tagName, tagText } from './names.js'
 import { CacheNamespace } from './namespace.js'
 import { checkCacheOptions, checkNamespaceOptions } from './options.js'

@@ -1,10 +1,10 @@
 // The methods of a namespace. They check their arguments and dispatch by the namespace's consistency level.
 import { checkBoolean, checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
+import { chunks, listOf } from '../core/lists.js'
 import { checkOptions } from '../core/options.js'
 import { BATCH_MAX } from './backend/connection.js'
 import type { Context } from './context.js'
-import { chunks, listOf } from './lists.js'
 import { LocalReader } from './local/local-reader.js'
 import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'

@@ -4,7 +4,7 @@
 import { messageOf } from '../../core/causes.js'
 import type { Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
-import { chunks } from '../lists.js'
+import { chunks } from '../../core/lists.js'
 import { CACHE_EPOCH } from '../names.js'
 import type { Time } from '../time.js'
 import type { CacheEvent } from '../types.js'

@@ -2,9 +2,10 @@
 // the invalidations. If the store is restored from a backup, the position goes back too, and the lost invalidations are
 // repeated. The process that last wrote the position keeps reading. If the position stalls, the other processes start
 // to read, and the first to move it takes over. Two concurrent readers only repeat work, so no lock is needed.
+
+import { chunks } from '../../core/lists.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
-import { chunks } from '../lists.js'
 import { Loop } from '../loop.js'
 import type { Change } from '../write/invalidator.js'
 import { CLEAR_ALL, type Handlers } from './handlers.js'

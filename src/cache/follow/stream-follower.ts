@@ -2,10 +2,11 @@
 // invalidations of the current message, so a generator can acknowledge a message after its `yield`. An iterable cannot
 // be replayed. The follower therefore keeps a count of its commands in the store, and clears the cache if that count
 // drops.
+
+import { chunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
-import { chunks } from '../lists.js'
 import { Loop } from '../loop.js'
 import type { Change } from '../write/invalidator.js'
 import { changesIn } from './formats.js'

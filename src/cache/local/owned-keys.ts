@@ -2,9 +2,9 @@
 // read the database. A copy is valid only while the lease from before its load is still held. During a gap in the
 // ownership, another process may have written the row.
 import { InvalidArgumentError } from '../../core/errors.js'
+import { chunks } from '../../core/lists.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
 import type { Context } from '../context.js'
-import { chunks } from '../lists.js'
 import { tagName } from '../names.js'
 import type { Epoch } from '../read/epoch.js'
 import type { Answer } from '../read/reader.js'

@@ -1,8 +1,8 @@
 // Answers reads from the store, and misses from flights. Applies stale-while-revalidate and stale-if-error.
 
+import { chunks } from '../../core/lists.js'
 import { type Entry, startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
-import { chunks } from '../lists.js'
 import type { CacheKey } from '../types.js'
 import type { Status } from './epoch.js'
 import { Flights, type Miss } from './flights.js'

@@ -3,10 +3,10 @@
 
 import type { Timer } from '../../core/clock.js'
 import type { Events } from '../../core/events.js'
+import { chunks, groupBy } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
 import { BATCH_MAX, type Connection } from '../backend/connection.js'
 import type { CheckpointMove, Invalidation } from '../backend/contract.js'
-import { chunks, groupBy } from '../lists.js'
 import type { Copies } from '../local/copies.js'
 import { CLEAR_MS, type Time } from '../time.js'
 import type { CacheEvent, CacheKey } from '../types.js'

@@ -117,12 +117,8 @@ class Acquisition {
       const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#deadline))
       this.#etcdLease = undefined // The etcd lease cannot be reused while the outcome is unknown.
       try {
-        const answer = await this.#context.batcher.ask(
-          'an acquire',
-          this.#names.held,
-          txnOf(etcdLease.id),
-          this.#deadline,
-        )
+        const txn = txnOf(etcdLease.id)
+        const answer = await this.#context.batcher.ask('an acquire', this.#names.held, txn, this.#deadline)
         this.#etcdLease = etcdLease
         return answer
       } catch (error) {
@@ -237,14 +233,8 @@ class Acquisition {
     if (snapshot.held === undefined && head === undefined) return undefined
     if (snapshot.held === undefined && head?.claim === claim) return undefined
     if (queue !== undefined) {
-      const joined = await joinQueue(
-        this.#context,
-        this.#names,
-        this.#request,
-        queue.pollMs,
-        snapshot.own,
-        this.#deadline,
-      )
+      const { own } = snapshot
+      const joined = await joinQueue(this.#context, this.#names, this.#request, queue.pollMs, own, this.#deadline)
       this.hasWritten = true
       if (joined === 'again') return undefined
     }

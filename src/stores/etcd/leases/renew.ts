@@ -2,6 +2,7 @@
 // read must come second, to notice a key that was withdrawn or revoked in between.
 
 import { StoreError } from '../../../core/errors.js'
+import { chunks } from '../../../core/lists.js'
 import type { RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import { inParallel } from '../../shared/versioned/parallel.js'
 import type { Deadline } from '../driver/deadline.js'
@@ -243,6 +244,3 @@ async function lost(context: Context, { key, claim }: RenewRequest, deadline: De
   const snapshot = await read(context.gateway, namesOf(context.prefix, key), claim, deadline, 1)
   return { is: 'lost', reason: whyLost(snapshot, claim) }
 }
-
-const chunks = <Item>(items: readonly Item[], size: number): Item[][] =>
-  Array.from({ length: Math.ceil(items.length / size) }, (_, i) => items.slice(i * size, (i + 1) * size))

@@ -7,12 +7,11 @@ import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import { Timeline } from '../../../core/timeline.js'
-import type { LeaseRecord, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
+import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
 import { Watcher } from '../../shared/watches/watcher.js'
 import type { EtcdConnection } from '../driver/client.js'
-import type { Deadline } from '../driver/deadline.js'
 import { Gateway } from '../driver/gateway.js'
 import { encode } from '../driver/wire.js'
 import { acquire } from './acquire.js'
@@ -113,17 +112,6 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     if (gateway.closed) throw closedError('etcd')
   }
 
-  async function inspect(key: string, deadline: Deadline): Promise<LeaseRecord | null> {
-    const snapshot = await read(gateway, namesOf(prefix, key), '', deadline)
-    const lease = snapshot.held?.kv.lease
-    return recordOf(
-      key,
-      snapshot,
-      lease === undefined ? undefined : await pool.timeToLive(lease, deadline),
-      clock.wallMs(),
-    )
-  }
-
   return checkingOptions({
     name: 'etcd',
     contract: 1,
@@ -146,14 +134,8 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async release({ key, claim }, call) {
       check()
-      const ending = releaseIfHeld(
-        context,
-        namesOf(prefix, key),
-        claim,
-        retentionOf(context),
-        gateway.deadline(call),
-        false,
-      )
+      const names = namesOf(prefix, key)
+      const ending = releaseIfHeld(context, names, claim, retentionOf(context), gateway.deadline(call), false)
       const snapshot = await ending.catch((error) => {
         retireLeaseOf(context, key, claim)
         throw error
@@ -179,7 +161,11 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async inspect(key, call) {
       check()
-      return await inspect(key, gateway.deadline(call))
+      const deadline = gateway.deadline(call)
+      const snapshot = await read(gateway, namesOf(prefix, key), '', deadline)
+      const lease = snapshot.held?.kv.lease
+      const left = lease === undefined ? undefined : await pool.timeToLive(lease, deadline)
+      return recordOf(key, snapshot, left, clock.wallMs())
     },
 
     async *list(listOptions = {}) {

@@ -13,9 +13,9 @@ import type {
   TagVersions,
   Write,
 } from '../../../cache/backend/contract.js'
-import { chunks, groupBy } from '../../../cache/lists.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
+import { chunks, groupBy } from '../../../core/lists.js'
 import { checkOptions } from '../../../core/options.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import type { Command } from '../driver/driver.js'

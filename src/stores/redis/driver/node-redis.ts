@@ -111,10 +111,9 @@ export function nodeRedisDriver(tagged: TaggedClient): Driver {
     breaks: kind === 'sentinel' ? breaksOf(client, 'client-error') : NONE,
 
     send(key, command) {
-      const words = command
-      if (tagged.kind === 'client') return tagged.client.sendCommand(words)
-      if (tagged.kind === 'sentinel') return tagged.client.sendCommand(false, words)
-      return tagged.client.sendCommand(key, false, words)
+      if (tagged.kind === 'client') return tagged.client.sendCommand(command)
+      if (tagged.kind === 'sentinel') return tagged.client.sendCommand(false, command)
+      return tagged.client.sendCommand(key, false, command)
     },
 
     confirmer: (database) =>

@@ -1,9 +1,11 @@
 // Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
 // highest admitted token of a resource is stored with the data, without a ttl. If Redis loses its data, the fences are
 // lost too. To keep an old holder from writing first, tokens older than the dataset are refused.
+
 import { checkBoolean, checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
+import { chunks } from '../../../core/lists.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -237,8 +239,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
         // The second key is in another slot, so that a Cluster refuses the command.
         if (!server.clustered) return void (await mark(markOf(0), otherSlot(markOf(0))))
         const slots = Array.from({ length: SLOTS }, (_, slot) => slot)
-        for (let first = 0; first < SLOTS; first += MARKS_AT_ONCE)
-          await Promise.all(slots.slice(first, first + MARKS_AT_ONCE).map((slot) => mark(markOf(slot))))
+        for (const some of chunks(slots, MARKS_AT_ONCE)) await Promise.all(some.map((slot) => mark(markOf(slot))))
       })
     },
 

@@ -1,4 +1,5 @@
 // Sends operations in batches: operations of the same turn of the event loop share one script call.
+import { chunks, groupBy } from '../../../core/lists.js'
 import { mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
@@ -57,19 +58,13 @@ export class Batcher {
   }
 
   #flush(): void {
-    const groups = new Map<string, Operation[]>()
-    for (const operation of this.#waiting) {
-      const { call, key } = operation
-      const group = this.#server.clustered ? `${slotOf(key)} ${call.id}` : call.id
-      const others = groups.get(group)
-      if (others === undefined) groups.set(group, [operation])
-      else others.push(operation)
-    }
+    const { clustered } = this.#server
+    const groups = groupBy(this.#waiting, ({ call, key }) => (clustered ? `${slotOf(key)} ${call.id}` : call.id))
     this.#waiting = []
     for (const [group, operations] of groups) {
       const { call } = operations[0] as Operation
       const size = this.#isUnbatched(group) ? 1 : call.urgent ? URGENT_BATCH_MAX : BATCH_MAX
-      for (let at = 0; at < operations.length; at += size) void this.#send(call, operations.slice(at, at + size), group)
+      for (const batch of chunks(operations, size)) void this.#send(call, batch, group)
     }
   }
 

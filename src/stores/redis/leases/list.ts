@@ -1,6 +1,8 @@
 // Lists and prunes the keys of a store. SCAN returns names unordered, with duplicates, and from one master only. So all
 // names are collected and sorted first, and their records are read page by page.
+
 import { byText } from '../../../core/keys.js'
+import { chunks, groupBy } from '../../../core/lists.js'
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { failure, mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
@@ -38,12 +40,11 @@ export async function* list(
   prefix: string,
   { prefix: beginning = '', free = false }: ListOptions,
 ): AsyncGenerator<LeaseRecord> {
-  const names = await namesOf(server, prefix + beginning)
-  for (let first = 0; first < names.length; first += PAGE) {
-    const page = names.slice(first, first + PAGE)
-    for (const [at, reply] of (await inspectAll(server, page)).entries()) {
-      if (isForeign(reply)) continue
-      const record = readRecord(reply, (page[at] ?? '').slice(prefix.length))
+  for (const page of chunks(await namesOf(server, prefix + beginning), PAGE)) {
+    const replies = await inspectAll(server, page)
+    for (const name of page) {
+      const reply = replies.get(name)
+      const record = isForeign(reply) ? null : readRecord(reply, name.slice(prefix.length))
       if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
     }
   }
@@ -51,12 +52,9 @@ export async function* list(
 
 /** Deletes the records of free keys that were last used `olderThanMs` ago or earlier. Returns their number. */
 export async function prune(server: Server, prefix: string, olderThanMs: number): Promise<number> {
-  const names = await namesOf(server, prefix)
   let count = 0
-  for (let first = 0; first < names.length; first += PAGE) {
-    const page = names.slice(first, first + PAGE)
-    for (const indexes of groups(server, page)) {
-      const keys = indexes.map((index) => page[index] ?? '')
+  for (const page of chunks(await namesOf(server, prefix), PAGE)) {
+    for (const keys of bySlot(server, page)) {
       for (const some of await runInSlot(server, 'a pruning', 'prune', keys, [String(olderThanMs)]))
         count += Number(some)
     }
@@ -64,16 +62,12 @@ export async function prune(server: Server, prefix: string, olderThanMs: number)
   return count
 }
 
-/** The records of these names, which may be in several slots, in the same order. */
-async function inspectAll(server: Server, names: readonly string[]): Promise<unknown[]> {
-  const replies: unknown[] = new Array(names.length).fill(null)
-  const parts = groups(server, names).map(async (indexes) => {
-    const keys = indexes.map((index) => names[index] ?? '')
-    const answers = (await runInSlot(server, 'a listing', 'inspect', keys, [])).flat()
-    for (const [i, index] of indexes.entries()) replies[index] = answers[i]
-  })
-  await Promise.all(parts)
-  return replies
+/** Returns the reply for each name. The names may be in several slots. */
+async function inspectAll(server: Server, names: readonly string[]): Promise<Map<string | undefined, unknown>> {
+  const groups = bySlot(server, names)
+  const replies = await Promise.all(groups.map((keys) => runInSlot(server, 'a listing', 'inspect', keys, [])))
+  const grouped = groups.flat()
+  return new Map(replies.flat(2).map((reply, i) => [grouped[i], reply]))
 }
 
 /**
@@ -96,13 +90,7 @@ async function runInSlot(
   }
 }
 
-/** Returns the indexes of the names, in groups that can share a script call. In a Cluster, a group is one slot. */
-function groups(server: Server, names: readonly string[]): number[][] {
-  if (!server.clustered) return names.length === 0 ? [] : [[...names.keys()]]
-  const bySlot = new Map<number, number[]>()
-  for (const [index, name] of names.entries()) {
-    const slot = slotOf(name)
-    bySlot.set(slot, [...(bySlot.get(slot) ?? []), index])
-  }
-  return [...bySlot.values()]
-}
+/** Splits names into groups that can share a script call. In a Cluster, a group is one slot. */
+const bySlot = (server: Server, names: readonly string[]): string[][] => [
+  ...groupBy(names, (name) => (server.clustered ? slotOf(name) : 0)).values(),
+]

@@ -1,5 +1,7 @@
 // Renews many leases in a few short transactions.
+
 import { HoldfastError } from '../../../core/errors.js'
+import { chunks } from '../../../core/lists.js'
 import type { CallOptions, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import type { Connection } from '../driver/connection.js'
@@ -14,13 +16,12 @@ export async function renewAll(
   leases: readonly RenewRequest[],
   call?: CallOptions,
 ): Promise<RenewOutcome[]> {
-  const batches: Promise<RenewOutcome[]>[] = []
-  for (let first = 0; first < leases.length; first += BATCH_SIZE) {
-    const batch = leases.slice(first, first + BATCH_SIZE)
-    const written = writes.write({ run: (connection) => renewBatch(connection, batch) }, call)
-    if (leases.length <= BATCH_SIZE) return await written
-    batches.push(written.catch((cause) => batch.map(() => ({ is: 'unknown', cause }))))
-  }
+  const write = (batch: readonly RenewRequest[]) =>
+    writes.write({ run: (connection) => renewBatch(connection, batch) }, call)
+  if (leases.length > 0 && leases.length <= BATCH_SIZE) return await write(leases)
+  const batches = chunks(leases, BATCH_SIZE).map((batch) =>
+    write(batch).catch((cause) => batch.map((): RenewOutcome => ({ is: 'unknown', cause }))),
+  )
   return (await Promise.all(batches)).flat()
 }
 

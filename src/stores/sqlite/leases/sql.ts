@@ -129,10 +129,7 @@ const EMPTY: readonly never[] = []
 export const unsafeInteger = (cause?: unknown): StoreError =>
   new StoreError(
     'the row of this key has a number beyond 2^53 - 1, which would be rounded: this key can be granted no more',
-    {
-      outcome: 'none',
-      cause,
-    },
+    { outcome: 'none', cause },
   )
 
 function parse<Value>(text: string): Value {
@@ -141,10 +138,7 @@ function parse<Value>(text: string): Value {
   } catch (cause) {
     throw new StoreError(
       'the row of this key does not hold JSON where it must: delete the row from the table holdfast_lease',
-      {
-        outcome: 'none',
-        cause,
-      },
+      { outcome: 'none', cause },
     )
   }
 }
