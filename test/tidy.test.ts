@@ -108,6 +108,19 @@ describe('layers', () => {
     expect(wrong).toEqual([])
   })
 
+  it('no source file is part of an import cycle, even through types', () => {
+    const cycles: string[] = []
+    const visited = new Set<string>()
+    const visit = (path: string, importers: readonly string[]): void => {
+      if (importers.includes(path)) cycles.push([...importers.slice(importers.indexOf(path)), path].join(' → '))
+      if (visited.has(path)) return
+      visited.add(path)
+      for (const to of importsOf(path)) if (sources.includes(to)) visit(to, [...importers, path])
+    }
+    for (const path of sources) visit(path, [])
+    expect(cycles).toEqual([])
+  })
+
   it('the library imports no package', () => {
     const wrong = inLibrary.flatMap((path) =>
       importsOf(path).filter((to) => !to.startsWith('src/') && !to.startsWith('node:')),
