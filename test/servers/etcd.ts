@@ -52,6 +52,7 @@ export class EtcdServer {
       ...['--listen-client-urls', this.url, '--advertise-client-urls', this.url],
       ...['--listen-peer-urls', `http://${HOST}:${peerPort}`, '--initial-cluster', cluster],
       ...['--initial-advertise-peer-urls', `http://${HOST}:${dialedAt}`],
+      ...['--bcrypt-cost', '4'], // The cheapest: a login otherwise costs 64 times the processor time.
       ...['--logger', 'zap', '--log-level', 'panic', ...more, ...(secure?.args ?? [])],
     ]
     this.#process = new ServerProcess({ program: programPath('etcd'), args, folder })

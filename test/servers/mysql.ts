@@ -25,6 +25,7 @@ const program = () => programPath(isMysql ? 'mysqld' : 'mariadbd')
 const SMALL = [
   '--innodb-buffer-pool-size=24M',
   '--skip-name-resolve',
+  '--performance-schema=OFF', // It takes MySQL a third of its start and 270 MB.
   ...(isMysql ? ['--loose-innodb-redo-log-capacity=16M', '--loose-mysqlx=OFF'] : ['--innodb-log-file-size=8M']),
 ]
 

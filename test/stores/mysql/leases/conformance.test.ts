@@ -1,10 +1,10 @@
-// The whole suite on a MariaDB server, on its real clock. Cases have keys of their own, so they wait side by side; each
+// The whole suite on a server, on its real clock. Cases have keys of their own, so they wait side by side; each
 // has tables for itself while it runs, since pruning is for all keys of a store.
 import type { Pool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, it, vi } from 'vitest'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { runConformance } from '../../../../src/testing/index.js'
-import { MysqlServer, pass } from '../../../servers/mysql.js'
+import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 const SIDE_BY_SIDE = 20
@@ -27,7 +27,7 @@ describe('mysql', () => {
     cases: ownConformance,
     describe,
     it: it.concurrent,
-    name: 'MariaDB, mysql2',
+    name: `${isMysql ? 'MySQL' : 'MariaDB'}, mysql2`,
     create() {
       const table = tables.pop()
       if (table === undefined) throw new Error('more cases side by side than tables')
