@@ -1,5 +1,7 @@
 // The races. In each, a row changes from 'old' to 'new' and the invalidation returns. The result is what a read that
 // begins after that returns. Two processes share a real Redis and a real Postgres.
+
+import { bundled } from '../../test/bundled.js'
 import { Remote } from '../../test/cache/remote.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
 import type { RedisServer } from '../../test/servers/redis.js'
@@ -7,6 +9,7 @@ import { pass } from '../../test/servers/waiting.js'
 import type { CacheLibrary } from './library.js'
 import type { Worker } from './worker.js'
 
+const PROGRAM = await bundled(new URL('worker.ts', import.meta.url))
 /** Some libraries write to Redis after their read has returned. */
 const SETTLE_MS = 100
 
@@ -66,8 +69,7 @@ export const races: readonly Race[] = [
   { title: 'tag', tagged: true, run: (stage) => readAfterSlowLoad(stage, () => stage.write(stage.other)) },
 ]
 
-export const startWorker = (...args: (string | number)[]) =>
-  new Remote<Worker>(new URL('worker.ts', import.meta.url), args)
+export const startWorker = (...args: (string | number)[]) => new Remote<Worker>(PROGRAM, args)
 
 /** One row of the table. */
 export async function runRaces(library: CacheLibrary, redis: RedisServer, database: PostgresServer): Promise<string[]> {

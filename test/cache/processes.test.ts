@@ -5,6 +5,7 @@ import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { holdfast } from '../../bench/cache-races/holdfast.js'
 import { races, runRaces } from '../../bench/cache-races/races.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
+import { bundled } from '../bundled.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { pass, waitUntil } from '../servers/waiting.js'
@@ -12,6 +13,7 @@ import { LONG_MS, openCache, range } from './helpers.js'
 import type { Program } from './process.js'
 import { Remote } from './remote.js'
 
+const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
 vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
 
 let database: PostgresServer
@@ -33,7 +35,7 @@ afterAll(async () => {
 const load = async (id: number) => (await pool.query('select n from counters where id = $1', [id])).rows[0].n as number
 
 function startProcess(): Remote<Program> {
-  const remote = new Remote<Program>(new URL('process.ts', import.meta.url), [server.port, database.url])
+  const remote = new Remote<Program>(PROGRAM, [server.port, database.url])
   onTestFinished(() => remote.kill())
   return remote
 }

@@ -1,6 +1,5 @@
 // Calls the functions of a program that runs in another process, which can be frozen and killed.
 import { type ChildProcess, fork } from 'node:child_process'
-import { createRequire } from 'node:module'
 import { freeze } from '../servers/freezing.js'
 
 type Functions = Record<string, (...args: never[]) => unknown>
@@ -33,9 +32,9 @@ export class Remote<Served extends Functions> {
   readonly #ready = this.#reply(READY)
   #lastId = READY
 
-  constructor(program: URL, args: readonly (string | number)[]) {
-    const execArgv = ['--import', createRequire(import.meta.url).resolve('tsx')]
-    this.#child = fork(program, args.map(String), { execArgv })
+  /** `program` is a path from `bundled`. */
+  constructor(program: string, args: readonly (string | number)[]) {
+    this.#child = fork(program, args.map(String), { execArgv: [] })
     this.#ready.catch(() => {}) // the first call reports it
     this.#child.on('message', (reply: Reply) => this.#waiting.get(reply.id)?.(reply))
     this.#child.on('exit', () => {

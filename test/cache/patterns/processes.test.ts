@@ -1,6 +1,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { bundled } from '../../bundled.js'
 import { programPath } from '../../servers/programs.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { range } from '../helpers.js'
@@ -8,6 +9,7 @@ import { Remote } from '../remote.js'
 import type { Program } from './process.js'
 import { isSoak, useServers, type World } from './world.js'
 
+const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
 const ROUNDS = isSoak ? 10 : 1
 const WAIT_MS = 120_000
 vi.setConfig({ testTimeout: ROUNDS * 300_000 })
@@ -16,7 +18,7 @@ const newWorld = useServers()
 type Process = Remote<Program>
 
 function start(world: World): Process {
-  const remote = new Remote<Program>(new URL('process.ts', import.meta.url), world.programArguments)
+  const remote = new Remote<Program>(PROGRAM, world.programArguments)
   onTestFinished(() => remote.kill())
   return remote
 }

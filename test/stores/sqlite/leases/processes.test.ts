@@ -1,18 +1,16 @@
 // The SQLite store among processes: making the file at the same time, contending for one key, being killed, ending.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
-import { createRequire } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
+import { bundled } from '../../../bundled.js'
 import { checkClients, loadDriver, newerNode } from '../drivers.js'
 import { request, waitUntil } from '../harness.js'
 import type { Task } from '../worker.js'
 
-const loader = createRequire(import.meta.url).resolve('tsx')
-const program = fileURLToPath(new URL('../worker.ts', import.meta.url))
+const program = await bundled(new URL('../worker.ts', import.meta.url))
 
 interface Worker {
   readonly child: ChildProcess
@@ -38,7 +36,7 @@ afterEach(() => {
 function start(task: Partial<Task> & Pick<Task, 'job'>): Worker {
   const full: Task = { driver: 'libsql', path, name: 'worker', rounds: 0, ...task }
   const node = full.driver === 'node:sqlite' ? newerNode : process.execPath
-  const child = spawn(node, ['--no-warnings', '--import', loader, program, JSON.stringify(full)], { stdio: 'pipe' })
+  const child = spawn(node, ['--no-warnings', program, JSON.stringify(full)], { stdio: 'pipe' })
   const said: unknown[] = []
   let text = ''
   let errors = ''
