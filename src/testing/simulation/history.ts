@@ -142,6 +142,8 @@ export interface History {
   readonly nodeRates?: readonly number[]
   /** Whether callers use `limit` or lists of keys. */
   readonly shared?: boolean
+  /** Whether `gapMsMax` applies during the faults too, because they affect only a minority of a quorum. */
+  readonly minorityDown?: boolean
 }
 
 /** Assumptions that a scenario breaks. The guarantees that depend on them are not checked there. */

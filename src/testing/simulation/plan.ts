@@ -81,10 +81,10 @@ const LAST_CALLS = 45
 
 /** The plan of this seed in this scenario. */
 export function drawPlan(seed: number, name: ScenarioName): Plan {
-  const scenario = scenarios[name]
+  const scenario: Scenario = scenarios[name]
   const draws = new Draws(seed, name, 'plan')
   const keys = Array.from({ length: draws.whole(1, 3) }, (_, i) => `k${i + 1}`)
-  const slots = Array.from({ length: draws.whole(3, 4) }, () => drawRates(draws, scenario))
+  const slots = Array.from({ length: scenario.processes ?? draws.whole(3, 4) }, () => drawRates(draws, scenario))
   const safetyMs = draws.between(...scenario.safetyMs)
   const ttls = Object.fromEntries(keys.map((key) => [key, draws.pick(scenario.ttls)]))
   const tasks = Array.from({ length: scenario.tasks }, (_, i) =>

@@ -54,6 +54,12 @@ export interface Scenario {
   readonly limits?: readonly number[]
   /** Whether `hold` takes all keys at once, which every other process lists in reverse. */
   readonly keyLists?: boolean
+  /** Whether a minority of the nodes is hung or dead for the whole safety phase. */
+  readonly minorityDown?: boolean
+  /** The number of processes. Default: 3 or 4. */
+  readonly processes?: number
+  /** The quorum's option of this name. Default: 150. */
+  readonly nodeTimeoutMs?: number
 }
 
 const basic: Scenario = {
@@ -97,6 +103,23 @@ const QUORUM: Partial<Scenario> = {
   ttls: [2_000, 3_000, 5_000],
   safetyMs: [20_000, 40_000],
   gapMsMax: 60_000,
+}
+
+/** Callers compete all the time while a minority of the nodes is down, so that votes are often split. */
+const MINORITY_DOWN: Partial<Scenario> = {
+  ...QUORUM,
+  minorityDown: true,
+  programs: { hold: 1 },
+  processes: 8,
+  nodeTimeoutMs: 500,
+  ttls: [10_000],
+  tasks: 90,
+  crowds: 0.8,
+  longWork: 0,
+  safetyMs: [6_000, 8_000],
+  lateMs: 0,
+  blows: { prune: 24 },
+  gapMsMax: 3_000,
 }
 
 /** What the worlds with a store without a clock have in common. */
@@ -291,6 +314,14 @@ export const scenarios = {
     aborts: 0.2,
     weather: LOSSY,
     blows: { pause: 12, cut: 8, crash: 4, revoke: 8, close: 2 },
+  }),
+  'quorum-minority': scenario('one or two of five nodes are hung or dead, and the others keep granting', {
+    ...MINORITY_DOWN,
+    nodes: 5,
+  }),
+  'quorum-one-of-three': scenario('one of three nodes is hung or dead, and the others keep granting', {
+    ...MINORITY_DOWN,
+    nodes: 3,
   }),
 } as const satisfies Record<string, Scenario>
 

@@ -68,7 +68,7 @@ export class Stores {
     const quorum = quorumStore(nodes, {
       clock: process.clock,
       random: seededRandom(hash(`${this.#seed} ${process.name} quorum`)),
-      nodeTimeoutMs: NODE_TIMEOUT_MS,
+      nodeTimeoutMs: this.#scenario.nodeTimeoutMs ?? NODE_TIMEOUT_MS,
       waitAfterLossMs: this.#scenario.waitAfterLossMs,
     })
     return reportingRenewals(quorum, onRenewal)
@@ -109,7 +109,18 @@ export class Stores {
     for (const { network } of this.all) network.weather = weather
   }
 
-  /** The faults stop. */
+  /** Hangs or stops a minority of the nodes until `untilMs`, if the scenario asks for it. */
+  takeDownMinority(slots: number, untilMs: number): void {
+    if (this.#scenario.minorityDown !== true) return
+    const draws = new Draws(this.#seed, 'minority')
+    // The last nodes are taken, since the registers are behind the network of the first node.
+    for (const { server, network } of this.all.slice(-draws.whole(1, this.all.length - majorityOf(this.all.length)))) {
+      if (draws.chance(0.3)) server.isUp = false
+      else for (let slot = 0; slot < slots; slot++) network.cuts.set(slot, { untilMs, vanish: false })
+    }
+  }
+
+  /** Ends all faults. */
   heal(): void {
     this.weather = this.#scenario.healed
     for (const { server, network } of this.all) {

@@ -30,10 +30,11 @@ export async function carryOut(plan: Plan): Promise<History> {
   } finally {
     host?.off('unhandledRejection', onRejection)
   }
-  const { allows, gapMsMax, limits, keyLists }: Scenario = scenarios[plan.scenario]
+  const { allows, gapMsMax, limits, keyLists, minorityDown }: Scenario = scenarios[plan.scenario]
   const { decides, rates } = world.stores
   const shared = limits !== undefined || keyLists === true
-  return { facts: world.facts, allows, gapMsMax, decides, shared, ...(rates === undefined ? {} : { nodeRates: rates }) }
+  const quorum = rates === undefined ? {} : { nodeRates: rates, minorityDown: minorityDown === true }
+  return { facts: world.facts, allows, gapMsMax, decides, shared, ...quorum }
 }
 
 class World implements Surroundings {
@@ -86,6 +87,7 @@ class World implements Surroundings {
     const { parts, safetyMs, lateMs, weather } = this.#plan
     this.#phase('safety')
     this.stores.weather = weather
+    this.stores.takeDownMinority(this.#plan.slots.length, safetyMs)
     for (const part of parts) {
       if (part.is === 'task') this.#schedule.at(part.atMs, () => this.#start(part))
       else if (part.after === undefined) this.#schedule.at(part.atMs, () => this.#strike(part))

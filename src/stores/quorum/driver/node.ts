@@ -90,6 +90,8 @@ export class Node {
   readonly store: LeaseStore
   /** Its index in the list of stores. */
   readonly index: number
+  /** True until the node first answers in time, and again from each failure or timeout until its next such answer. */
+  isSilent = true
   readonly #clock: Clock
   readonly #servers: Servers
   /** Whether its server id has been checked. A store without `serverId` is trusted. */
@@ -125,6 +127,7 @@ export class Node {
     const known = this.#identities
     const onTimeout = () => {
       over = true
+      this.isSilent = true
       this.#failed(known)
       const text = `${this.label} did not answer ${what} within ${Math.round(limit.ms)} ms`
       listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
@@ -135,6 +138,7 @@ export class Node {
     const settle = (reply: Reply<T>) => {
       limit.end(onTimeout)
       if (!over) {
+        this.isSilent = reply.is === 'failed'
         if (reply.is === 'failed' && reply.error instanceof StoreError) this.#failed(known)
         listener.reply(reply)
         this.#ended()

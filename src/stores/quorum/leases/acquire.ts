@@ -3,32 +3,38 @@
 // - A majority grants the same token: the lease is granted.
 // - A majority grants different tokens: the greatest is written back until a majority has it.
 // - Another claim has a majority: refused. Votes from the remaining nodes are undone.
-// - The vote is split: the claim with the smallest ballot keeps its votes and asks again. The others withdraw.
+// - The vote is split: the claim with the smallest token keeps its votes, and the other claims withdraw. It asks again
+//   and joins the queues of the refusing nodes, so that new claims cannot take the freed votes first.
 // - Otherwise the attempt is refused or fails, and the claim is withdrawn.
 //
 // A vote that arrives after the decision is undone, unless the lease was granted.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
 import { isUnknown, type Reply, TimeLimit } from '../driver/node.js'
+import { type Answer, askForVote, ENDED, PENDING, voteOf } from './answers.js'
 import { type ClaimState, idOf } from './claims.js'
-import { checkCall, hasForgotten, nodeMs, noMajority, noVote, type Quorum } from './quorum.js'
-import { count, isFirst, isHeldByAnother, judge, mergeHeld, mergeReplaced, type Vote } from './vote.js'
+import { checkCall, nodeMs, noMajority, type Quorum } from './quorum.js'
+import { Undo } from './undo.js'
+import {
+  count,
+  isFirst,
+  isHeldByAnother,
+  isSplit,
+  judge,
+  mergeHeld,
+  mergeReplaced,
+  refusingNodes,
+  type Vote,
+} from './vote.js'
 
 /** The caller's timeout has to cover the first request, a write-back, and a repeat after a split vote. */
 const ROUNDS = 3
-/** How often the claim with the smallest ballot asks again after a split vote. */
+/** How often the claim with the smallest token asks again after a split vote. */
 const TRIES = 3
 /** Nodes that lack a new lease get it after this delay, so that short leases cause no further requests. */
 const HEAL_AFTER_MS = 50
 /** The loser of a split vote waits for this many round trips. The winner needs up to 1.5 to pause, and 1 to ask. */
 const YIELD = 3
-
-/** The grant of a node that may have lost an earlier lease in a restart. It does not count as a vote. */
-interface Restarted {
-  readonly is: 'restarted'
-  readonly keptForMs: number
-}
-type Answer = Granted | Refused | Restarted
 
 /** Asks the quorum for a lease. */
 export function acquire(quorum: Quorum, request: AcquireRequest, call?: CallOptions): Promise<Granted | Refused> {
@@ -56,10 +62,13 @@ export class Attempt {
   readonly #endsMs: number
   readonly #nodeMs: number
   readonly #state: ClaimState
+  readonly #undo: Undo
   #tries = 0
   /** Requests that have neither been answered nor timed out. */
   #asked = 0
   #answered = false
+  /** The progress of `#breakTieEarly`. With `lost`, the claim is withdrawn, and its votes can grant nothing. */
+  #tieBreak: 'none' | 'pausing' | 'asked again' | 'lost' = 'none'
   /** Whether votes that arrive after the decision have to be undone. */
   #undoesLateVotes = false
 
@@ -77,6 +86,7 @@ export class Attempt {
     const replaced = request.replaces === undefined ? undefined : claims.get(idOf(request.key, request.replaces))
     const hasReplacedExpired = replaced?.token !== undefined && replaced.untilMs <= this.#startedMs
     this.#state = claims.begin(this.#id, request, this.#startedMs)
+    this.#undo = new Undo(quorum, request, this.#state, this.#votes, () => attempts.hasLater(this.#id, this))
     if (hasReplacedExpired) this.#state.replacedExpired = true
     if (this.#state.token === undefined && !attempts.has(this.#id))
       this.#state.ballot = ballots.next(request.key, clock.wallMs(), random.unit())
@@ -125,14 +135,17 @@ export class Attempt {
     if (!this.#answered) this.#end({ ...this.#held(), because: 'ended' })
   }
 
-  /** Asks these nodes, at once. */
-  #ask(indexes: readonly number[], tokenFloor: number): void {
+  /** Asks these nodes concurrently. With `joinsQueue`, a node that refuses reserves its next vote for this claim. */
+  #ask(indexes: readonly number[], tokenFloor: number, joinsQueue = false): void {
     const { nodes, clock } = this.#quorum
     const { queue: _, ...rest } = this.#request
     const request = { ...rest, tokenFloor }
     const limit = new TimeLimit(clock, this.#nodeMs)
-    const send = (store: LeaseStore, call: CallOptions) => this.#send(store, request, call)
     for (const index of indexes) {
+      const queues = joinsQueue && request.replaces === undefined && nodes[index]?.store.capabilities.fair === true
+      const sent = queues ? { ...request, queue: { pollMs: Math.ceil(this.#nodeMs) } } : request
+      const send = (store: LeaseStore, call: CallOptions) => askForVote(this.#quorum, store, sent, call)
+      if (queues) this.#state.queued.add(index)
       this.#votes[index] = PENDING
       this.#asked++
       this.#state.inFlight.sent(index)
@@ -141,18 +154,6 @@ export class Attempt {
         late: (reply) => this.#late(index, reply),
       })
     }
-  }
-
-  #send(store: LeaseStore, request: AcquireRequest, call: CallOptions): Promise<Answer> {
-    const answer = store.acquire(request, call)
-    return this.#quorum.waitAfterLossMs === 0 ? answer : this.#unlessForgotten(store, answer, call)
-  }
-
-  async #unlessForgotten(store: LeaseStore, asked: Promise<Granted | Refused>, call: CallOptions): Promise<Answer> {
-    const answer = await asked
-    if (answer.is !== 'granted') return answer
-    const keptForMs = await hasForgotten(this.#quorum, store, call)
-    return keptForMs === undefined ? answer : { is: 'restarted', keptForMs }
   }
 
   #reply(index: number, reply: Reply<Answer>): void {
@@ -173,15 +174,48 @@ export class Attempt {
   /** Notes that the request has arrived, and the token of the reply. */
   #note(index: number, reply: Reply<Answer>): void {
     if (reply.is === 'answer' || !isUnknown(reply.error)) this.#state.inFlight.arrived(index)
+    if (reply.is === 'answer' && reply.answer.is !== 'held') this.#state.queued.delete(index)
     if (reply.is === 'answer' && reply.answer.is !== 'restarted')
       this.#quorum.ballots.saw(this.#request.key, reply.answer.token)
   }
 
   #decide(): void {
     const decision = judge(this.#votes, this.#quorum.majority)
-    if (decision.is === 'granted') this.#granted(decision.token)
-    else if (decision.is === 'raise') this.#raise(decision.token)
+    if (decision.is === 'open') this.#breakTieEarly()
     else if (decision.is === 'impossible') this.#impossible(decision.refused)
+    else if (this.#tieBreak === 'lost') this.#end({ ...this.#held(), because: 'ended' })
+    else if (decision.is === 'granted') this.#granted(decision.token)
+    else this.#raise(decision.token)
+  }
+
+  /**
+   * Resolves a split vote without waiting for silent nodes. A claim that waited would block its nodes for a timeout.
+   * Every new claim would meet such an older claim, wait too and withdraw, so that no claim would ever win.
+   * The loser's caller still waits for the silent nodes, because their replies decide between a refusal and an error.
+   */
+  #breakTieEarly(): void {
+    if (this.#tieBreak === 'pausing' || !this.#isTied()) return
+    // The rival may be a lease whose release is in flight, so every claim asks once more before it withdraws.
+    if (this.#tieBreak === 'asked again' && !isFirst(this.#votes, this.#quorum.majority)) {
+      this.#withdraw()
+      this.#tieBreak = 'lost'
+      return
+    }
+    this.#tieBreak = 'pausing'
+    this.#quorum.clock.setTimer(this.#pauseMs(), () => {
+      this.#tieBreak = 'asked again'
+      if (!this.#answered && this.#isTied())
+        this.#ask(refusingNodes(this.#votes), this.#state.ballot, isFirst(this.#votes, this.#quorum.majority))
+    })
+  }
+
+  /** Whether a new claim has a split vote, and only silent nodes have yet to reply. */
+  #isTied(): boolean {
+    const { nodes, majority } = this.#quorum
+    const isNew = this.#tieBreak !== 'lost' && this.#state.token === undefined && this.#request.replaces === undefined
+    if (!isNew || !isSplit(this.#votes, majority)) return false
+    const pending = nodes.filter(({ index }) => this.#votes[index]?.is === 'pending')
+    return pending.length > 0 && pending.every(({ isSilent }) => isSilent)
   }
 
   /** Writes the greatest token back to the nodes that granted a smaller one. */
@@ -227,8 +261,10 @@ export class Attempt {
     if (refused && (isTaken || isRevoked)) {
       this.#undoesLateVotes = isTaken // late votes too
       const held = this.#held()
+      const { stray, queued } = this.#state
       const mustUndo = (vote: Vote) => (vote.is === 'failed' ? vote.applied !== 'no' : vote.is === 'granted' && isTaken)
-      for (const [index, vote] of votes.entries()) if (this.#state.stray.has(index) || mustUndo(vote)) this.#undo(index)
+      for (const [index, vote] of votes.entries())
+        if (stray.has(index) || queued.has(index) || mustUndo(vote)) this.#undo.vote(index)
       this.#end(ended > nodes.length - majority ? { ...held, because: 'ended' } : held)
       return
     }
@@ -241,30 +277,32 @@ export class Attempt {
     const maybe = votes.filter((vote) => vote.is === 'failed' && vote.applied === 'maybe').length
     const isInvalid = errors.some((error) => !(error instanceof StoreError))
     const mayHold = granted + maybe >= majority && !isInvalid
-    const isSplit = granted > 0 && rivals > 0
     // After an unknown outcome the caller repeats or withdraws the claim. Rival claims must not have to wait for that.
     if (!mayHold || rivals > 0) this.#withdraw()
     const detail = `${granted} granted, ${rivals} held by others`
     const error = noMajority(this.#quorum, 'an acquire', errors, mayHold ? 'unknown' : 'none', detail)
-    this.#end(error, mayHold && isSplit ? this.#yieldMs() : 0)
+    this.#end(error, granted > 0 && rivals > 0 ? this.#yieldMs() : 0)
   }
 
-  /** After a split vote, the claim with the smallest ballot asks the refusing nodes again, after a random pause. */
+  /** After a split vote, the claim with the smallest token asks the refusing nodes again, after a random pause. */
   #asksAgain(): boolean {
-    const { clock, majority, random } = this.#quorum
-    if (this.#tries >= TRIES || !isFirst(this.#votes, this.#state.ballot, majority)) return false
-    const nowMs = clock.monoMs()
-    const delayMs = Math.max(1, Math.min(nowMs - this.#startedMs, this.#nodeMs / 2)) * (0.5 + random.unit())
-    if (nowMs + delayMs >= this.#endsMs) return false
+    const { clock, majority } = this.#quorum
+    if (this.#tries >= TRIES || this.#tieBreak === 'lost' || !isFirst(this.#votes, majority)) return false
+    const delayMs = this.#pauseMs()
+    if (clock.monoMs() + delayMs >= this.#endsMs) return false
     this.#tries++
-    const again = this.#votes.flatMap((vote, index) =>
-      vote.is === 'held' && vote.held.because !== 'ended' ? [index] : [],
-    )
+    const again = refusingNodes(this.#votes)
     for (const index of again) this.#votes[index] = PENDING
     clock.setTimer(delayMs, () => {
-      if (!this.#answered) this.#ask(again, this.#state.ballot)
+      if (!this.#answered) this.#ask(again, this.#state.ballot, true)
     })
     return true
+  }
+
+  /** The random pause in which rival claims can withdraw: about as long as this attempt has taken. */
+  #pauseMs(): number {
+    const { clock, random } = this.#quorum
+    return Math.max(1, Math.min(clock.monoMs() - this.#startedMs, this.#nodeMs / 2)) * (0.5 + random.unit())
   }
 
   /** Copies the granted lease to a node that had voted for a rival claim, or that did not answer in time. */
@@ -280,50 +318,14 @@ export class Attempt {
       this.#healIfLeftOut(index, voteOf(reply))
     if (!this.#undoesLateVotes) return
     const given = reply.is === 'answer' ? reply.answer.is !== 'held' : isUnknown(reply.error)
-    if (given) this.#undo(index)
-  }
-
-  /** Undoes one node's vote, unless a later attempt of this claim may count it. */
-  #undo(index: number): void {
-    const { attempts, claims, clock } = this.#quorum
-    if (attempts.hasLater(this.#id, this)) {
-      this.#state.stray.add(index)
-      return
-    }
-    this.#state.stray.delete(index)
-    if (claims.held(this.#id, clock.monoMs()) !== undefined) return
-    this.#state.isSpent = true
-    this.#endOn(index)
-  }
-
-  /**
-   * Ends the claim on one node. Nodes remember withdrawn claims, which would bloat the record of a busy key. So a vote
-   * is released instead, if no acquire of the claim can still reach the node.
-   */
-  #endOn(index: number): void {
-    const { withdrawals } = this.#quorum
-    const { key, claim, holder, replaces, ttlMs } = this.#request
-    const vote = this.#votes[index]
-    if (replaces !== undefined) withdrawals.add(key, replaces, [index], ttlMs)
-    if (vote?.is !== 'granted' || this.#state.inFlight.has(index)) withdrawals.add(key, claim, [index], ttlMs)
-    else withdrawals.release(index, { key, claim, holder, token: vote.granted.token }, ttlMs)
-  }
-
-  /** Whether the node has refused the claim, so that there is nothing to end. */
-  #hasRefused(index: number): boolean {
-    const { inFlight, stray } = this.#state
-    return this.#votes[index]?.is === 'held' && !inFlight.has(index) && !stray.has(index)
+    if (given) this.#undo.vote(index)
   }
 
   /** Ends the claim on every node that has not refused it, unless another attempt has been granted the lease. */
   #withdraw(): void {
-    const { attempts, claims, clock, nodes } = this.#quorum
-    if (claims.held(this.#id, clock.monoMs()) !== undefined) return
-    this.#state.isSpent = true
-    for (const { index } of nodes)
-      if (this.#request.replaces !== undefined || !this.#hasRefused(index)) this.#endOn(index)
-    this.#answered = true // so that it is not cancelled itself
-    attempts.cancel(this.#id)
+    if (this.#tieBreak === 'lost' || !this.#undo.allVotes()) return
+    this.#answered = true // cancel() skips attempts that are answered
+    this.#quorum.attempts.cancel(this.#id)
     this.#answered = false
   }
 
@@ -344,6 +346,7 @@ export class Attempt {
    * the nearest nodes before the winner's request reaches them, in every round.
    */
   #yieldMs(): number {
+    if (this.#tieBreak === 'lost') return 0 // it has waited for the silent nodes
     const nowMs = this.#quorum.clock.monoMs()
     return Math.max(0, Math.min(YIELD * (nowMs - this.#startedMs), (this.#endsMs - nowMs) / 2))
   }
@@ -364,16 +367,4 @@ export class Attempt {
     const { token, inFlight, isSpent } = this.#state
     if (token === undefined && inFlight.isEmpty && !isSpent && !attempts.has(this.#id)) claims.end(this.#id)
   }
-}
-
-const PENDING: Vote = { is: 'pending' }
-const ENDED: Vote = { is: 'held', held: { is: 'held', because: 'ended', holder: '', token: 0, remainingMs: 0 } }
-
-function voteOf(reply: Reply<Answer>): Vote {
-  if (reply.is === 'failed')
-    return { is: 'failed', error: reply.error, applied: isUnknown(reply.error) ? 'maybe' : 'no' }
-  const { answer } = reply
-  if (answer.is === 'granted') return { is: 'granted', granted: answer }
-  if (answer.is === 'held') return { is: 'held', held: answer }
-  return { is: 'failed', error: noVote(answer.keptForMs), applied: 'yes' }
 }

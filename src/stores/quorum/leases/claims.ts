@@ -19,6 +19,8 @@ export interface ClaimState {
   readonly inFlight: InFlight
   /** Nodes whose vote for an earlier attempt arrived during a later one, which has to keep or undo it. */
   readonly stray: Set<number>
+  /** Nodes whose queue the claim has joined after a split vote. Only a grant or a withdrawal removes it from there. */
+  readonly queued: Set<number>
 }
 
 /** The acquires of one claim that may still be on their way, by node. */
@@ -93,6 +95,7 @@ export class Claims {
       untilMs: nowMs + ttlMs,
       inFlight,
       stray: new Set(),
+      queued: new Set(),
     }
     this.#claims.set(id, state)
     return state

@@ -12,14 +12,14 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
   const { key, claim } = grant
   const id = idOf(key, claim)
   const { attempts, claims, withdrawals, healing, nodes, majority } = quorum
-  const inFlight = claims.get(id)?.inFlight
+  const { inFlight, queued } = claims.get(id) ?? {}
   attempts.cancel(id)
   claims.end(id)
   return round<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
     what: 'a release',
     async send(store, options, index) {
-      // Healing may have queued the claim on this node, and only a withdrawal removes it from a queue.
-      if (healing.stop(index, id)) {
+      // Healing or a split vote may have queued the claim on this node. Only a withdrawal removes it from a queue.
+      if (healing.stop(index, id) || queued?.has(index) === true) {
         await store.withdraw(key, claim, options)
         return { is: 'released' }
       }

@@ -121,7 +121,7 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
  * the votes that it lost, so until they expire it must not vote in grants or renewals. To be called after the node's
  * answer, so that a restart just before the answer is noticed.
  */
-export async function hasForgotten(
+export async function timeSinceRestartMs(
   { waitAfterLossMs }: Quorum,
   store: LeaseStore,
   call: CallOptions,

@@ -5,7 +5,7 @@ import type { CallOptions, LeaseStore, RenewOutcome, RenewRequest } from '../../
 import type { Reply } from '../driver/node.js'
 import { learn } from './adopted.js'
 import { idOf } from './claims.js'
-import { checkCall, hasForgotten, limitOf, noMajority, noVote, type Quorum } from './quorum.js'
+import { checkCall, limitOf, noMajority, noVote, type Quorum, timeSinceRestartMs } from './quorum.js'
 import { judgeRenewal, type RenewVote } from './vote.js'
 
 /** One lease of a batch, with the votes of the nodes. */
@@ -60,7 +60,7 @@ export function renew(quorum: Quorum, leases: readonly RenewRequest[], call?: Ca
 /** Renews on one node. A recently restarted node renews too, but its answer is not counted. */
 async function renewOn(quorum: Quorum, store: LeaseStore, leases: readonly RenewRequest[], call: CallOptions) {
   const outcomes = await store.renew(leases, call)
-  const keptForMs = await hasForgotten(quorum, store, call)
+  const keptForMs = await timeSinceRestartMs(quorum, store, call)
   if (keptForMs === undefined) return outcomes
   const cause = noVote(keptForMs)
   return outcomes.map((outcome): RenewOutcome => (outcome.is === 'renewed' ? { is: 'unknown', cause } : outcome))

@@ -50,21 +50,40 @@ const OPEN: Decision = { is: 'open' }
 
 /**
  * Whether a claim keeps its votes after a split vote, and asks the other nodes again. All claims but one have to
- * withdraw, or none would get a majority: the smallest ballot stays. A current holder has a smaller ballot than a new
- * claim, so new claims always withdraw for it.
+ * withdraw, or none would get a majority. The claim with the smallest token stays; among equal tokens, the first node
+ * decides. Ballots cannot decide, because a node may grant more than the ballot, and rivals see only the token.
  */
-export function isFirst(votes: readonly Vote[], ballot: number, majority: number): boolean {
-  const mine = count(votes, 'granted')
-  const rivals = votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held] : []))
-  if (mine === 0 || mine + rivals.length < majority) return false
-  return !isHeldByAnother(votes, majority) && rivals.every(({ token }) => token > ballot)
+export function isFirst(votes: readonly Vote[], majority: number): boolean {
+  if (!isSplit(votes, majority)) return false
+  const tokens = votes.map(tokenOf)
+  return votes[tokens.indexOf(Math.min(...tokens))]?.is === 'granted'
 }
+
+/** The token of the claim that has a node's vote. Infinity if no claim is known to have it. */
+function tokenOf(vote: Vote): number {
+  if (vote.is === 'granted') return vote.granted.token
+  return vote.is === 'held' && isRival(vote.held) ? vote.held.token : Number.POSITIVE_INFINITY
+}
+
+/** Whether this claim shares a majority with rival claims, and no claim is known to have a majority by itself. */
+export function isSplit(votes: readonly Vote[], majority: number): boolean {
+  const mine = count(votes, 'granted')
+  if (mine === 0 || mine >= majority) return false
+  return mine + rivalTokens(votes).length >= majority && !isHeldByAnother(votes, majority)
+}
+
+const rivalTokens = (votes: readonly Vote[]): number[] =>
+  votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held.token] : []))
+
+/** The indexes of the nodes that have refused a claim, and may still grant it. */
+export const refusingNodes = (votes: readonly Vote[]): number[] =>
+  votes.flatMap((vote, index) => (vote.is === 'held' && vote.held.because !== 'ended' ? [index] : []))
 
 const isRival = ({ because }: Refused) => because === 'held' || because === 'reserved'
 
 /** Whether a majority has refused with the same token, which means that one other claim holds the key. */
 export function isHeldByAnother(votes: readonly Vote[], majority: number): boolean {
-  const tokens = votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held.token] : []))
+  const tokens = rivalTokens(votes)
   return tokens.some((token) => tokens.filter((other) => other === token).length >= majority)
 }
 

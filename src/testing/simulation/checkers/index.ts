@@ -10,7 +10,7 @@ import { order } from './order.js'
 import { orphans } from './orphans.js'
 import { outcomes } from './outcomes.js'
 import { quiet } from './quiet.js'
-import { majority, rising, turns } from './quorum.js'
+import { majority, progress, rising, turns } from './quorum.js'
 import { repeats } from './repeats.js'
 import { signals } from './signals.js'
 import { tokens } from './tokens.js'
@@ -33,6 +33,7 @@ const all = {
   majority,
   turns,
   rising,
+  progress,
   limits,
 } as const
 
@@ -58,6 +59,7 @@ const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'majority',
   'turns',
   'rising',
+  'progress',
   'limits',
 ]
 

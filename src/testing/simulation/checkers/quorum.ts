@@ -1,5 +1,5 @@
-// Exclusion, rising tokens and deadlines (G1, G2, G5) for quorums and for stores without a clock, where no single clock
-// decides when a lease expires.
+// Exclusion, rising tokens, deadlines and progress (G1, G2, G5, G8) for quorums and for stores without a clock, where no
+// single clock decides when a lease expires.
 import type { Fact, History, Violation } from '../history.js'
 import { type Hold, StoreView } from './store-view.js'
 
@@ -29,6 +29,61 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
 
 /** When a lease expires at a node, in true time. */
 const trueEndMs = ({ untilMs, extended }: Hold, rate: number) => extended.atMs + (untilMs - extended.storeMs) / rate
+
+/**
+ * While callers wait for a key, it is without a holder for at most `gapMsMax`. Votes that are split among claims make no
+ * holder. The limit applies after the faults have stopped, or all the time if only a minority of the nodes is down.
+ */
+export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History): Violation | undefined {
+  if (nodeRates === undefined) return undefined
+  const views = nodeRates.map(() => new StoreView())
+  const keys = new Map<string, Demand>()
+  let fromMs = minorityDown === true ? 0 : Number.POSITIVE_INFINITY
+  for (const fact of facts) {
+    if (fact.is === 'phase' && fact.phase === 'liveness') fromMs = Math.min(fromMs, fact.atMs)
+    if ('node' in fact && fact.node !== undefined) views[fact.node]?.apply(fact)
+    if (fact.is === 'fault' && fact.fault === 'crash')
+      for (const { waiting } of keys.values())
+        for (const [call, process] of waiting) if (process === fact.process) waiting.delete(call)
+    if (!('key' in fact)) continue
+    const demand = keys.get(fact.key) ?? { waiting: new Map(), since: fact, heldUntilMs: 0 }
+    keys.set(fact.key, demand)
+    const gapMs = fact.atMs - Math.max(fromMs, demand.since.atMs, demand.heldUntilMs)
+    if (demand.waiting.size > 0 && gapMs > gapMsMax) {
+      const what = `${fact.key} had no holder for ${Math.round(gapMs)} ms although callers waited for it`
+      return { guarantee: 'G8', what, first: demand.since, second: fact }
+    }
+    if (demand.waiting.size === 0) demand.since = fact
+    // A caller of `coalesce` waits for a run to end, not for the key.
+    if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') demand.waiting.set(fact.call, fact.process)
+    if (fact.is === 'holds' || fact.is === 'settled') demand.waiting.delete(fact.call)
+    if (fact.is === 'served')
+      demand.heldUntilMs = majorityEndMs(views, nodeRates, fact.key) ?? Math.min(demand.heldUntilMs, fact.atMs)
+  }
+  return undefined
+}
+
+/** The callers that wait for one key. */
+interface Demand {
+  /** The process of each waiting call. */
+  readonly waiting: Map<string, string>
+  /** The key has had waiting callers ever since this fact. */
+  since: Fact
+  /** The end of the last lease that had a majority, in true time. */
+  heldUntilMs: number
+}
+
+/** When the claim that has a majority of the nodes loses it, in true time. Undefined if no claim has a majority. */
+function majorityEndMs(views: readonly StoreView[], rates: readonly number[], key: string): number | undefined {
+  const endsByClaim = new Map<string, number[]>()
+  for (const [node, view] of views.entries()) {
+    const hold = view.hold(key)
+    if (hold === undefined || hold.ended !== undefined) continue
+    endsByClaim.set(hold.claim, [...(endsByClaim.get(hold.claim) ?? []), trueEndMs(hold, rates[node] ?? 1)])
+  }
+  const endsMs = [...endsByClaim.values()].find(({ length }) => length > views.length / 2)
+  return endsMs?.sort((a, b) => b - a)[Math.floor(views.length / 2)]
+}
 
 type OfLease = Extract<Fact, { is: 'holds' | 'looked' }>
 

@@ -57,15 +57,21 @@ describe('a majority', () => {
 })
 
 describe('a split vote', () => {
-  it('the claim with the smallest ballot keeps its votes', () => {
-    expect(isFirst([yes(3), no(5), no(7)], 3, 2)).toBe(true)
-    expect(isFirst([yes(5), no(3), no(7)], 5, 2)).toBe(false)
+  it('the claim with the smallest token keeps its votes', () => {
+    expect(isFirst([yes(3), no(5), no(7)], 2)).toBe(true)
+    expect(isFirst([yes(5), no(3), no(7)], 2)).toBe(false)
+  })
+
+  it('exactly one claim stays, also if the tokens are equal or a claim has several', () => {
+    expect([isFirst([yes(5), no(5), open], 2), isFirst([no(5), yes(5), open], 2)]).toEqual([true, false])
+    expect(isFirst([yes(3), yes(9), no(5), no(5), open], 3)).toBe(true)
+    expect(isFirst([no(3), no(9), yes(5), yes(5), open], 3)).toBe(false)
   })
 
   it('a claim withdraws if it has no vote, meets a majority, or cannot win', () => {
-    expect(isFirst([no(5), no(7), failed], 3, 2)).toBe(false)
-    expect(isFirst([yes(3), no(5), no(5)], 3, 2)).toBe(false)
-    expect(isFirst([yes(3), no(5, 1, 'ended'), failed], 3, 2)).toBe(false)
+    expect(isFirst([no(5), no(7), failed], 2)).toBe(false)
+    expect(isFirst([yes(3), no(5), no(5)], 2)).toBe(false)
+    expect(isFirst([yes(3), no(5, 1, 'ended'), failed], 2)).toBe(false)
   })
 })
 

@@ -248,7 +248,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
       if (client.left === 0) return giveUp(counted, c)
       return setClient(counted, c, { is: 'held', token })
     }
-    if (client.repeats > 0 && isFirst(votes, client.ballot, majority)) {
+    if (client.repeats > 0 && isFirst(votes, majority)) {
       const again = message({ kind: 'acquire', client: c, claim: client.claim, n: client.n, floor: client.ballot })
       return setClient(
         mapColumns(state, (column) => {

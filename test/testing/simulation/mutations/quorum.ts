@@ -1,4 +1,4 @@
-// Mutations of the quorum: its majority, its agreement on one token, renewal by a majority, and restarted nodes.
+// Mutations of the quorum: its majority, its agreement on one token, renewal by a majority, restarted nodes and progress.
 import type { Mutation } from '../mutations.js'
 
 const vote = 'stores/quorum/leases/vote.js'
@@ -58,11 +58,21 @@ export const quorum: readonly Mutation[] = [
   {
     name: 'votes-are-kept',
     guard: 'a claim that gets no majority is ended on every node that granted it or did not answer',
-    file: 'stores/quorum/leases/acquire.js',
+    file: 'stores/quorum/leases/undo.js',
     find: '!this.#hasRefused(index))',
     replace: 'false)',
     scenario: 'quorum',
     seeds: 200,
     expects: ['G6', 'G8'],
+  },
+  {
+    name: 'split-waits-for-hung-node',
+    guard: 'a split vote is resolved without waiting for a hung node',
+    file: 'stores/quorum/leases/acquire.js',
+    find: 'this.#breakTieEarly();',
+    replace: ';',
+    scenario: 'quorum-minority',
+    seeds: 30,
+    expects: ['G8'],
   },
 ]

@@ -1,0 +1,39 @@
+// Sends an acquire to one node, and turns the node's reply into a vote.
+import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
+import { isUnknown, type Reply } from '../driver/node.js'
+import { noVote, type Quorum, timeSinceRestartMs } from './quorum.js'
+import type { Vote } from './vote.js'
+
+/** The grant of a node that may have lost an earlier lease in a restart. It does not count as a vote. */
+interface Restarted {
+  readonly is: 'restarted'
+  readonly keptForMs: number
+}
+
+export type Answer = Granted | Refused | Restarted
+
+export function askForVote(
+  quorum: Quorum,
+  store: LeaseStore,
+  request: AcquireRequest,
+  call: CallOptions,
+): Promise<Answer> {
+  const asked = store.acquire(request, call)
+  if (quorum.waitAfterLossMs === 0) return asked
+  return asked.then(async (answer) => {
+    const keptForMs = answer.is === 'granted' ? await timeSinceRestartMs(quorum, store, call) : undefined
+    return keptForMs === undefined ? answer : { is: 'restarted', keptForMs }
+  })
+}
+
+export const PENDING: Vote = { is: 'pending' }
+export const ENDED: Vote = { is: 'held', held: { is: 'held', because: 'ended', holder: '', token: 0, remainingMs: 0 } }
+
+export function voteOf(reply: Reply<Answer>): Vote {
+  if (reply.is === 'failed')
+    return { is: 'failed', error: reply.error, applied: isUnknown(reply.error) ? 'maybe' : 'no' }
+  const { answer } = reply
+  if (answer.is === 'granted') return { is: 'granted', granted: answer }
+  if (answer.is === 'held') return { is: 'held', held: answer }
+  return { is: 'failed', error: noVote(answer.keptForMs), applied: 'yes' }
+}

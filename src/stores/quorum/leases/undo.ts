@@ -1,0 +1,73 @@
+// Takes back the votes of an acquire that was not granted, so that other claims can use those nodes.
+import type { AcquireRequest } from '../../../protocol/contract.js'
+import { type ClaimState, idOf } from './claims.js'
+import type { Quorum } from './quorum.js'
+import type { Vote } from './vote.js'
+
+export class Undo {
+  readonly #quorum: Quorum
+  readonly #request: AcquireRequest
+  readonly #state: ClaimState
+  /** The attempt's votes, which it keeps updating. */
+  readonly #votes: readonly Vote[]
+  readonly #hasLaterAttempt: () => boolean
+
+  constructor(
+    quorum: Quorum,
+    request: AcquireRequest,
+    state: ClaimState,
+    votes: readonly Vote[],
+    hasLaterAttempt: () => boolean,
+  ) {
+    this.#quorum = quorum
+    this.#request = request
+    this.#state = state
+    this.#votes = votes
+    this.#hasLaterAttempt = hasLaterAttempt
+  }
+
+  /** Undoes one node's vote, unless a later attempt of this claim may count it. */
+  vote(index: number): void {
+    if (this.#hasLaterAttempt()) {
+      this.#state.stray.add(index)
+      return
+    }
+    this.#state.stray.delete(index)
+    if (this.#isHeld()) return
+    this.#state.isSpent = true
+    this.#endOn(index)
+  }
+
+  /** Ends the claim on every node that has not refused it. Returns false if another attempt has won the lease. */
+  allVotes(): boolean {
+    if (this.#isHeld()) return false
+    this.#state.isSpent = true
+    for (const { index } of this.#quorum.nodes)
+      if (this.#request.replaces !== undefined || !this.#hasRefused(index)) this.#endOn(index)
+    return true
+  }
+
+  #isHeld(): boolean {
+    const { claims, clock } = this.#quorum
+    return claims.held(idOf(this.#request.key, this.#request.claim), clock.monoMs()) !== undefined
+  }
+
+  /**
+   * Ends the claim on one node. Nodes remember withdrawn claims, which would bloat the record of a busy key. So a vote
+   * is released instead, if no acquire of the claim can still reach the node.
+   */
+  #endOn(index: number): void {
+    const { withdrawals } = this.#quorum
+    const { key, claim, holder, replaces, ttlMs } = this.#request
+    const vote = this.#votes[index]
+    if (replaces !== undefined) withdrawals.add(key, replaces, [index], ttlMs)
+    if (vote?.is !== 'granted' || this.#state.inFlight.has(index)) withdrawals.add(key, claim, [index], ttlMs)
+    else withdrawals.release(index, { key, claim, holder, token: vote.granted.token }, ttlMs)
+  }
+
+  /** Whether the node has refused the claim, so that there is nothing to end. */
+  #hasRefused(index: number): boolean {
+    const { inFlight, stray, queued } = this.#state
+    return this.#votes[index]?.is === 'held' && !inFlight.has(index) && !stray.has(index) && !queued.has(index)
+  }
+}
