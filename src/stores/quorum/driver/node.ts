@@ -1,5 +1,5 @@
 // One node of a quorum: a store that may be slow, hung, or the same server as another node. Every request gets a reply
-// within a time limit. An answer that arrives later is passed on too, since the node has applied it.
+// within a time limit. A later answer is reported too, since the node has applied the request.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
@@ -29,7 +29,7 @@ export class TimeLimit {
   readonly #open = new Set<() => void>()
   #timer: Timer | undefined
 
-  /** `keepAlive`: whether the process must stay alive until then. */
+  /** With `keepAlive`, the timer keeps the process alive. */
   constructor(clock: Clock, ms: number, keepAlive = true) {
     this.ms = ms
     this.#clock = clock
@@ -43,7 +43,7 @@ export class TimeLimit {
     this.#timer = this.#clock.setTimer(this.ms, () => {
       const late = [...this.#open]
       this.#open.clear()
-      for (const over of late) over()
+      for (const onTimeout of late) onTimeout()
     })
     if (!this.#keepAlive) this.#timer.keepAlive(false)
   }
@@ -58,10 +58,10 @@ export class TimeLimit {
 /** The server ids of the nodes. */
 export class Servers {
   readonly #ids = new Map<number, string>()
-  /** Set when two nodes turn out to be one server. All further calls fail with it. */
+  /** Set when two nodes turn out to be one server. All further calls fail with this error. */
   duplicate: InvalidArgumentError | undefined
 
-  /** Notes the server id of a node. Throws when another node has the same, since that server would vote twice. */
+  /** Records the server id of a node. Throws if another node has the same id, since that server would vote twice. */
   note(index: number, id: string): void {
     const isNew = !this.#ids.has(index)
     const other = [...this.#ids].find(([one, known]) => known === id && one !== index)?.[0]
@@ -83,24 +83,24 @@ export class Servers {
   }
 }
 
-/** How many background requests of one kind are under way at once, so that a node that comes back is not flooded. */
+/** The most background requests of one kind in flight. The limit protects a node that has just recovered. */
 export const BACKGROUND_MAX = 16
 
 export class Node {
   readonly store: LeaseStore
-  /** Its index in the list of stores. */
+  /** The node's index in the list of stores. */
   readonly index: number
-  /** True until the node first answers in time, and again from each failure or timeout until its next such answer. */
+  /** Whether the node's latest request failed or timed out. Also true before the node's first answer. */
   isSilent = true
   readonly #clock: Clock
   readonly #servers: Servers
-  /** Whether its server id has been checked. A store without `serverId` is trusted. */
-  #known: boolean
-  /** How often its server id has been checked. */
-  #identities = 0
+  /** Whether the server id has been checked. A store without `serverId` is trusted. */
+  #isIdChecked: boolean
+  /** How often the server id has been checked. */
+  #idChecks = 0
   #identifying: Promise<void> | undefined
   /** Requests that have neither been answered nor timed out. */
-  #underWay = 0
+  #requestsInFlight = 0
   readonly #onIdle: (() => void)[] = []
 
   constructor(store: LeaseStore, index: number, clock: Clock, servers: Servers) {
@@ -108,7 +108,7 @@ export class Node {
     this.index = index
     this.#clock = clock
     this.#servers = servers
-    this.#known = store.serverId === undefined
+    this.#isIdChecked = store.serverId === undefined
   }
 
   get label(): string {
@@ -122,41 +122,41 @@ export class Node {
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
     listener: Listener<T>,
   ): void {
-    let over = false
+    let hasTimedOut = false
     let sent = false
-    const known = this.#identities
+    const idChecks = this.#idChecks
     const onTimeout = () => {
-      over = true
+      hasTimedOut = true
       this.isSilent = true
-      this.#failed(known)
+      this.#requireIdCheck(idChecks)
       const text = `${this.label} did not answer ${what} within ${Math.round(limit.ms)} ms`
       listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
-      this.#ended()
+      this.#countReply()
     }
-    this.#underWay++
+    this.#requestsInFlight++
     limit.begin(onTimeout)
     const settle = (reply: Reply<T>) => {
       limit.end(onTimeout)
-      if (!over) {
+      if (!hasTimedOut) {
         this.isSilent = reply.is === 'failed'
-        if (reply.is === 'failed' && reply.error instanceof StoreError) this.#failed(known)
+        if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecks)
         listener.reply(reply)
-        this.#ended()
+        this.#countReply()
       } else if (sent) listener.late?.(reply)
     }
     const call = { timeoutMs: limit.ms }
     const go = (): Promise<T> => {
-      if (over) return Promise.reject(new Error('too late to be sent'))
+      if (hasTimedOut) return Promise.reject(new Error('too late to be sent'))
       sent = true
       return send(this.store, call)
     }
-    this.#when(go, call).then(
+    this.#afterIdCheck(go, call).then(
       (answer) => settle({ is: 'answer', answer }),
       (thrown) => settle({ is: 'failed', error: this.#asError(what, thrown) }),
     )
   }
 
-  /** As `ask`, with a timeout that does not keep the process alive. Never rejects. */
+  /** Sends one request, with a timeout that does not keep the process alive. Never rejects. */
   askInBackground<T>(
     what: string,
     timeoutMs: number,
@@ -166,31 +166,31 @@ export class Node {
     return new Promise((reply) => this.ask(what, new TimeLimit(this.#clock, timeoutMs, false), send, { reply, late }))
   }
 
-  /** Resolves when no request is under way. */
+  /** Resolves when no request is in flight. */
   idle(): Promise<void> {
-    return this.#underWay === 0 ? Promise.resolve() : new Promise((resolve) => this.#onIdle.push(resolve))
+    return this.#requestsInFlight === 0 ? Promise.resolve() : new Promise((resolve) => this.#onIdle.push(resolve))
   }
 
-  #ended(): void {
-    this.#underWay--
-    if (this.#underWay === 0) for (const idle of this.#onIdle.splice(0)) idle()
+  #countReply(): void {
+    this.#requestsInFlight--
+    if (this.#requestsInFlight === 0) for (const idle of this.#onIdle.splice(0)) idle()
   }
 
   /** Sends a request once the server id has been checked. */
-  #when<T>(go: () => Promise<T>, call: CallOptions): Promise<T> {
+  #afterIdCheck<T>(go: () => Promise<T>, call: CallOptions): Promise<T> {
     try {
-      return this.#known ? go() : this.#identified(call).then(go)
+      return this.#isIdChecked ? go() : this.#identified(call).then(go)
     } catch (error) {
       return Promise.reject(error)
     }
   }
 
   /**
-   * After a failure the address may lead to another server, so the id is checked again, unless that happened since the
-   * request began. Other requests wait for the check, so a hung node gets one request at a time.
+   * After a failure the address may lead to another server, so the id must be checked again. A check since the start of
+   * the failed request is enough. Other requests wait for the check, so a hung node gets one request at a time.
    */
-  #failed(identities: number): void {
-    if (identities === this.#identities) this.#known = this.store.serverId === undefined
+  #requireIdCheck(idChecks: number): void {
+    if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined
   }
 
   #identified(call: CallOptions): Promise<void> {
@@ -204,7 +204,7 @@ export class Node {
       ended()
     })
     this.#identifying = identifying
-    limit.begin(ended) // its answer may be lost
+    limit.begin(ended) // if the answer is lost, the next request starts a new check
     return identifying
   }
 
@@ -220,8 +220,8 @@ export class Node {
       })
     }
     if (id !== undefined) this.#servers.note(this.index, id)
-    this.#known = true
-    this.#identities++
+    this.#isIdChecked = true
+    this.#idChecks++
   }
 
   /** Any error other than a HoldfastError leaves the outcome unknown. */

@@ -31,10 +31,10 @@ import {
 const ROUNDS = 3
 /** How often the claim with the smallest token asks again after a split vote. */
 const TRIES = 3
-/** Nodes that lack a new lease get it after this delay, so that short leases cause no further requests. */
+/** Healing of a new lease starts after this delay, so that short leases cause no further requests. */
 const HEAL_AFTER_MS = 50
-/** The loser of a split vote waits for this many round trips. The winner needs up to 1.5 to pause, and 1 to ask. */
-const YIELD = 3
+/** The loser of a split vote waits for this many round trips: the winner pauses for up to 1.5, then asks again. */
+const YIELD_ROUND_TRIPS = 3
 
 /** Asks the quorum for a lease. */
 export function acquire(quorum: Quorum, request: AcquireRequest, call?: CallOptions): Promise<Granted | Refused> {
@@ -65,9 +65,9 @@ export class Attempt {
   readonly #undo: Undo
   #tries = 0
   /** Requests that have neither been answered nor timed out. */
-  #asked = 0
+  #requestsInFlight = 0
   #answered = false
-  /** The progress of `#breakTieEarly`. With `lost`, the claim is withdrawn, and its votes can grant nothing. */
+  /** The phase of `#breakTieEarly`. With `lost`, the claim is withdrawn, and its votes can grant nothing. */
   #tieBreak: 'none' | 'pausing' | 'asked again' | 'lost' = 'none'
   /** Whether votes that arrive after the decision have to be undone. */
   #undoesLateVotes = false
@@ -130,9 +130,9 @@ export class Attempt {
     return { is: 'held', because: 'ended', holder: '', token, remainingMs: 0 }
   }
 
-  /** The claim was withdrawn or released while this was under way. */
+  /** Refuses this attempt, because its claim was withdrawn or released. */
   cancel(): void {
-    if (!this.#answered) this.#end({ ...this.#held(), because: 'ended' })
+    if (!this.#answered) this.#end({ ...this.#refusal(), because: 'ended' })
   }
 
   /** Asks these nodes concurrently. With `joinsQueue`, a node that refuses reserves its next vote for this claim. */
@@ -147,32 +147,32 @@ export class Attempt {
       const send = (store: LeaseStore, call: CallOptions) => askForVote(this.#quorum, store, sent, call)
       if (queues) this.#state.queued.add(index)
       this.#votes[index] = PENDING
-      this.#asked++
+      this.#requestsInFlight++
       this.#state.inFlight.sent(index)
       nodes[index]?.ask<Answer>('an acquire', limit, send, {
         reply: (reply) => this.#reply(index, reply),
-        late: (reply) => this.#late(index, reply),
+        late: (reply) => this.#replyAfterTimeout(index, reply),
       })
     }
   }
 
   #reply(index: number, reply: Reply<Answer>): void {
-    this.#asked--
-    this.#note(index, reply)
+    this.#requestsInFlight--
+    this.#recordReply(index, reply)
     this.#votes[index] = voteOf(reply)
     if (this.#answered) {
-      this.#lateVote(index, reply)
+      this.#voteAfterDecision(index, reply)
       this.#cleanUp()
     } else this.#decide()
   }
 
-  #late(index: number, reply: Reply<Answer>): void {
-    this.#note(index, reply)
-    this.#lateVote(index, reply)
+  #replyAfterTimeout(index: number, reply: Reply<Answer>): void {
+    this.#recordReply(index, reply)
+    this.#voteAfterDecision(index, reply)
   }
 
-  /** Notes that the request has arrived, and the token of the reply. */
-  #note(index: number, reply: Reply<Answer>): void {
+  /** Records that the request has reached the node, and the token of the reply. */
+  #recordReply(index: number, reply: Reply<Answer>): void {
     if (reply.is === 'answer' || !isUnknown(reply.error)) this.#state.inFlight.arrived(index)
     if (reply.is === 'answer' && reply.answer.is !== 'held') this.#state.queued.delete(index)
     if (reply.is === 'answer' && reply.answer.is !== 'restarted')
@@ -182,9 +182,9 @@ export class Attempt {
   #decide(): void {
     const decision = judge(this.#votes, this.#quorum.majority)
     if (decision.is === 'open') this.#breakTieEarly()
-    else if (decision.is === 'impossible') this.#impossible(decision.refused)
-    else if (this.#tieBreak === 'lost') this.#end({ ...this.#held(), because: 'ended' })
-    else if (decision.is === 'granted') this.#granted(decision.token)
+    else if (decision.is === 'impossible') this.#endWithoutMajority(decision.refused)
+    else if (this.#tieBreak === 'lost') this.#end({ ...this.#refusal(), because: 'ended' })
+    else if (decision.is === 'granted') this.#grant(decision.token)
     else this.#raise(decision.token)
   }
 
@@ -226,7 +226,7 @@ export class Attempt {
     this.#ask(lower, token)
   }
 
-  #granted(token: number): void {
+  #grant(token: number): void {
     const { clock } = this.#quorum
     const ttls = this.#votes.flatMap((vote) =>
       vote.is === 'granted' && vote.granted.token === token ? [vote.granted.ttlMs] : [],
@@ -247,7 +247,7 @@ export class Attempt {
     this.#end({ is: 'granted', token, ttlMs, ...this.#replaced() })
   }
 
-  #impossible(refused: boolean): void {
+  #endWithoutMajority(refused: boolean): void {
     const { nodes, majority } = this.#quorum
     if (this.#asksAgain()) return
     const votes = this.#votes
@@ -259,8 +259,8 @@ export class Attempt {
     const isRevoked = heldBecause('revoked') > 0
     const isTaken = granted === 0 || (!isRevoked && isHeldByAnother(votes, majority))
     if (refused && (isTaken || isRevoked)) {
-      this.#undoesLateVotes = isTaken // late votes too
-      const held = this.#held()
+      this.#undoesLateVotes = isTaken
+      const held = this.#refusal()
       const { stray, queued } = this.#state
       const mustUndo = (vote: Vote) => (vote.is === 'failed' ? vote.applied !== 'no' : vote.is === 'granted' && isTaken)
       for (const [index, vote] of votes.entries())
@@ -270,7 +270,7 @@ export class Attempt {
     }
     if (refused || (ended > 0 && granted + ended >= majority)) {
       this.#withdraw()
-      this.#end({ ...this.#held(), because: 'ended' }, this.#yieldMs())
+      this.#end({ ...this.#refusal(), because: 'ended' }, this.#yieldMs())
       return
     }
     const errors = votes.flatMap((vote) => (vote.is === 'failed' ? [vote.error] : []))
@@ -313,7 +313,7 @@ export class Attempt {
   }
 
   /** Handles a vote that arrived after the decision. */
-  #lateVote(index: number, reply: Reply<Answer>): void {
+  #voteAfterDecision(index: number, reply: Reply<Answer>): void {
     if (this.#quorum.claims.held(this.#id, this.#quorum.clock.monoMs()) !== undefined)
       this.#healIfLeftOut(index, voteOf(reply))
     if (!this.#undoesLateVotes) return
@@ -329,7 +329,7 @@ export class Attempt {
     this.#answered = false
   }
 
-  #held(): Refused {
+  #refusal(): Refused {
     return { ...mergeHeld(this.#votes, this.#quorum.majority), ...this.#replaced() }
   }
 
@@ -346,9 +346,9 @@ export class Attempt {
    * the nearest nodes before the winner's request reaches them, in every round.
    */
   #yieldMs(): number {
-    if (this.#tieBreak === 'lost') return 0 // it has waited for the silent nodes
+    if (this.#tieBreak === 'lost') return 0 // the caller has already waited for the silent nodes
     const nowMs = this.#quorum.clock.monoMs()
-    return Math.max(0, Math.min(YIELD * (nowMs - this.#startedMs), (this.#endsMs - nowMs) / 2))
+    return Math.max(0, Math.min(YIELD_ROUND_TRIPS * (nowMs - this.#startedMs), (this.#endsMs - nowMs) / 2))
   }
 
   #end(answer: Granted | Refused | Error, afterMs = 0): void {
@@ -361,7 +361,7 @@ export class Attempt {
 
   /** After the last reply, removes the attempt, and the state of a claim that left nothing on any node. */
   #cleanUp(): void {
-    if (this.#asked > 0) return
+    if (this.#requestsInFlight > 0) return
     const { attempts, claims } = this.#quorum
     attempts.delete(this.#id, this)
     const { token, inFlight, isSpent } = this.#state

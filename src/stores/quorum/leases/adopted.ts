@@ -4,15 +4,15 @@ import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
 import { idOf } from './claims.js'
 import { answersOf, type Quorum, round } from './quorum.js'
 
-/** Reads the state of a claim that a majority has just renewed. Then calls `learned`, unless the claim has ended. */
-export function learn(quorum: Quorum, { key, claim }: RenewRequest, untilMs: number, learned: () => void): void {
+/** Reads the state of a claim that a majority has just renewed. Then calls `onRead`, unless the claim has ended. */
+export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilMs: number, onRead: () => void): void {
   const { claims, clock, adoptions } = quorum
   const id = idOf(key, claim)
   const nowMs = clock.monoMs()
   const state = claims.adopt(id, untilMs - nowMs, nowMs)
   if (state === undefined) return
   adoptions.add(async () => {
-    const record = await held(quorum, key, claim).catch(() => undefined) // the next renewal tries again
+    const record = await majorityRecord(quorum, key, claim).catch(() => undefined) // the next renewal tries again
     if (claims.get(id) !== state) return
     if (record === undefined) {
       claims.end(id)
@@ -21,12 +21,12 @@ export function learn(quorum: Quorum, { key, claim }: RenewRequest, untilMs: num
     state.holder = record.holder
     state.meta = record.meta ?? undefined
     state.token = record.token
-    learned()
+    onRead()
   })
 }
 
-/** The claim's record with the greatest token of a majority. Undefined if it has no majority, or is revoked. */
-async function held(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | undefined> {
+/** Returns the claim's record, with the greatest token of a majority. Undefined if the claim is revoked or lost. */
+async function majorityRecord(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | undefined> {
   const { nodes, majority } = quorum
   const { record } = await round<LeaseRecord | null, { record: LeaseRecord | undefined }>(quorum, undefined, {
     what: 'an inspection',

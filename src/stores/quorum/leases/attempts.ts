@@ -1,13 +1,13 @@
 // The unfinished acquires of this process, by claim, so that a release or withdrawal can cancel them.
 
-/** One acquire that is under way. */
+/** One unfinished acquire. */
 interface Attempt {
   readonly number: number
   /** Discards the votes counted so far, since the claim has ended. */
   cancel(): void
 }
 
-/** The attempts that are under way, by claim. */
+/** The unfinished attempts, by claim. */
 export class Attempts {
   readonly #running = new Map<string, Set<Attempt>>()
   #last = 0
@@ -26,7 +26,7 @@ export class Attempts {
     return this.#running.has(id)
   }
 
-  /** Whether a later attempt for this claim is under way. */
+  /** Whether a later attempt for this claim is unfinished. */
   hasLater(id: string, attempt: Attempt): boolean {
     return [...(this.#running.get(id) ?? [])].some((other) => other.number > attempt.number)
   }

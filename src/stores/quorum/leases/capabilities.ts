@@ -2,7 +2,7 @@
 import type { StoreCapabilities } from '../../../protocol/contract.js'
 import { majorityOf } from './vote.js'
 
-/** The values that all lists have, and `extra`. */
+/** Returns the values that occur in every list, plus `extra`. */
 const common = <T extends string>(lists: readonly (readonly T[])[], extra: readonly T[]): T[] => {
   const shared = (lists[0] ?? []).filter((one) => lists.every((list) => list.includes(one)))
   return [...new Set([...shared, ...extra])]
@@ -21,7 +21,7 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
       nodes.map(({ holdSurvives }) => holdSurvives),
       mayLoseOne ? ['fail-over'] : [],
     ),
-    // After a majority has lost its data, tokens rise only if the clients' clocks agree, so that is not promised.
+    // `data loss` is left out: after a majority has lost its data, tokens rise only if the clients' clocks agree.
     tokensSurvive: common(
       nodes.map(({ tokensSurvive }) => tokensSurvive),
       mayLoseOne ? ['fail-over'] : [],

@@ -12,18 +12,18 @@ export interface ClaimState {
   token: number | undefined
   /** By this process's clock, the replaced claim had expired when this one was requested. */
   replacedExpired: boolean
-  /** The claim was ended on a node, so that a lease of it could never include that node. */
+  /** The claim was ended on at least one node. That node refuses the claim for good, so a new claim is needed. */
   isSpent: boolean
-  /** Until when a majority certainly holds it, on the monotonic clock. Before the grant: until when this is kept. */
+  /** The earliest expiry of the lease, on the monotonic clock. Before the grant, the expiry of this state. */
   untilMs: number
   readonly inFlight: InFlight
-  /** Nodes whose vote for an earlier attempt arrived during a later one, which has to keep or undo it. */
+  /** Nodes whose vote for an earlier attempt arrived during a later attempt. The later attempt keeps or undoes it. */
   readonly stray: Set<number>
-  /** Nodes whose queue the claim has joined after a split vote. Only a grant or a withdrawal removes it from there. */
+  /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
   readonly queued: Set<number>
 }
 
-/** The acquires of one claim that may still be on their way, by node. */
+/** Counts the acquires of one claim that may still reach each node. */
 export class InFlight {
   readonly #counts: number[]
   readonly #waiting: (() => void)[][]
@@ -37,7 +37,7 @@ export class InFlight {
     this.#counts[index] = (this.#counts[index] ?? 0) + 1
   }
 
-  /** The node has answered one acquire. */
+  /** Records that the node has answered one acquire. */
   arrived(index: number): void {
     this.#counts[index] = (this.#counts[index] ?? 1) - 1
     if (this.has(index)) return
@@ -52,7 +52,7 @@ export class InFlight {
     return this.#counts.every((count) => count === 0)
   }
 
-  /** Resolves when nothing is on its way to the node any more. */
+  /** Resolves when no acquire is in flight to the node. */
   settled(index: number): Promise<void> {
     return new Promise((resolve) => {
       if (this.has(index)) this.#waiting[index]?.push(resolve)
@@ -75,7 +75,7 @@ export class Claims {
     this.#nodes = nodes
   }
 
-  /** The state of the claim, which is created if necessary. */
+  /** Returns the state of the claim, and creates it if necessary. */
   begin(id: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
     const known = this.#claims.get(id)
     if (known !== undefined && !isExpired(known, nowMs)) {
@@ -105,7 +105,7 @@ export class Claims {
     return this.#claims.get(id)
   }
 
-  /** Creates the state, without a token, of a claim that another process acquired. Undefined if the claim is known. */
+  /** Creates the state of a claim that another process acquired. Returns undefined if the claim is known. */
   adopt(id: string, ttlMs: number, nowMs: number): ClaimState | undefined {
     const known = this.#claims.get(id)
     if (known !== undefined && !isExpired(known, nowMs)) return undefined
@@ -146,7 +146,7 @@ export class Ballots {
     return Math.min(Math.max(ballot, (this.#last.get(key) ?? 0) + 1), Number.MAX_SAFE_INTEGER)
   }
 
-  /** A node has named this token. */
+  /** Records a token from a node's answer. */
   saw(key: string, token: number): void {
     const last = this.#last.get(key) ?? 0
     if (last === token) return

@@ -23,8 +23,8 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
         await store.withdraw(key, claim, options)
         return { is: 'released' }
       }
-      // A release that overtakes an acquire would not be remembered by the node. So it waits until the acquire has been
-      // answered; if that takes too long the claim is withdrawn there, and refused when it arrives.
+      // A node would forget a release that overtakes the acquire, so the release waits for the acquire's answer.
+      // If the wait times out, the claim is withdrawn on that node, which then refuses the late acquire.
       if (inFlight?.has(index) === true) {
         await inFlight.settled(index)
         if (withdrawals.of(id)?.has(index) === true) return { is: 'released' }
@@ -62,7 +62,7 @@ export function withdraw(quorum: Quorum, key: string, claim: string, call?: Call
             confirmed++
             withdrawals.done(id, node.index)
           }
-          // A majority that refuses the claim leaves it too few nodes ever to be granted.
+          // Once a majority refuses the claim, the remaining nodes are too few to grant it.
           if (confirmed === majority) resolve()
           if (confirmed + failed.length < nodes.length) return
           for (const { index } of failed) withdrawals.done(id, index)

@@ -1,6 +1,7 @@
-// Healing: copies a lease that a majority holds to the nodes that lack it, so that one more node may fail. That is safe
-// until the lease expires, since no other claim can get a majority. Rival claims may keep taking and undoing the vote
-// of such a node. So the lease joins the node's queue, which they never do, and is next.
+// Healing: copies a lease that a majority holds to the nodes that lack it, so that one more node may fail. Copying is
+// safe until the lease expires, since no other claim can get a majority. Rival claims may keep taking and undoing the
+// vote of such a node. So the lease joins the node's queue, where it is served before new claims.
+import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
 import type {
@@ -16,12 +17,11 @@ import { BACKGROUND_MAX, isUnknown, type Node, type Reply } from '../driver/node
 import { type ClaimState, type Claims, idOf } from './claims.js'
 import type { Withdrawals } from './withdrawals.js'
 
-/** A node that refused is asked again after this, then after twice as long, and so on. */
-const FIRST_DELAY_MS = 10
-const DELAY_MS_MAX = 500
+/** The pauses between requests to a node that refuses the lease. */
+const BACKOFF = { minMs: 10, maxMs: 500 }
 /**
  * A lease with a longer ttl is stored data, such as the last run of a schedule. It changes by `replaces`, and a node
- * that missed a change would keep the old claim for years. So healing replaces that claim.
+ * that missed a change would keep the old claim for years. So healing replaces the old claim.
  */
 const LONG_TTL_MS = 365 * DAY_MS
 
@@ -36,7 +36,7 @@ interface Heal {
 }
 
 /** The parts of the quorum that healing uses. */
-interface Needs {
+interface HealingContext {
   readonly nodes: readonly Node[]
   readonly clock: Clock
   readonly claims: Claims
@@ -45,20 +45,20 @@ interface Needs {
 }
 
 export class Healing {
-  readonly #quorum: Needs
+  readonly #quorum: HealingContext
   /** For each node, the leases that it lacks, by id. */
   readonly #open: Map<string, Heal>[]
   readonly #jobs: readonly JobQueue[]
 
-  constructor(quorum: Needs) {
+  constructor(quorum: HealingContext) {
     this.#quorum = quorum
     this.#open = quorum.nodes.map(() => new Map())
     this.#jobs = quorum.nodes.map(() => new JobQueue(BACKGROUND_MAX))
   }
 
   /**
-   * Repeats an acquire on the node until it is granted or the lease ends. If the node fails, the next renewal starts
-   * again. `afterMs`: the delay before the first request.
+   * Repeats an acquire on the node until it is granted or the lease ends. If the node fails, the next renewal
+   * restarts the healing. `afterMs` delays the first request.
    */
   add(index: number, { key, claim, ttlMs }: Pick<RenewRequest, 'key' | 'claim' | 'ttlMs'>, afterMs = 0): void {
     const id = idOf(key, claim)
@@ -111,7 +111,7 @@ export class Healing {
     this.#answered(index, heal, reply)
   }
 
-  /** The claim of an older long lease on the node. If the node has a newer one, healing stops. */
+  /** Returns the claim of an older long lease on the node. Stops healing if the node has a newer lease. */
   async #outdatedClaim(node: Node, heal: Heal): Promise<string | undefined> {
     const inspect = (store: LeaseStore, call: CallOptions) => store.inspect(heal.key, call)
     const reply = await node.askInBackground('an inspection', this.#quorum.nodeTimeoutMs, inspect)
@@ -124,7 +124,7 @@ export class Healing {
     return undefined
   }
 
-  /** Undefined if the lease has ended, or is being withdrawn from this node. */
+  /** Returns undefined if the lease has ended, or is being withdrawn from this node. */
   #stateOf(index: number, { id }: Heal): ClaimState | undefined {
     const { clock, claims, withdrawals } = this.#quorum
     return withdrawals.of(id)?.has(index) === true ? undefined : claims.held(id, clock.monoMs())
@@ -141,7 +141,7 @@ export class Healing {
       ttlMs: Math.ceil(untilMs - clock.monoMs()),
       ...(token === undefined ? {} : { tokenFloor: token }),
       ...(meta === undefined ? {} : { meta }),
-      ...(isFair ? { queue: { pollMs: Math.ceil(DELAY_MS_MAX + nodeTimeoutMs) } } : {}),
+      ...(isFair ? { queue: { pollMs: Math.ceil(BACKOFF.maxMs + nodeTimeoutMs) } } : {}),
     }
   }
 
@@ -151,7 +151,7 @@ export class Healing {
       reply.is === 'answer' &&
       reply.answer.is === 'held' &&
       (reply.answer.because === 'held' || reply.answer.because === 'reserved')
-    if (isQueued) this.#later(index, heal, Math.min(DELAY_MS_MAX, FIRST_DELAY_MS * 2 ** Math.min(heal.asked - 1, 10)))
+    if (isQueued) this.#later(index, heal, backoffMs(heal.asked, BACKOFF))
     else {
       this.#open[index]?.delete(heal.id)
       this.#withdrawIfEnded(index, heal, reply)

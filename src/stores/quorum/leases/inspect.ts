@@ -8,14 +8,14 @@ import { most } from './vote.js'
 
 type Known = LeaseRecord | null
 
-/** The claim that holds the key on the most nodes, and their number. */
+/** Returns the claim that holds the key on the most nodes, and the number of those nodes. */
 export function heldBy(records: readonly Known[]): { claim: string | undefined; most: number } {
   const claims = records.flatMap((record) => (record?.state === 'held' ? [record.claim] : []))
   const claim = most(claims)
   return { claim, most: claims.filter((other) => other === claim).length }
 }
 
-/** Merges the records of the nodes. `needed`: how many must agree for the key to be held. */
+/** Merges the records of the nodes. The key counts as held if `needed` nodes name the same claim. */
 export function merge(key: string, records: readonly Known[], needed: number): LeaseRecord | null {
   const known = records.filter((record) => record !== null)
   const { claim, most: holders } = heldBy(records)
@@ -39,7 +39,7 @@ export function merge(key: string, records: readonly Known[], needed: number): L
     heldMs: Math.max(...mine.map(({ heldMs }) => heldMs)),
     ttlMs: Math.max(...mine.map(({ ttlMs }) => ttlMs)), // a healed node has only the rest of the ttl
     changes,
-    // Renewals are refused when too few nodes are left that would renew.
+    // The lease counts as revoked when too few nodes would still renew it.
     revoked: mine.filter(({ revoked }) => !revoked).length < needed,
     waiters: [],
   }
@@ -61,7 +61,7 @@ export async function inspect(quorum: Quorum, key: string, call?: CallOptions): 
   return record
 }
 
-/** One node's records in order, as long as it answers. */
+/** The sorted records of one node, read until the node fails. */
 interface Stream {
   readonly node: Node
   readonly records: AsyncIterator<LeaseRecord>
@@ -70,7 +70,7 @@ interface Stream {
 }
 
 /**
- * Merges the sorted lists of all nodes. A lease is listed if it may have a majority together with the failed nodes.
+ * Merges the sorted lists of all nodes. Failed nodes count as holding every lease, so that no lease is missed.
  * Rejects when fewer than a majority answer.
  */
 export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerator<LeaseRecord> {
@@ -104,7 +104,6 @@ export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerato
       const first = streams.flatMap(({ head }) => (head === undefined ? [] : [head.key])).sort(byText)[0]
       if (first === undefined) return
       const here = streams.filter(({ head }) => head?.key === first)
-      // A failed node may hold the lease too.
       const needed = Math.max(1, majority - errors.length)
       const record = merge(
         first,

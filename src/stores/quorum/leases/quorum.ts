@@ -24,12 +24,12 @@ export interface Quorum {
   readonly ballots: Ballots
   readonly withdrawals: Withdrawals
   readonly healing: Healing
-  /** The reads of adopted.ts. */
+  /** Limits the concurrent reads of adopted leases (adopted.ts). */
   readonly adoptions: JobQueue
   readonly attempts: Attempts
 }
 
-/** How long a node may take, so that `rounds` of them fit into the call. */
+/** The timeout of one request to a node, short enough that `rounds` requests in a row fit into the call. */
 export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
   const partMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
   return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
@@ -46,7 +46,7 @@ export type Replies<T> = readonly (Reply<T> | undefined)[]
 export interface Round<T, V> {
   readonly what: string
   send(store: LeaseStore, call: CallOptions, index: number): Promise<T>
-  /** Called after each reply. Gives undefined while the outcome is uncertain. */
+  /** Called after each reply. Returns undefined while the outcome is uncertain. */
   judge(replies: Replies<T>): V | undefined
   /** Called once every node has replied or run out of time, with the decision if there was one. */
   end?(replies: Replies<T>, decision: V | undefined): void
@@ -84,7 +84,7 @@ export const answersOf = <T>(replies: Replies<T>): T[] =>
 const errorsOf = <T>(replies: Replies<T>): HoldfastError[] =>
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
-/** The error for a round without a decision. An error of the request, such as an invalid key, is passed on as it is. */
+/** The error for a round without a decision. An error of the request, such as an invalid key, is returned as is. */
 export function noMajority(
   quorum: Quorum,
   what: string,
@@ -117,8 +117,8 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
 }
 
 /**
- * The time since a node may have lost data, if that is shorter than `waitAfterLossMs`. Other clients may still rely on
- * the votes that it lost, so until they expire it must not vote in grants or renewals. To be called after the node's
+ * Returns the time since a node may have lost data, or undefined if `waitAfterLossMs` has passed since. Other clients
+ * may still rely on the lost votes, so the node must not vote until those have expired. Call this after the node's
  * answer, so that a restart just before the answer is noticed.
  */
 export async function timeSinceRestartMs(

@@ -3,7 +3,7 @@
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions, LeaseStore, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import type { Reply } from '../driver/node.js'
-import { learn } from './adopted.js'
+import { readAdopted } from './adopted.js'
 import { idOf } from './claims.js'
 import { checkCall, limitOf, noMajority, noVote, type Quorum, timeSinceRestartMs } from './quorum.js'
 import { judgeRenewal, type RenewVote } from './vote.js'
@@ -13,7 +13,7 @@ interface Renewal {
   readonly request: RenewRequest
   readonly votes: RenewVote[]
   outcome: RenewOutcome | undefined
-  /** Once it is renewed: until when a majority certainly holds it. */
+  /** The earliest expiry of the renewed lease, on the monotonic clock. */
   untilMs: number
 }
 
@@ -43,7 +43,7 @@ export function renew(quorum: Quorum, leases: readonly RenewRequest[], call?: Ca
         renewal.outcome = judgeRenewal(renewal.votes, quorum.majority)
         if (renewal.outcome === undefined) continue
         undecided--
-        settled(quorum, renewal, sentMs)
+        recordRenewal(quorum, renewal, sentMs)
       }
       const last = replies.length === quorum.nodes.length
       if (last && quorum.servers.duplicate !== undefined) reject(quorum.servers.duplicate)
@@ -73,8 +73,8 @@ function voteOf(reply: Reply<RenewOutcome[]>, i: number): RenewVote {
   )
 }
 
-/** After a majority has renewed the lease, notes the new expiry and heals the nodes that lack it. */
-function settled(quorum: Quorum, renewal: Renewal, sentMs: number): void {
+/** After a majority has renewed the lease, records the new expiry and heals the nodes that lack it. */
+function recordRenewal(quorum: Quorum, renewal: Renewal, sentMs: number): void {
   const { key, claim } = renewal.request
   const id = idOf(key, claim)
   if (renewal.outcome?.is === 'renewed') {
@@ -97,7 +97,7 @@ function healWhereLost(quorum: Quorum, renewal: Renewal, index: number): void {
     const heal = () => {
       for (const index of votes.keys()) healWhereLost(quorum, renewal, index)
     }
-    learn(quorum, request, renewal.untilMs, heal)
+    readAdopted(quorum, request, renewal.untilMs, heal)
   }
 }
 

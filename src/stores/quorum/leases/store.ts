@@ -1,11 +1,12 @@
 // Leases that are held on a majority of independent stores, so that a minority may hang or fail. With Redis servers as
 // the stores, this is Redlock with fencing tokens.
 import { checkDuration } from '../../../core/checks.js'
-import { type Clock, systemClock, type Timer } from '../../../core/clock.js'
+import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { JobQueue } from '../../../core/job-queue.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import type { LeaseStore } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError } from '../../shared/common.js'
@@ -27,16 +28,16 @@ import { Withdrawals } from './withdrawals.js'
 /** Options of `quorumStore`. */
 export interface QuorumStoreOptions {
   /**
-   * How long a node may take for one answer, in ms; in an acquire at most a third of the caller's timeout. Default 500.
+   * The timeout of one request to a node, in ms. Default 500. An acquire caps it at a third of the caller's timeout.
    */
   nodeTimeoutMs?: number
   /**
    * A node that was restarted within this many ms has no vote in grants and renewals, since it may have lost leases.
-   * Give the longest ttl that is used on this quorum. Every node must offer `keptForMs`, which costs one more request
+   * Set it to the longest ttl on this quorum. Every node must offer `keptForMs`, which costs one more request
    * for each grant and each batch of renewals. Default 0: restarts are ignored.
    */
   waitAfterLossMs?: number
-  /** Whether `close` closes the nodes' stores as well. Default true; give false when others use them. */
+  /** Whether `close` closes the nodes' stores as well. Default true. Pass false if other code uses those stores. */
   closeStores?: boolean
   /** Time and timers. Default: this machine's. */
   clock?: Clock
@@ -49,7 +50,7 @@ const NODE_TIMEOUT_MS = 500
 const CLOSE_MS = 1_000
 
 /**
- * A store on top of several independent ones: a lease is held when a majority of them grants it. Tokens rise as long as
+ * Combines independent stores into one: a lease is held when a majority of the stores grants it. Tokens rise as long as
  * a majority keeps its data. The stores must honour `tokenFloor`, and be separate servers. A server given twice,
  * or together with its replica, is refused if its store has `serverId`.
  *
@@ -128,7 +129,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     async close() {
       if (closing.isClosed) return
       closing.close()
-      await settled(nodes, clock, Math.min(nodeTimeoutMs, CLOSE_MS))
+      await waitForNodes(nodes, clock, Math.min(nodeTimeoutMs, CLOSE_MS))
       quorum.withdrawals.close()
       if (closeStores) await closeAll(stores)
     },
@@ -136,16 +137,13 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
 }
 
 /**
- * Waits for the requests under way. A process may close as soon as a majority has confirmed a release, and a slower
+ * Waits for the requests in flight. A process may close as soon as a majority has confirmed a release, and a slower
  * node that misses the release would keep the lease until it expires.
  */
-async function settled(nodes: readonly Node[], clock: Clock, mostMs: number): Promise<void> {
-  let timer: Timer | undefined
-  const late = new Promise<void>((resolve) => {
-    timer = clock.setTimer(mostMs, resolve)
-  })
-  await Promise.race([Promise.all(nodes.map((node) => node.idle())), late])
-  timer?.cancel()
+async function waitForNodes(nodes: readonly Node[], clock: Clock, timeoutMs: number): Promise<void> {
+  const idle = new AbortController()
+  void Promise.all(nodes.map((node) => node.idle())).then(() => idle.abort())
+  await sleep(clock, timeoutMs, { signal: idle.signal })
 }
 
 /** Closes every store, even if one of them fails. */

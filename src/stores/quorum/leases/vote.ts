@@ -17,13 +17,13 @@ export type Vote =
 
 /** The result of the votes so far. */
 export type Decision =
-  /** Wait for more. */
+  /** The result depends on votes that are pending. */
   | { readonly is: 'open' }
   /** A majority has granted one and the same token. */
   | { readonly is: 'granted'; readonly token: number }
-  /** A majority has granted, but different tokens: the greatest is written back before any of them counts. */
+  /** A majority has granted, but different tokens: the greatest token must be written back first. */
   | { readonly is: 'raise'; readonly token: number }
-  /** A majority is out of reach. `refused`: because of the refusals alone, whatever the failed nodes would answer. */
+  /** A majority is out of reach. `refused` is true if the refusals alone rule it out. */
   | { readonly is: 'impossible'; readonly refused: boolean }
 
 /** Judges an acquire. */
@@ -31,7 +31,7 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
   const pending = count(votes, 'pending')
   if (pending + count(votes, 'granted') < majority) {
     const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
-    // A node that is down fails at once. Wait for the others, if they can still show that the key is held (G13).
+    // A node that is down fails at once. Wait for the other nodes while they can still show that the key is held (G13).
     return refusals < enough && refusals + pending >= enough ? OPEN : { is: 'impossible', refused: refusals >= enough }
   }
   if (count(votes, 'granted') < majority) return OPEN
@@ -87,7 +87,7 @@ export function isHeldByAnother(votes: readonly Vote[], majority: number): boole
   return tokens.some((token) => tokens.filter((other) => other === token).length >= majority)
 }
 
-/** Merges the refusals of the nodes into one. */
+/** Merges the refusals of the nodes into one refusal. */
 export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
   const refusals = votes.flatMap((vote) => (vote.is === 'held' ? [vote.held] : []))
   const last = [...refusals].sort((a, b) => b.token - a.token)[0]
@@ -102,7 +102,7 @@ export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
   }
 }
 
-/** Whether the replaced claim was still the holder: false only if it cannot have had a majority. */
+/** Whether the replaced claim was still the holder. False means that too many nodes deny it for a majority. */
 export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
   const answers = votes.flatMap((vote) => {
     const replaced = vote.is === 'granted' ? vote.granted.replaced : vote.is === 'held' ? vote.held.replaced : undefined
@@ -115,7 +115,7 @@ export function mergeReplaced(votes: readonly Vote[], majority: number): boolean
 /** The answer of a node to a renewal; undefined while it is pending. */
 export type RenewVote = RenewOutcome | undefined
 
-/** Renewed by a majority, or lost on so many nodes that a majority is out of reach. Undefined while uncertain. */
+/** Returns `renewed` once a majority has renewed, `lost` once a majority is out of reach, and undefined before. */
 export function judgeRenewal(votes: readonly RenewVote[], majority: number): RenewOutcome | undefined {
   const ttls = votes.flatMap((vote) => (vote?.is === 'renewed' ? [vote.ttlMs] : []))
   if (ttls.length >= majority) return { is: 'renewed', ttlMs: Math.min(...ttls) }
@@ -126,7 +126,7 @@ export function judgeRenewal(votes: readonly RenewVote[], majority: number): Ren
 
 const BY_WEIGHT: readonly StoreLostReason[] = ['revoked', 'taken', 'released', 'expired']
 
-/** The reason that most nodes give. In a tie, the more specific one. */
+/** The reason that most nodes give. A tie goes to the more specific reason. */
 export const whyLost = (reasons: readonly StoreLostReason[]): StoreLostReason =>
   most([...reasons].sort((a, b) => BY_WEIGHT.indexOf(a) - BY_WEIGHT.indexOf(b))) ?? 'expired'
 
@@ -137,7 +137,7 @@ export function count(votes: readonly Vote[], is: Vote['is']): number {
   return found
 }
 
-/** The most frequent value. In a tie, the first. */
+/** The most frequent value. A tie goes to the first value. */
 export function most<T>(values: readonly T[]): T | undefined {
   const counts = new Map<T, number>()
   for (const value of values) counts.set(value, (counts.get(value) ?? 0) + 1)

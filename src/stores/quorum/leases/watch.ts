@@ -46,7 +46,7 @@ export async function* watch(quorum: Quorum, key: string, { claim, signal }: Wat
         yield
         continue
       }
-      // With too few watches left, the caller has to start a new one. Watches that end without an error were closed.
+      // With too few watches left, the caller has to watch again. A watch that ends without an error was closed.
       if (failed > 0 && running < Math.min(majority, watched.length)) throw cause
       if (running === 0) return
       await new Promise<void>((resolve) => {

@@ -1,5 +1,6 @@
 // Prevents orphaned leases on single nodes (G6). An abandoned claim is withdrawn in the background until each node has
 // confirmed it. Until then, grants of that node to that claim do not count.
+import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
@@ -7,10 +8,9 @@ import type { Grant } from '../../../protocol/contract.js'
 import { BACKGROUND_MAX, type Node } from '../driver/node.js'
 import { idOf } from './claims.js'
 
-const FIRST_DELAY_MS = 100
-const DELAY_MS_MAX = 5_000
+const BACKOFF = { minMs: 100, maxMs: 5_000 }
 /**
- * How long a withdrawal is retried at least. At worst, a minority of nodes then keeps an orphaned lease for one ttl.
+ * A withdrawal is retried for at least this long. A node that misses it keeps an orphaned lease for up to one ttl.
  */
 const TRY_FOR_MS = 60_000
 
@@ -29,7 +29,7 @@ export class Withdrawals {
   readonly #random: Random
   readonly #timeoutMs: number
   readonly #jobs: readonly JobQueue[]
-  /** For each claim, the nodes on which it has not been confirmed yet. */
+  /** For each claim, the nodes that have yet to confirm the withdrawal. */
   readonly #open = new Map<string, Set<number>>()
   #closed = false
 
@@ -41,7 +41,7 @@ export class Withdrawals {
     this.#jobs = nodes.map(() => new JobQueue(BACKGROUND_MAX))
   }
 
-  /** The nodes on which the claim is being withdrawn: they have no vote for it. */
+  /** Returns the nodes on which the claim is being withdrawn. Their grants of this claim do not count. */
   of(id: string): ReadonlySet<number> | undefined {
     return this.#open.get(id)
   }
@@ -62,7 +62,7 @@ export class Withdrawals {
     this.#enqueue(index, { key, claim, untilMs, grant, attempt: 0 })
   }
 
-  /** Notes that a withdrawal is on its way. False when there is one already. */
+  /** Marks a withdrawal as pending. Returns false if it was pending already. */
   begin(id: string, index: number): boolean {
     const open = this.#open.get(id) ?? new Set()
     if (open.has(index)) return false
@@ -70,7 +70,7 @@ export class Withdrawals {
     return true
   }
 
-  /** The node has confirmed it, or it was given up. */
+  /** Marks a withdrawal as finished: the node has confirmed it, or the retries have run out. */
   done(id: string, index: number): void {
     const open = this.#open.get(id)
     open?.delete(index)
@@ -102,10 +102,7 @@ export class Withdrawals {
       this.done(idOf(withdrawal.key, withdrawal.claim), index)
       return
     }
-    const longestMs = Math.min(DELAY_MS_MAX, FIRST_DELAY_MS * 2 ** Math.min(withdrawal.attempt - 1, 10))
-    const timer = this.#clock.setTimer(longestMs * (1 - this.#random.unit() / 2), () =>
-      this.#enqueue(index, withdrawal),
-    )
-    timer.keepAlive(false)
+    const delayMs = backoffMs(withdrawal.attempt, BACKOFF, this.#random.unit())
+    this.#clock.setTimer(delayMs, () => this.#enqueue(index, withdrawal)).keepAlive(false)
   }
 }
