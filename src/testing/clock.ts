@@ -1,9 +1,8 @@
-// Time that a test moves by hand: hours pass in a moment, and every run is the same. The library under test is unmodified,
-// since it takes its clock from outside.
+// A virtual clock that a test advances, so that hours pass in a moment and every run is the same.
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { checkOptions } from '../core/options.js'
 
-/** How a virtual clock starts. */
+/** The initial time of a virtual clock. */
 export interface VirtualClockOptions {
   /** The monotonic clock at the start, in ms. Default 1,000. */
   monoMs?: number
@@ -11,7 +10,7 @@ export interface VirtualClockOptions {
   wallMs?: number
 }
 
-/** More timers than this at one instant are taken for an endless loop. */
+/** More timers than this at one instant count as an endless loop. */
 const TIMERS_AT_ONCE_MAX = 100_000
 
 /**
@@ -31,7 +30,7 @@ const TIMERS_AT_ONCE_MAX = 100_000
 export class VirtualClock implements Clock {
   #monoMs: number
   #wallMs: number
-  /** In the order in which they fire. */
+  /** The timers, in firing order. */
   readonly #timers: VirtualTimer[] = []
 
   constructor(options: VirtualClockOptions = {}) {
@@ -62,17 +61,17 @@ export class VirtualClock implements Clock {
     }
   }
 
-  /** How many timers have been set, and neither fired nor were cancelled. */
+  /** The number of pending timers. */
   get pending(): number {
     return this.#timers.length
   }
 
-  /** Whether any of those timers would keep a process alive. */
+  /** Whether a pending timer would keep a process alive. */
   get keepsAlive(): boolean {
     return this.#timers.some((timer) => timer.alive)
   }
 
-  /** Lets `ms` pass on both clocks: what falls due fires at its time, one timer after the other. */
+  /** Advances both clocks by `ms`. Each timer fires at its due time. */
   async advance(ms: number): Promise<void> {
     const endMs = this.#monoMs + ms
     await this.settle()
@@ -81,8 +80,8 @@ export class VirtualClock implements Clock {
   }
 
   /**
-   * Lets time pass, timer by timer, until the condition holds or the promise has settled; gives the promise's value.
-   * Throws when `limitMs` (default one minute) have passed before. The condition is looked at after every timer.
+   * Lets time pass, timer by timer, until the condition holds or the promise has settled. Returns its value.
+   * The condition is checked after every timer. Throws after `limitMs`, by default one minute.
    */
   async advanceUntil<T>(goal: PromiseLike<T>, limitMs?: number): Promise<T>
   async advanceUntil(goal: () => boolean, limitMs?: number): Promise<void>
@@ -107,7 +106,7 @@ export class VirtualClock implements Clock {
     this.#wallMs += ms
   }
 
-  /** The event loop is blocked: both clocks move and no timer fires. Those overdue fire in one burst at the next `settle` or `advance`. */
+  /** Simulates a blocked event loop: both clocks move, and overdue timers fire at the next `settle` or `advance`. */
   block(ms: number): void {
     this.#moveTo(this.#monoMs + ms)
   }
@@ -117,7 +116,7 @@ export class VirtualClock implements Clock {
     await turn()
     const due = this.#timers.filter((timer) => timer.dueMs <= this.#monoMs)
     for (const timer of due) {
-      if (!this.#remove(timer)) continue // cancelled by one of those before it
+      if (!this.#remove(timer)) continue // cancelled by an earlier timer
       timer.fn()
       await turn()
     }
@@ -126,7 +125,7 @@ export class VirtualClock implements Clock {
   #firedAtMs = 0
   #firedAtOnce = 0
 
-  /** Fires the next timer that is due by `endMs`, at its own time. False when there is none. */
+  /** Fires the next timer that is due by `endMs`, at its own time. Returns false if no timer is due. */
   async #fireNext(endMs: number): Promise<boolean> {
     const timer = this.#timers[0]
     if (timer === undefined || timer.dueMs > endMs) return false
@@ -161,7 +160,7 @@ interface VirtualTimer {
   alive: boolean
 }
 
-/** One turn of the platform's own event loop: when it comes, every chain of promises that needs no outside event has run. */
+/** Waits for one turn of the real event loop, so that all pending promise reactions have run. */
 function turn(): Promise<void> {
   return new Promise((resolve) => {
     if (typeof setImmediate === 'function') setImmediate(resolve)

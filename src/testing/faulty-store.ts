@@ -3,6 +3,7 @@
 import { type Clock, systemClock } from '../core/clock.js'
 import { StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
+import { sleep } from '../core/sleep.js'
 import type {
   AcquireRequest,
   CallOptions,
@@ -28,7 +29,7 @@ export interface FaultyRequests {
 /** An operation of the store that can be given a fault. For `watch` there is `dropWakeUps`. */
 export type FaultyOperation = keyof FaultyRequests
 
-/** What happens to one call. All of it may be combined; without any the call goes through. */
+/** The faults of one call. Fields can be combined. With no field set, the call succeeds. */
 export interface Fault {
   /** The delay of the request. */
   readonly delayBeforeMs?: number
@@ -40,13 +41,13 @@ export interface Fault {
   readonly dropAfter?: boolean | 'error'
   /** A duplicate of the request arrives after this delay. Its reply is dropped. */
   readonly duplicateAfterMs?: number
-  /** The request stays on its way until `heal()`, and is applied then. */
+  /** The request is held back until `heal()`, and is applied then. */
   readonly hang?: boolean
-  /** Nothing is applied, and the call rejects with this. */
+  /** Nothing is applied, and the call rejects with this error. */
   readonly fail?: unknown
 }
 
-/** One call that was made, as it stands now. */
+/** One call and its current state. */
 export interface FaultyCall<Operation extends FaultyOperation = FaultyOperation> {
   readonly operation: Operation
   /** @deprecated Use `operation`. */
@@ -61,7 +62,7 @@ export interface FaultyCall<Operation extends FaultyOperation = FaultyOperation>
   readonly state: 'waiting' | 'answered' | 'failed'
 }
 
-/** Where a faulty store gets its time and its faults from. */
+/** The options of `faultyStore`. */
 export interface FaultyStoreOptions {
   /** The clock for delays and timeouts. Default: this machine's. */
   clock?: Clock
@@ -74,11 +75,11 @@ export interface FaultyStoreOptions {
 
 /** A store whose faults a test controls. */
 export interface FaultyStore extends LeaseStore {
-  /** What happens to the next calls of this operation (`'any'`: of any), one fault for each call. */
+  /** Sets the faults of the next calls of an operation, one fault for each call. `'any'` matches all operations. */
   next(operation: FaultyOperation | 'any', ...faults: Fault[]): void
-  /** What happens to every call of this operation from now on, until `heal`. */
+  /** Applies a fault to every call of an operation, until `heal`. */
   always(operation: FaultyOperation | 'any', fault: Fault): void
-  /** From now on calls of this operation (default: of any) stay on their way until `heal`. */
+  /** Holds back the calls of an operation until `heal`. Default: all operations. */
   hang(operation?: FaultyOperation | 'any'): void
   /** Removes all faults, and delivers the requests that hang. */
   heal(): void
@@ -95,7 +96,7 @@ export interface FaultyStore extends LeaseStore {
 /**
  * Puts a faulty network in front of a store. The inner store is called without the caller's timeout and signal, because
  * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown` at its timeout
- * or signal; without either it never ends. `serverId` and `keptForMs` pass through without faults.
+ * or signal. Without both, the call never ends. `serverId` and `keptForMs` pass through without faults.
  *
  * @example
  * ```ts
@@ -119,8 +120,7 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
   let hanging: (() => void)[] = []
   let dropWakeUps = false
 
-  const pause = (ms: number | undefined) =>
-    ms === undefined ? undefined : new Promise<void>((resolve) => void clock.setTimer(ms, resolve))
+  const pause = (ms: number | undefined) => (ms === undefined ? undefined : sleep(clock, ms))
 
   function faultOf(operation: FaultyOperation, request: FaultyRequests[FaultyOperation]): Fault {
     const count = (counts.get(operation) ?? 0) + 1

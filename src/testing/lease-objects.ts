@@ -1,5 +1,5 @@
-// Lease objects in memory, as an API server keeps them, for the simulation: each write only over the uid and the
-// version that were read; creations are dated to the second.
+// Kubernetes Lease objects in memory, for the simulation. As on an API server, a write must name the current uid and
+// version, and creation times have whole seconds.
 import type { KubernetesLease } from '../stores/kubernetes/driver/client.js'
 import { toMicroTime } from '../stores/kubernetes/leases/micro-time.js'
 

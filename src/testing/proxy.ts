@@ -1,11 +1,10 @@
-// A TCP proxy that stands between a client and its server and does what networks do: it goes silent, loses one side, cuts,
-// slows down, swallows replies. A test that mocks a socket sees the errors that its author thought of; this one gives the
-// client real sockets, which fail as they do.
+// A TCP proxy that injects network faults between a client and its server: hangs, half-open connections, resets, delays
+// and lost replies. The client uses real sockets, so it gets the same errors as in production.
 import { createServer, connect as dial, type Server, type Socket } from 'node:net'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { checkOptions } from '../core/options.js'
 
-/** Which way bytes go: requests go `toServer`, replies `toClient`. */
+/** The direction of the traffic: requests go `toServer`, replies `toClient`. */
 export type ProxyDirection = 'toServer' | 'toClient' | 'both'
 
 /** Options of `tcpProxy`. */
@@ -14,55 +13,55 @@ export interface TcpProxyOptions {
   readonly port: number
   /** The server's host. Default `127.0.0.1`. */
   readonly host?: string
-  /** Where the proxy listens. Default: a free port of `127.0.0.1`. */
+  /** The port on which the proxy listens. Default: a free port of `127.0.0.1`. */
   readonly listenPort?: number
-  /** Whose timers slow the bytes down. Default: this machine's. */
+  /** The clock for the delays of `slow`. Default: the system clock. */
   readonly clock?: Clock
 }
 
-/** What went through a proxy so far. */
+/** The traffic counters of a proxy. */
 export interface ProxyCounts {
   /** Connections that clients made. */
   readonly accepted: number
-  /** Those that are open at this moment. */
+  /** Connections that are open. */
   readonly open: number
-  /** Those that were reset by `cut`, `refuse`, or since the server could not be reached. */
+  /** Connections that were reset by `cut` or `refuse`, or because the server was unreachable. */
   readonly reset: number
-  /** Bytes that were passed on to the server, and to clients. */
+  /** Bytes that were forwarded to the server, and to clients. */
   readonly bytesToServer: number
   readonly bytesToClient: number
-  /** Bytes of replies that were read and thrown away. */
+  /** Bytes of replies that were read and discarded. */
   readonly bytesSwallowed: number
 }
 
-/** A proxy that runs, with faults to order. All that is ordered holds until `heal`. */
+/** A running proxy. Each fault except `cut` lasts until `heal`. */
 export interface TcpProxy {
   readonly host: string
   readonly port: number
   readonly counts: ProxyCounts
-  /** Connections are accepted and stay open, but no byte and no end is passed on: what was sent arrives after `heal`. */
+  /** Stops forwarding data and closes. Connections are still accepted, and their data arrives after `heal`. */
   hang(direction?: ProxyDirection): void
   /**
-   * One side of every open connection is gone, and the other does not notice: its data vanishes, as towards a machine
-   * without power. New connections go through, unless `hang` or `refuse` says otherwise. At `heal` those left over are reset.
+   * Drops one side of every open connection without notifying the other side, as a power loss does. Data from the
+   * remaining side is discarded. New connections are unaffected. `heal` resets the half-open connections.
    */
   halfOpen(gone: 'server' | 'client'): void
   /** Resets every open connection on both sides, once. */
   cut(): void
   /** Resets every new connection as soon as it is made. */
   refuse(): void
-  /** Each chunk is passed on so many ms later; the order is kept. */
+  /** Delays each chunk by `delayMs`, and keeps the order. */
   slow(delayMs: number, direction?: ProxyDirection): void
-  /** Requests go through, replies are thrown away. At `heal` connections that lost a reply are reset: TCP has no holes. */
+  /** Forwards requests and discards replies. `heal` resets connections that lost a reply, as TCP cannot skip bytes. */
   swallowReplies(): void
   /** Ends all faults. */
   heal(): void
-  /** Resets what is open, stops listening. */
+  /** Resets the open connections and stops listening. */
   close(): Promise<void>
 }
 
 /**
- * Starts a TCP proxy to a server. Nothing that its sockets do throws or ends the process; rejects only if it cannot listen.
+ * Starts a TCP proxy to a server. Rejects only if the proxy cannot listen. Socket errors never end the process.
  *
  * @example
  * ```ts
@@ -83,7 +82,7 @@ export interface TcpProxy {
  * ```
  */
 export async function tcpProxy(options: TcpProxyOptions): Promise<TcpProxy> {
-  // `server.address()` may be given as it is: it has `address` and `family` too.
+  // `address` and `family` are allowed, so that callers can pass the result of `server.address()`.
   checkOptions(options, ['port', 'host', 'listenPort', 'clock', 'address', 'family'])
   const proxy = new RunningProxy(options)
   await proxy.listen(options.listenPort ?? 0)
@@ -92,21 +91,21 @@ export async function tcpProxy(options: TcpProxyOptions): Promise<TcpProxy> {
 
 const LISTEN_HOST = '127.0.0.1'
 
-/** What is ordered for one direction. */
-interface Way {
+/** The active faults of one direction. */
+interface Faults {
   hung: boolean
   delayMs: number
   swallow: boolean
 }
 
-const clear = (): Way => ({ hung: false, delayMs: 0, swallow: false })
+const noFaults = (): Faults => ({ hung: false, delayMs: 0, swallow: false })
 
 class RunningProxy implements TcpProxy {
   readonly host = LISTEN_HOST
   port = 0
   readonly clock: Clock
-  readonly toServer = clear()
-  readonly toClient = clear()
+  readonly toServer = noFaults()
+  readonly toClient = noFaults()
   readonly #options: TcpProxyOptions
   readonly #server: Server
   readonly #links = new Set<Link>()
@@ -116,7 +115,7 @@ class RunningProxy implements TcpProxy {
   constructor(options: TcpProxyOptions) {
     this.#options = options
     this.clock = options.clock ?? systemClock
-    // Half-open allowed: an end is passed on by hand, when its turn comes.
+    // With allowHalfOpen, the pipe forwards a close only after the data that was queued before it.
     this.#server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client))
   }
 
@@ -125,7 +124,7 @@ class RunningProxy implements TcpProxy {
       this.#server.once('error', reject)
       this.#server.listen(port, LISTEN_HOST, () => {
         this.#server.off('error', reject)
-        this.#server.on('error', () => {}) // such as too many open files: the client's trouble, not the test's end
+        this.#server.on('error', () => {}) // an accept error such as EMFILE must not end the process
         const address = this.#server.address()
         if (typeof address === 'object' && address !== null) this.port = address.port
         resolve()
@@ -138,8 +137,8 @@ class RunningProxy implements TcpProxy {
   }
 
   hang(direction: ProxyDirection = 'both'): void {
-    for (const way of this.#ways(direction)) way.hung = true
-    this.#changed()
+    for (const faults of this.#faultsOf(direction)) faults.hung = true
+    this.#pumpAll()
   }
 
   halfOpen(gone: 'server' | 'client'): void {
@@ -155,23 +154,23 @@ class RunningProxy implements TcpProxy {
   }
 
   slow(delayMs: number, direction: ProxyDirection = 'both'): void {
-    for (const way of this.#ways(direction)) way.delayMs = delayMs
-    this.#changed()
+    for (const faults of this.#faultsOf(direction)) faults.delayMs = delayMs
+    this.#pumpAll()
   }
 
   swallowReplies(): void {
     this.toClient.swallow = true
-    this.#changed()
+    this.#pumpAll()
   }
 
   heal(): void {
     this.#refusing = false
-    Object.assign(this.toServer, clear())
-    Object.assign(this.toClient, clear())
+    Object.assign(this.toServer, noFaults())
+    Object.assign(this.toClient, noFaults())
     for (const link of [...this.#links]) {
       if (link.broken) link.reset()
     }
-    this.#changed()
+    this.#pumpAll()
   }
 
   close(): Promise<void> {
@@ -179,8 +178,8 @@ class RunningProxy implements TcpProxy {
     return new Promise((resolve) => this.#server.close(() => resolve()))
   }
 
-  /** A connection is over. */
-  ended(link: Link, wasReset: boolean): void {
+  /** Removes a closed connection. */
+  remove(link: Link, wasReset: boolean): void {
     if (this.#links.delete(link) && wasReset) this.#counts.reset++
   }
 
@@ -200,19 +199,19 @@ class RunningProxy implements TcpProxy {
     this.#links.add(new Link(this, client, dial({ host, port, allowHalfOpen: true })))
   }
 
-  #ways(direction: ProxyDirection): Way[] {
+  #faultsOf(direction: ProxyDirection): Faults[] {
     if (direction === 'both') return [this.toServer, this.toClient]
     return [this[direction]]
   }
 
-  #changed(): void {
+  #pumpAll(): void {
     for (const link of this.#links) link.pump()
   }
 }
 
-/** One client's connection and the one to the server that belongs to it. */
+/** A client's connection, paired with the proxy's connection to the server. */
 class Link {
-  /** It cannot go on after `heal`: a side is gone, or bytes are missing. */
+  /** Whether `heal` must reset the connection, because a side is gone or bytes are missing. */
   broken = false
   readonly #proxy: RunningProxy
   readonly #client: Socket
@@ -241,7 +240,7 @@ class Link {
     this.#replies.pump()
   }
 
-  /** One side is gone: its socket goes, the other stays and hears nothing. */
+  /** Destroys the socket of one side. The other socket stays open and receives nothing. */
   lose(gone: 'server' | 'client'): void {
     this.broken = true
     this.#requests.drop()
@@ -253,45 +252,51 @@ class Link {
     this.#requests.drop()
     this.#replies.drop()
     for (const socket of [this.#client, this.#server]) destroy(socket)
-    this.#proxy.ended(this, true)
+    this.#proxy.remove(this, true)
   }
 
-  /** A socket broke. The other side learns of it, unless nothing comes through that way. */
-  #failed(way: Way): void {
-    if (way.hung) this.broken = true
+  /** Handles a socket error. Resets the other side, unless that direction hangs or the link is already broken. */
+  #failed(faults: Faults): void {
+    if (faults.hung) this.broken = true
     if (!this.broken) this.reset()
   }
 
   #closed(): void {
-    if (this.#client.closed && this.#server.closed) this.#proxy.ended(this, false)
+    if (this.#client.closed && this.#server.closed) this.#proxy.remove(this, false)
   }
 }
 
-/** One direction of a connection: what is read waits here until it may be written. */
+/** One direction of a connection. Buffers chunks until the faults allow them to be written. */
 class Pipe {
   readonly #clock: Clock
-  readonly #way: Way
+  readonly #faults: Faults
   readonly #from: Socket
   readonly #to: Socket
   readonly #report: (bytes: number, swallowed: boolean) => void
-  /** Chunks that were read, and when they may go; the empty one is the end. */
+  /** The buffered chunks, with the time of their arrival. An undefined chunk marks the end of the stream. */
   readonly #queue: { readonly chunk: Buffer | undefined; readonly readMonoMs: number }[] = []
   #timer: Timer | undefined
   #dropping = false
 
-  constructor(clock: Clock, way: Way, from: Socket, to: Socket, report: (bytes: number, swallowed: boolean) => void) {
+  constructor(
+    clock: Clock,
+    faults: Faults,
+    from: Socket,
+    to: Socket,
+    report: (bytes: number, swallowed: boolean) => void,
+  ) {
     this.#clock = clock
-    this.#way = way
+    this.#faults = faults
     this.#from = from
     this.#to = to
     this.#report = report
     from.on('data', (chunk: Buffer) => this.#read(chunk))
     from.on('end', () => this.#read(undefined))
     to.on('drain', () => this.pump())
-    if (way.hung) from.pause()
+    if (faults.hung) from.pause()
   }
 
-  /** Whatever comes vanishes from now on. */
+  /** Discards the buffered chunks and all later data. */
   drop(): void {
     this.#dropping = true
     this.#queue.length = 0
@@ -299,17 +304,17 @@ class Pipe {
     this.#from.resume()
   }
 
-  /** Passes on what may go. */
+  /** Writes the chunks that are due. */
   pump(): void {
     this.#timer?.cancel()
     this.#timer = undefined
     if (this.#dropping) return
-    if (this.#way.hung) {
+    if (this.#faults.hung) {
       this.#from.pause()
       return
     }
     for (let next = this.#queue[0]; next !== undefined; next = this.#queue[0]) {
-      const waitMs = next.readMonoMs + this.#way.delayMs - this.#clock.monoMs()
+      const waitMs = next.readMonoMs + this.#faults.delayMs - this.#clock.monoMs()
       if (waitMs > 0) {
         this.#timer = this.#clock.setTimer(waitMs, () => this.pump())
         break
@@ -328,14 +333,14 @@ class Pipe {
   }
 
   #write(chunk: Buffer | undefined): void {
-    this.#report(chunk?.length ?? 0, this.#way.swallow)
-    if (this.#way.swallow || !this.#to.writable) return
+    this.#report(chunk?.length ?? 0, this.#faults.swallow)
+    if (this.#faults.swallow || !this.#to.writable) return
     if (chunk === undefined) this.#to.end()
     else this.#to.write(chunk)
   }
 }
 
-/** A reset where there is a connection to reset. */
+/** Destroys a socket, with a TCP reset if it has connected. */
 function destroy(socket: Socket): void {
   if (socket.connecting) socket.destroy()
   else socket.resetAndDestroy()

@@ -24,7 +24,7 @@ export function seededRandom(seed: number): Random {
     c |= 0
     return sum >>> 0
   }
-  for (let round = 0; round < 15; round++) next() // so that near seeds give far apart numbers
+  for (let round = 0; round < 15; round++) next() // so that similar seeds give unrelated numbers
   return {
     claim: () => [next(), next(), next(), next()].map((word) => word.toString(36).padStart(7, '0')).join(''),
     unit: () => next() / 2 ** 32,

@@ -1,5 +1,5 @@
-// An engine in memory that has versions and no clock, for the tests and the simulation of observed expiry: records are
-// written only over the version that was read, and a grant's token is the number of its write.
+// An in-memory engine with versions and no clock, for testing observed expiry. A write must name the current version.
+// The token of a grant is the number of its write.
 import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
 
 /** The engine's data, which several handles share. */

@@ -1,5 +1,4 @@
 // The types of the conformance suite. Cases are data, so that any test runner can run them on any store.
-import type { ConformanceTarget } from './target.js'
 import type { ConformanceWorld } from './world.js'
 
 /** The guarantees of the contract that cases cite (docs/guarantees.md). */
@@ -27,11 +26,8 @@ export interface ConformanceCase {
   readonly title: string
   /** Whether the case targets a known kind of fault. Holdfast's tests check that a store with that fault fails it. */
   readonly aboutFault: boolean
-  /** Without these the case does not apply. */
+  /** The case is skipped if one of these features is missing. */
   readonly needs?: readonly ConformanceNeed[]
   /** Rejects if the store does not meet the requirement. */
   run(world: ConformanceWorld): Promise<void>
 }
-
-/** Makes a target for one case. Its data may be shared with other cases: each uses keys of its own. */
-export type ConformanceFactory = () => ConformanceTarget | Promise<ConformanceTarget>

@@ -1,5 +1,5 @@
 // The conformance suite: whether a store keeps the contract.
-export type { ConformanceCase, ConformanceFactory, ConformanceNeed, Guarantee } from './case.js'
+export type { ConformanceCase, ConformanceNeed, Guarantee } from './case.js'
 export { conformance } from './cases.js'
 export { ConformanceFailure } from './check.js'
 export type { Asked } from './deprecated.js'
@@ -10,5 +10,5 @@ export {
   type RunConformanceOptions,
   runConformance,
 } from './run.js'
-export type { ConformanceTarget } from './target.js'
+export type { ConformanceFactory, ConformanceTarget } from './target.js'
 export type { AcquireOverrides, ConformanceWorld, Watching, Where } from './world.js'

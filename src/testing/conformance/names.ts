@@ -3,7 +3,7 @@ import type { ConformanceCase } from './case.js'
 import { equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
 
-/** Names that some store or other has cut, folded, split or taken for a pattern. */
+/** Names that a store might truncate, case-fold, split or treat as a pattern. */
 // biome-ignore format: as a table
 const NAMES = [
   ' ', '  ', 'a b', ' a', 'a ', 'a', 'A', 'user:42', 'user:4', 'user', 'a.b.*.>', '*', '?', '%', '_', 'a%', 'a_', '[a]', '^a',

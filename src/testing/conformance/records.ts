@@ -67,7 +67,7 @@ export const records: readonly ConformanceCase[] = [
       // A short ttl: in a store where claims expire together, this request could extend the lease of the holder.
       await w.passMs(w.ttlMs / 2)
       const held = await w.refused(b, 'held')
-      // Of a quorum's nodes some were reached after the grant was certain, and they may be those that answer now.
+      // In a quorum, the nodes that answer here may have received the acquire after the grant.
       const most = grant.ttlMs - 0.4 * w.ttlMs + w.store.capabilities.ttlMsGrain
       check(held.remainingMs <= most, `remainingMs should be at most ${most}, but is ${held.remainingMs}`)
       await w.withdraw(a)

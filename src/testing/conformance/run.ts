@@ -1,8 +1,8 @@
 // Runs the conformance cases, with or without a test runner.
-import type { ConformanceCase, ConformanceFactory, ConformanceNeed } from './case.js'
+import type { ConformanceCase, ConformanceNeed } from './case.js'
 import { conformance } from './cases.js'
 import { check } from './check.js'
-import type { ConformanceTarget } from './target.js'
+import type { ConformanceFactory, ConformanceTarget } from './target.js'
 import { ConformanceWorld } from './world.js'
 
 /** The parts of a test runner that are used: those of `node:test`, vitest, Jest and Mocha fit. */

@@ -1,4 +1,4 @@
-// The interface through which the conformance suite reaches a store.
+// The store that the conformance suite tests, and the factory that creates it.
 import type { LeaseStore } from '../../protocol/contract.js'
 
 /** The store under test, and functions that control its environment. */
@@ -18,3 +18,6 @@ export interface ConformanceTarget {
   /** Runs after the case, after every handle has been closed. */
   close?(): unknown
 }
+
+/** Makes a target for one case. Targets may share their data, since each case uses its own keys. */
+export type ConformanceFactory = () => ConformanceTarget | Promise<ConformanceTarget>

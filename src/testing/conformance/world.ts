@@ -29,7 +29,7 @@ export interface Where {
 /** The fields of a renewal that differ from the defaults. */
 type Renewed = Where & Partial<Pick<RenewRequest, 'ttlMs' | 'succeeds' | 'last'>>
 
-/** No case takes this long: a lease of this ttl does not expire within one. */
+/** A ttl that is longer than any case takes. */
 const LONG_MS = 3_600_000
 const AT_ONCE = 25
 
@@ -113,7 +113,7 @@ export class ConformanceWorld {
     return outcomes[0] as RenewOutcome
   }
 
-  /** A renewal that has to say `lost`, for one of these reasons (any, when none is named). */
+  /** A renewal that must answer `lost`, for one of these reasons if any are given. */
   async lost(claim: string, reasons: readonly string[] = [], where: Renewed = {}): Promise<void> {
     isLost(await this.renew(claim, where), reasons, `the renewal of claim ${claim[0]}`)
   }
@@ -122,7 +122,7 @@ export class ConformanceWorld {
     return await on.release({ key, claim, token: this.#tokens.get(claim) ?? 1, holder: this.holder(claim) })
   }
 
-  /** A release that has to say `lost`, for one of these reasons (any, when none is named). */
+  /** A release that must answer `lost`, for one of these reasons if any are given. */
   async releaseIsLost(claim: string, reasons: readonly string[] = []): Promise<void> {
     isLost(await this.release(claim), reasons, `the release of claim ${claim[0]}`)
   }
@@ -167,7 +167,7 @@ export class ConformanceWorld {
     return ((await this.inspect())?.waiters ?? []).map((waiter) => waiter.holder)
   }
 
-  /** The keys that `list` gives, of those of this case. */
+  /** The keys of this case that `list` returns. */
   async listed(options: ListOptions = {}): Promise<string[]> {
     const keys: string[] = []
     for await (const record of this.store.list({ prefix: this.key, ...options })) keys.push(record.key)
@@ -223,7 +223,7 @@ export class ConformanceWorld {
     check(condition(), `${what} should have come within ${80 * stepMs} ms`)
   }
 
-  /** Ends what the case has started, then closes the store. */
+  /** Ends the case's watches and handles, then closes the store. */
   async close(): Promise<void> {
     for (const watching of this.#watching) watching.stop()
     for (const store of this.#opened) await store.close()

@@ -38,7 +38,7 @@ export class Draws {
     return picked
   }
 
-  /** One of the names, as often as their weights say. */
+  /** Picks a name, with a probability proportional to its weight. */
   weighted<Name extends string>(weights: Partial<Record<Name, number>>): Name {
     const entries = Object.entries(weights) as [Name, number][]
     let left = this.unit() * entries.reduce((sum, [, weight]) => sum + weight, 0)
@@ -52,7 +52,7 @@ export class Draws {
   }
 }
 
-/** FNV-1a over the text, then mixed so that near names give far apart numbers. */
+/** FNV-1a over the text, then mixed so that similar names give unrelated numbers. */
 export function hash(text: string): number {
   let value = 0x811c9dc5
   for (let i = 0; i < text.length; i++) value = Math.imul(value ^ text.charCodeAt(i), 0x01000193)

@@ -17,7 +17,7 @@ export interface Served {
   readonly storeMs: number
   /** A second arrival of a request that the network repeated. */
   readonly copy: boolean
-  /** Its place among all requests, in the order in which they were sent. */
+  /** The sequence number of the request, in sending order. */
   readonly sent: number
   /** The index of the node, in a quorum. */
   readonly node?: number
@@ -49,7 +49,7 @@ export type Ending = 'done' | 'held' | 'lost' | 'store-error' | 'aborted' | 'clo
 export type Fact =
   | Served
   | { readonly is: 'phase'; readonly atMs: number; readonly phase: 'safety' | 'liveness' | 'quiet' | 'closing' | 'end' }
-  /** A fault that took effect; of a message, a process, a clock or the store. */
+  /** A fault of a message, a process, a clock or the store has taken effect. */
   | {
       readonly is: 'fault'
       readonly atMs: number
@@ -91,7 +91,7 @@ export type Fact =
   | (OfLease & { readonly is: 'renewed-late' })
   /** The work under the lease has ended, so the claim should be released. */
   | (OfLease & { readonly is: 'worked'; readonly call: string; readonly threw: boolean; readonly lost: string })
-  /** A call has ended; `outcome` is what it says of the work: `returned NAME`, `threw NAME` or nothing. */
+  /** A call has ended; `outcome` describes its work: `returned NAME`, `threw NAME` or nothing. */
   | {
       readonly is: 'settled'
       readonly atMs: number
@@ -126,7 +126,7 @@ export type Fact =
       readonly guarantee: string
       readonly about: string
     }
-  /** `close()` has ended, or has not. */
+  /** The result of a `close()`. */
   | { readonly is: 'closed'; readonly atMs: number; readonly process: string; readonly about: string }
 
 /** The input of a checker. */
@@ -136,9 +136,9 @@ export interface History {
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
-  /** What decides that a lease has expired: the store's clock, a majority of nodes, or each waiting client's clock. */
+  /** The authority on expiry: the store's clock, a majority of nodes, or each waiting client's clock. */
   readonly decides: 'store' | 'majority' | 'observers'
-  /** With a quorum: how fast the clock of each node runs, in its ms for one true ms. */
+  /** With a quorum: how fast the clock of each node runs, relative to true time. */
   readonly nodeRates?: readonly number[]
   /** Whether callers use `limit` or lists of keys. */
   readonly shared?: boolean

@@ -18,7 +18,7 @@ export type { Histogram } from './report.js'
 export { type Scenario, type ScenarioName, scenarioNames, scenarios } from './scenarios.js'
 export { type Shrunk, shrink } from './shrink.js'
 
-/** One run: what was tried, what happened, and what was wrong with it. */
+/** One run: its plan, its history and its violations. */
 export interface Simulated {
   readonly plan: Plan
   readonly history: History
@@ -29,11 +29,11 @@ export interface Simulated {
 
 /** Which run to simulate. */
 export interface SimulationOptions {
-  /** A whole number: the same one gives the same history on every machine. */
+  /** A whole number: the same seed gives the same history on every machine. */
   readonly seed: number
   /** Default: the scenarios take turns, by the seed. */
   readonly scenario?: ScenarioName
-  /** Only these parts of the plan, by name: what `shrink` has left. Default: all. */
+  /** The names of the plan's parts to run, as `shrink` reports them. Default: all. */
   readonly keep?: readonly string[]
 }
 
@@ -55,7 +55,7 @@ export async function simulate(options: SimulationOptions): Promise<Simulated> {
 }
 
 /**
- * Runs a plan: one that a seed drew, or a shorter one.
+ * Runs a plan, which may have been shortened.
  *
  * @example
  * ```ts

@@ -1,6 +1,6 @@
-// The kinds of calls and faults that plans, scenarios and histories name.
+// The kinds of callers and faults, which scenarios, plans and histories name.
 
-/** The client method that a simulated caller uses. */
+/** The method that a simulated caller uses. */
 export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'
 
 /** A fault or an operator's action. Faults of single messages are in `NetworkFaults`. */

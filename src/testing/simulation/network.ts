@@ -17,7 +17,7 @@ export interface NetworkFaults {
   readonly twice: number
   readonly late: number
   readonly replyLate: number
-  /** How late the late ones are, in ms. */
+  /** The longest delay of a late message, in ms. */
   readonly lateMsMax: number
 }
 
@@ -37,7 +37,7 @@ export class Network {
   weather: NetworkFaults = CALM
   /** Until when the replies to a slot are dropped. Its requests still arrive. */
   readonly mutes = new Map<number, number>()
-  /** Until when a slot is cut off from the store; its messages wait for the end of it, or vanish. */
+  /** Until when a slot is cut off from the store. Its messages are held back until then, or dropped. */
   readonly cuts = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
   readonly #schedule: Schedule
   readonly #server: Server
@@ -46,10 +46,10 @@ export class Network {
   readonly #record: (fact: Fact) => void
   #sent = 0
   readonly #counts = new Map<string, number>()
-  /** Calls that wait for an answer, and watches: a restart of the store resets their connections. */
+  /** The unanswered calls and open watches. A restart of the store resets their connections. */
   readonly #open = new Set<(error: StoreError) => void>()
 
-  /** `name`: of the store that it leads to; empty when there is only one. */
+  /** `name` identifies the node in a quorum, and is otherwise empty. */
   constructor(schedule: Schedule, server: Server, seed: string, record: (fact: Fact) => void, name = '') {
     this.#schedule = schedule
     this.#server = server
@@ -122,7 +122,7 @@ export class Network {
     }
   }
 
-  /** A write to a register: one way, late, lost and repeated like everything else. */
+  /** Sends a write to a register. The write has no reply, and may be late, lost or duplicated. */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
     const fate = this.#fate(process, `write-${register}`, grant.key)
     const arrive = (copy: boolean) => () =>

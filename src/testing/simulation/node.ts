@@ -12,7 +12,7 @@ import type { Ending, Fact } from './history.js'
 import type { Moment, Task } from './plan.js'
 import type { SimulatedProcess } from './process.js'
 
-/** What a node needs of the world around it. */
+/** The parts of the world that a node uses. */
 export interface Surroundings {
   readonly seed: string
   /** The store as this process sees it. */
@@ -29,7 +29,7 @@ export interface Surroundings {
   keyList(node: Node): readonly string[] | undefined
 }
 
-/** What the work throws when its task says so. */
+/** The error that the work throws if its task has `throws`. */
 class WorkFailed extends Error {}
 
 type HeldTask = { readonly lease: Lease; readonly task: Task; readonly call: string }
@@ -137,7 +137,7 @@ export class Node {
       const grant = lease.detach()
       this.#record({ is: 'passed', ...this.#ofLease(lease) })
       other.adopt(task, call, grant)
-      return '' // The other goes on with it; this handle is never used again.
+      return '' // The adopting process continues, and this handle is never used again.
     }
     try {
       return await this.#work(task, call, lease)
@@ -146,7 +146,7 @@ export class Node {
     }
   }
 
-  /** Goes on with a lease that another process has taken. */
+  /** Adopts a lease that another process has acquired. */
   adopt(task: Task, from: string, grant: Grant): void {
     const call = `${from}.adopted`
     const run = async () => {

@@ -61,7 +61,7 @@ export interface PlannedFault {
 /** The moments at which a fault is most likely to do harm. */
 export type Moment = 'asked' | 'holds' | 'looked' | 'worked' | 'renewed'
 
-/** All that will be tried in one run. */
+/** The calls and faults of one run. */
 export interface Plan {
   readonly seed: number
   readonly scenario: ScenarioName

@@ -8,7 +8,7 @@ import type { Clock, Timer } from '../../core/clock.js'
 import type { Draws } from './draws.js'
 import type { Schedule } from './schedule.js'
 
-/** The clocks of a machine: how fast they run, in their ms for one true ms. */
+/** The clocks of a machine: how fast they run, relative to true time. */
 export interface Rates {
   readonly mono: number
   readonly wall: number
@@ -22,7 +22,7 @@ interface Due {
 }
 
 export class SimulatedProcess {
-  /** Its place among the processes of the world; a restart keeps it. */
+  /** The index of the process, which stays the same after a restart. */
   readonly slot: number
   /** Unique: letter of the slot, number of the start. */
   readonly name: string
@@ -93,7 +93,7 @@ export class SimulatedProcess {
     this.#timers.clear()
   }
 
-  /** Runs again: what came due meanwhile is delivered in a burst, the timers or the messages first. */
+  /** Resumes the process, and delivers its overdue timers and messages in a burst. Either kind may come first. */
   resume(): void {
     if (this.state !== 'paused' && this.state !== 'asleep') return
     this.#change('running')
@@ -134,7 +134,7 @@ export class SimulatedProcess {
     const handle = { alive: true }
     this.#timers.add(handle)
     const dueMs = this.#read()[0] + Math.max(0, delayMs)
-    // Sleep may have moved the instant further away, in true time: then it is waited for again. Never early.
+    // The monotonic clock stops while the machine sleeps, so a timer that fires early is set again.
     const fire = () => {
       if (!this.#timers.has(handle)) return
       const leftMs = dueMs - this.#read()[0]

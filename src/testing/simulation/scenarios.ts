@@ -4,18 +4,18 @@ import type { Allowances } from './history.js'
 import type { FaultKind, Program } from './kinds.js'
 import { CALM, type NetworkFaults } from './network.js'
 
-/** One kind of world. */
+/** The parameters from which runs are drawn. */
 export interface Scenario {
   readonly about: string
   readonly tasks: number
   /** How often each program is drawn, relative to the others. */
   readonly programs: Partial<Record<Program, number>>
-  /** How likely a task is one of several callers at once, and how likely it is aborted. */
+  /** The probabilities that a task has several callers at once, and that it is aborted. */
   readonly crowds: number
   readonly aborts: number
   /** The probability that the work lasts about a ttl or longer. */
   readonly longWork: number
-  /** A third of how long it lasts at most, or three ttls if that is less. */
+  /** Long work lasts up to three times this value or three ttls, whichever is less. */
   readonly longMs: number
   /**
    * The probability that a manually renewed lease has a timeout near its ttl, so that a grant can arrive after its
@@ -38,17 +38,17 @@ export interface Scenario {
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
-  /** How many independent stores there are: with more than one, each process has a quorum of them. */
+  /** The number of independent stores. With several stores, each process uses a quorum. */
   readonly nodes: number
   /** By how much the clocks of the nodes may run fast or slow; they are hours apart. */
   readonly nodeDrift: number
-  /** The option of the quorum: a node that may have forgotten something less than this long ago has no vote. */
+  /** The quorum's option of this name. */
   readonly waitAfterLossMs: number
   /** Whether the store supports local handovers. */
   readonly successors: boolean
   /** The store has versions and no clock: expiry is observed. */
   readonly observed: boolean
-  /** It is an API server with Leases, and the store that of Kubernetes, unmodified. */
+  /** Whether the real Kubernetes store runs against a simulated API server. */
   readonly kubernetes: boolean
   /** The values from which each task draws its `limit`. */
   readonly limits?: readonly number[]
@@ -94,7 +94,7 @@ const LOSSY: NetworkFaults = { lost: 0.05, replyLost: 0.06, twice: 0.06, late: 0
 /** Ttls long enough for the checkers to notice an orphaned lease. */
 const LONG_TTLS = [15_000, 30_000, 30_000]
 
-/** What the worlds with a quorum have in common. */
+/** The shared settings of scenarios with a quorum. */
 const QUORUM: Partial<Scenario> = {
   tasks: 70,
   drift: 0.04,
@@ -122,7 +122,7 @@ const MINORITY_DOWN: Partial<Scenario> = {
   gapMsMax: 3_000,
 }
 
-/** What the worlds with a store without a clock have in common. */
+/** The shared settings of scenarios whose store has no clock. */
 const OBSERVED: Partial<Scenario> = {
   tasks: 70,
   drift: 0.04,
@@ -328,5 +328,5 @@ export const scenarios = {
 /** The name of a scenario. */
 export type ScenarioName = keyof typeof scenarios
 
-/** All of them. */
+/** The names of all scenarios. */
 export const scenarioNames = Object.keys(scenarios) as readonly ScenarioName[]

@@ -1,17 +1,17 @@
 // True time. One queue of events drives the whole simulated world; between two events all promise reactions run, so the code
 // under test sees the same order as in real life, and the same order in every run.
 
-/** Something that will happen. */
+/** A scheduled event. */
 export interface Happening {
   readonly atMs: number
   readonly order: number
-  /** Undefined once it was called off. */
+  /** Undefined once the event is cancelled. */
   run: (() => void) | undefined
   /** Runs no code of the library, so that no promise reactions have to be waited for. */
   readonly isQuiet: boolean
 }
 
-/** More events than this at one instant are taken for an endless loop. */
+/** More events than this at one instant count as an endless loop. */
 const AT_ONCE_MAX = 20_000
 
 export class Schedule {
@@ -21,7 +21,7 @@ export class Schedule {
   #order = 0
   #atOnce = 0
 
-  /** Happens at `atMs`, or now if that is over. */
+  /** Schedules an event for `atMs`, or for now if that time has passed. */
   at(atMs: number, run: () => void, isQuiet = false): Happening {
     const happening: Happening = { atMs: Math.max(atMs, this.nowMs), order: this.#order++, run, isQuiet }
     this.#push(happening)
@@ -32,7 +32,7 @@ export class Schedule {
     return this.at(this.nowMs + ms, run, isQuiet)
   }
 
-  /** Lets time pass until `endMs`, or until the condition holds after an event. Gives whether it holds. */
+  /** Lets time pass until `endMs`, or until the condition holds after an event. Returns the condition. */
   async runUntil(endMs: number, isDone: () => boolean = () => false): Promise<boolean> {
     const turns = new Turns()
     await turns.next()

@@ -1,5 +1,5 @@
-// The machine with the store, and beside it the resource that the leases protect: for every key a plain register, which takes
-// any write, and a fenced one, which compares tokens. Every step that is taken here goes into the history.
+// The simulated server: a store, and the resource that the leases protect. Each key has a plain register, which accepts
+// any write, and a fenced register, which compares tokens. Every operation is recorded in the history.
 import type { Clock } from '../../core/clock.js'
 import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../protocol/contract.js'
 import { type MemoryStore, memoryStore } from '../../stores/memory/leases/store.js'
@@ -12,15 +12,15 @@ import type { Schedule } from './schedule.js'
 export interface Sender {
   readonly process: string
   readonly copy: boolean
-  /** Its place among all requests, in the order in which they were sent. */
+  /** The sequence number of the request, in sending order. */
   readonly sent: number
 }
 
 /** How the clock of a store runs. */
 export interface StoreClock {
-  /** By how much it is ahead of true time, in ms. */
+  /** The offset from true time, in ms. */
   readonly aheadMs: number
-  /** Its ms for one true ms. */
+  /** The speed relative to true time. */
   readonly rate: number
 }
 
@@ -32,7 +32,7 @@ interface Register {
 }
 
 export class Server {
-  /** Stepped by a fault; true time otherwise. */
+  /** The sum of the clock steps that faults have caused. */
   clockOffsetMs = 0
   /** False while the store is down: requests that arrive are refused or vanish. */
   isUp = true
@@ -40,7 +40,7 @@ export class Server {
   readonly #record: (fact: Fact) => void
   readonly #clock: Clock
   readonly #localHandover: boolean
-  /** Its place among several. */
+  /** The server's index in a quorum. */
   readonly #node: number | undefined
   #store: MemoryStore
   /** The data in scenarios whose store has versions and no clock. */
@@ -80,13 +80,13 @@ export class Server {
     return this.#store
   }
 
-  /** Everything that the store knew is gone. */
+  /** Erases the store's data. */
   loseData(): void {
     this.#store = memoryStore({ clock: this.#clock, localHandover: this.#localHandover })
     this.#bornMs = this.#clock.monoMs()
   }
 
-  /** For how long it has kept everything, by its own clock. */
+  /** The time since the last loss of data, by the server's clock. */
   get keptForMs(): number {
     return this.#clock.monoMs() - this.#bornMs
   }
@@ -158,7 +158,7 @@ export class Server {
     return answer
   }
 
-  /** A write arrives: the plain register takes it, the fenced one compares first, in the same step. */
+  /** Applies a write to a register. The fenced register compares tokens in the same atomic step. */
   write(kind: 'plain' | 'fenced', grant: Grant, by: Sender): void {
     const { key, token, claim } = grant
     const register = this.#registers[kind].get(key) ?? { token: 0, claim: '' }
@@ -207,6 +207,6 @@ export class Server {
 
 const TRUE_TIME: StoreClock = { aheadMs: 0, rate: 1 }
 
-/** G7: never a smaller token, nor an equal one of another claim. */
+/** A fence admits a greater token, or the same token from the same claim (G7). */
 const admits = (register: Register, { token, claim }: Grant) =>
   token > register.token || (token === register.token && claim === register.claim)

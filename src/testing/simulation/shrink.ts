@@ -1,5 +1,5 @@
-// Makes a failing plan shorter: leaves out ever smaller pieces of it and keeps what still breaks the same guarantee (delta
-// debugging). Since the fate of a message hangs on its name and not on a shared stream, most of the rest stays as it was.
+// Shortens a failing plan by delta debugging: removes ever smaller pieces while the same guarantee stays broken.
+// Removing a piece changes little else, because each message has its own random numbers (draws.ts).
 import { check } from './checkers/index.js'
 import type { Violation } from './history.js'
 import type { Plan } from './plan.js'
@@ -14,7 +14,7 @@ export interface Shrunk {
 }
 
 /**
- * The shortest plan found that still breaks `guarantee`, within so many tries (default 300).
+ * Returns the shortest plan found that still breaks `guarantee`. By default it tries up to 300 plans.
  *
  * @example
  * ```ts

@@ -16,7 +16,7 @@ import type { Scenario } from './scenarios.js'
 import type { Schedule } from './schedule.js'
 import { Server } from './server.js'
 
-/** One store, and the way to it. `node` is its place among several. */
+/** One server and its network. `node` is its index in a quorum. */
 export interface Reached {
   readonly server: Server
   readonly network: Network
@@ -26,13 +26,13 @@ export interface Reached {
 /** The largest difference between the clocks of two nodes. */
 const APART_MS = 12 * 3_600_000
 
-/** How long a node may take for an answer: a good network is quicker, a bad one often is not. */
+/** The default node timeout. Only the late messages of a bad network exceed it. */
 const NODE_TIMEOUT_MS = 150
 
 export class Stores {
   readonly all: readonly Reached[]
   readonly decides: History['decides']
-  /** With several: how fast the clock of each runs. */
+  /** In a quorum, the speed of each node's clock. */
   readonly rates: readonly number[] | undefined
   readonly #seed: string
   readonly #scenario: Scenario
@@ -100,7 +100,7 @@ export class Stores {
     return reportingRenewals(store, onRenewal)
   }
 
-  /** A write to a register of the resource: there is one, however many stores there are. */
+  /** Sends a write to the resource, which is always on the first server. */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
     this.all[0]?.network.write(process, register, grant)
   }
@@ -150,7 +150,7 @@ export class Stores {
     return holders ?? undefined
   }
 
-  /** How many wait in the queue of the key. */
+  /** Counts the claims in the key's queues. */
   async queued(key: string): Promise<number> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     return records.reduce((sum, record) => sum + (record?.waiters.length ?? 0), 0)

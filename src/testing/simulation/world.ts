@@ -1,5 +1,5 @@
-// The world of one run: processes, network, store, and the plan that is carried out in it. First the safety phase, in which
-// anything may fail and nothing bad may happen; then the faults stop, and within a bound everything must come to rest.
+// Carries out the plan of one run, with its processes, network and store. In the safety phase faults strike, and every
+// guarantee must hold. Then the faults stop, and every call must end within a bounded time.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { Draws } from './draws.js'
 import type { Fact, History } from './history.js'
@@ -19,7 +19,7 @@ type Rejections = {
   off(event: 'unhandledRejection', fn: (cause: unknown) => void): void
 }
 
-/** Carries out a plan and gives what happened. The same plan gives the same history, on every machine. */
+/** Carries out a plan and returns its history. The same plan gives the same history, on every machine. */
 export async function carryOut(plan: Plan): Promise<History> {
   const world = new World(plan)
   const host = (globalThis as { process?: Rejections }).process
@@ -244,7 +244,7 @@ class World implements Surroundings {
     })
   }
 
-  /** What each fault does; undefined when it cannot strike now. */
+  /** Applies each kind of fault. Returns a description, or undefined if the fault cannot strike now. */
   readonly #effects: Record<PlannedFault['is'], (fault: PlannedFault, node: Node) => string | undefined> = {
     pause: ({ ms, variant }, { process }) => {
       if (process.state !== 'running') return undefined
@@ -353,7 +353,7 @@ class World implements Surroundings {
   }
 }
 
-/** Faults in which something stands still for a while. */
+/** Faults that stop a process, a connection or a store for a while. */
 const LASTING: readonly PlannedFault['is'][] = ['pause', 'sleep', 'cut', 'store-restart', 'store-amnesia']
 
 /** Faults of a store. */

@@ -1,5 +1,5 @@
-// G7: a fence that has admitted a token refuses every smaller one, and an equal one of another claim. The plain register beside
-// it shows in the same history what happens without: a batch of runs in which it is never overwritten proves nothing.
+// G7: a fence refuses a token below the last admitted token, and the same token from another claim. The plain register
+// is the negative control: a batch of runs proves something only if an old holder overwrites that register.
 import type { Fact, History, Violation } from '../history.js'
 
 type Wrote = Extract<Fact, { is: 'wrote' }>
@@ -33,6 +33,6 @@ export function fence({ facts }: History): Violation | undefined {
 const isStale = (fact: Wrote, before: Wrote) =>
   fact.token < before.token || (fact.token === before.token && fact.claim !== before.claim)
 
-/** How often an older holder's write has replaced a newer one's where nothing compared tokens. */
+/** Counts how often an older holder has overwritten a newer holder's write in the plain register. */
 export const overwrittenPlain = ({ facts }: History): number =>
   facts.filter((fact) => fact.is === 'wrote' && fact.register === 'plain' && fact.token < fact.over).length

@@ -1,4 +1,4 @@
-// The checkers, one a guarantee: functions from a history to the first violation that they find.
+// The checkers. Each takes a history and returns the first violation of its guarantee.
 import type { History, Violation } from '../history.js'
 import { deadlines } from './deadlines.js'
 import { exclusion } from './exclusion.js'
@@ -63,7 +63,7 @@ const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'limits',
 ]
 
-/** All that is wrong with a history. */
+/** Returns the first violation of each checker that applies to the history. */
 export function check(history: History): Violation[] {
   return Object.entries(all).flatMap(([name, checker]) => {
     if (

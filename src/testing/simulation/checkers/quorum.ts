@@ -87,7 +87,7 @@ function majorityEndMs(views: readonly StoreView[], rates: readonly number[], ke
 
 type OfLease = Extract<Fact, { is: 'holds' | 'looked' }>
 
-/** Holders take turns: once a later one has read that it holds, no earlier one reads so again. */
+/** Holders take turns: once `lease.held` is true for a later holder, it is false for every earlier holder. */
 export function turns({ facts, allows, decides }: History): Violation | undefined {
   if (decides === 'store' || allows.twoBelieve === true) return undefined
   const last = new Map<string, OfLease>()

@@ -2,7 +2,7 @@
 // with it.
 import type { Fact, Served } from '../history.js'
 
-/** One claim's time with a key. */
+/** The lease of one claim. */
 export interface Hold {
   readonly key: string
   readonly claim: string
@@ -11,10 +11,10 @@ export interface Hold {
   readonly since: Served
   /** When it expires, on the store's clock. */
   readonly untilMs: number
-  /** The answer that said so last. */
+  /** The latest answer that set the expiry. */
   readonly extended: Served
   readonly revoked: boolean
-  /** Began, or goes on, by a request that the network repeated. */
+  /** Whether a duplicated request granted or extended the lease. */
   readonly byCopy: boolean
   /** How it ended before its expiry, if it did. */
   readonly ended: Served | undefined
@@ -24,7 +24,7 @@ export interface Hold {
   readonly expired: boolean
 }
 
-/** A token, and how it was given: by the store, or by the holder before. */
+/** A token, and whether it came from the store or from a local handover. */
 interface Biggest {
   readonly token: number
   readonly fact: Served | Extract<Fact, { is: 'succeeds' }>
@@ -146,7 +146,7 @@ export class StoreView {
   }
 }
 
-/** Whether the store answered so. */
+/** Whether the store's answer is of this kind. */
 export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'lost' | 'released'): boolean =>
   typeof fact.answer === 'object' && fact.answer !== null && 'is' in fact.answer && fact.answer.is === is
 
