@@ -46,5 +46,7 @@ function skipIfMissing(task: RunnerTask): void {
   task.meta.missing = missing
   if (process.env.CI) return
   task.mode = 'skip'
-  task.result = { state: 'skip', note: `needs ${missing}` }
+  // Reporters print the note, which the type of a result omits.
+  const skipped = { state: 'skip', note: `needs ${missing}` } as const
+  task.result = skipped
 }
