@@ -42,8 +42,7 @@ export class KubernetesServer implements KubernetesAddress {
     this.port = port
     this.url = `https://127.0.0.1:${port}`
     this.#etcd = etcd
-    const env = { GOGC: '400' } // Fewer garbage collections shorten the start.
-    this.#process = new ServerProcess({ program, args: this.#arguments(), folder: this.#folder, env })
+    this.#process = new ServerProcess({ program, args: this.#arguments(), folder: this.#folder })
   }
 
   static async start(): Promise<KubernetesServer> {
