@@ -1,8 +1,10 @@
-// `holdfast/mysql`: leases and idempotency records in MySQL and MariaDB, and fences for the application's tables.
+// `holdfast/mysql`: leases, idempotency records, fences and the change log, in MySQL and MariaDB.
 export type { AdmitOptions } from '../../fence/fence.js'
 export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'
+export type { MysqlTransaction } from './driver/application.js'
 export type { MysqlConnection, MysqlPool, MysqlStatement } from './driver/client.js'
 export type { MysqlNames } from './driver/names.js'
+export type { MysqlFencePool, MysqlFencePoolConnection } from './driver/transaction.js'
 export {
   type MysqlFence,
   type MysqlFenceConnection,
@@ -11,11 +13,9 @@ export {
   type MysqlFenceStatement,
   mysqlFence,
 } from './fence/fence.js'
-export type { MysqlFencePool, MysqlFencePoolConnection } from './fence/transaction.js'
 export {
   type MysqlRecords,
   type MysqlRecordsOptions,
-  type MysqlTransaction,
   mysqlRecords,
   mysqlRecordsCapabilities,
 } from './idempotency/records.js'

@@ -1,6 +1,7 @@
 // The demo's registers in MySQL: two rows and a fence. The tables are named after the run and dropped at its end.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { markerOf } from '../../../stores/mysql/driver/catalog.js'
 import { mysqlFence } from '../../../stores/mysql/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 
@@ -36,6 +37,8 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
     },
     async close() {
       await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
+      // A user without the right to create the marker cannot drop it either.
+      await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerOf(fenceTable))}`).catch(() => {})
     },
   }
 }

@@ -1,7 +1,13 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { systemClock } from '../../../core/clock.js'
+import { inspectLog } from '../../../stores/mysql/changes/sql.js'
+import { inspectMarked } from '../../../stores/mysql/driver/catalog.js'
+import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { namesOf } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
+import { inspectLeases } from '../../../stores/mysql/leases/schema.js'
+import type { Executor } from '../../../stores/shared/sql/driver.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
@@ -15,10 +21,12 @@ export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlN
   const status = await read(pool, 'SHOW GLOBAL STATUS')
   const clock = await clockOfMysql(pool)
   const readOnly = settings.get('read_only') === 'ON'
+  const { tables, isComplete } = await inspectTables(pool, names)
   return [
     versionFinding(settings),
     finding('read_only', readOnly ? 'ON' : 'OFF', ['G1'], readOnly && problem('only the primary can grant leases')),
-    readOnly ? undefined : await privilegesFinding(pool, store, names),
+    tables,
+    readOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),
     finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
@@ -61,14 +69,38 @@ function versionFinding(settings: Settings): Finding {
   )
 }
 
-async function privilegesFinding(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding> {
+/** Inspects the tables of the leases, and those of other features under their default names. Repairs nothing. */
+async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
+  const driver = new MysqlDriver(pool, systemClock)
+  const catalog: Executor = {
+    query: (text, values = []) => driver.run({ text, values }, { label: 'a check of the tables' }),
+  }
+  const leases = await inspectLeases(catalog, namesOf(names))
+  const others = await Promise.allSettled([
+    inspectMarked(catalog, names.database, 'holdfast_record'),
+    inspectMarked(catalog, names.database, 'holdfast_fence'),
+    inspectLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
+  ])
+  // The user of the leases may lack the rights to inspect other features.
+  const conditions = [leases, ...others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))]
+  const lost = conditions.flatMap(({ missing, wasInstalled }) => (wasInstalled ? missing : []))
+  const advice = 'the next call repairs them; with migrate: false, run the SQL of `holdfast schema mysql`'
+  const tables =
+    lost.length > 0
+      ? finding('tables', `dropped or emptied: ${lost.join(', ')}`, ['G1', 'G2'], problem(advice))
+      : finding('tables', leases.wasInstalled ? 'none missing' : 'not created yet')
+  return { tables, isComplete: leases.missing.length === 0 }
+}
+
+async function privilegesFinding(
+  pool: Pool,
+  store: MysqlStore,
+  names: MysqlNames,
+  hasTables: boolean,
+): Promise<Finding> {
   const what = 'rights of this user'
-  const [tables] = await pool.query<RowDataPacket[]>(
-    'SELECT 1 FROM information_schema.tables WHERE table_schema = coalesce(?, database()) AND table_name = ?',
-    [names.database ?? null, names.table ?? 'holdfast_lease'],
-  )
   // MySQL cannot roll back CREATE TABLE, so `doctor` does not try it.
-  if (tables.length === 0) {
+  if (!hasTables) {
     const advice = 'the first acquire creates them, which needs CREATE, INDEX and CREATE ROUTINE'
     return finding(what, 'unknown: there are no tables yet', ['G1'], note(advice))
   }

@@ -1,44 +1,59 @@
-// Finds the statements that create the missing tables and triggers of a change log. cache/follow/sql-log.ts describes
-// the tables. A trigger has to list its columns, so its name contains their hash, and it is replaced when they change.
-import { Buffer } from 'node:buffer'
+// The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
+// A trigger has to list its columns. So its name contains their hash, and it is replaced when they change.
 import { createHash } from 'node:crypto'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { identifier } from '../driver/names.js'
-
-export const NOW_US = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Condition } from '../../shared/sql/schema.js'
+import { missingTables, namesIn } from '../driver/catalog.js'
+import { textOf } from '../driver/client.js'
+import { identifier, NOW, textSql } from '../driver/names.js'
 
 const ROWS = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
 /** Columns of these types could exceed `max_allowed_packet`, and so make the application's write fail. */
 const LEFT_OUT = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
 const UNKNOWN_COLUMN = 1054
+const NO_SUCH_TABLE = 1146
+const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
 
 interface OwnTables {
   readonly name: string
   readonly inbox: string
   readonly log: string
-  query(sql: string): Promise<string[][]>
 }
 
-/** A literal that means the same under any `sql_mode` and character set. */
-export const textSql = (text: string): string => `_utf8mb4 X'${Buffer.from(text).toString('hex')}'`
+const isOwnTrigger = (name: string, trigger: string): boolean =>
+  trigger.startsWith(name) && TRIGGER_SUFFIX.test(trigger.slice(name.length))
 
-export async function missingSql(own: OwnTables, tables: readonly string[]): Promise<string[]> {
-  const { name, inbox, log, query } = own
-  const triggers = (await Promise.all(tables.map((table) => missingTriggers(own, table)))).flat()
-  const existing = await query(`SELECT 1 FROM information_schema.tables
-    WHERE table_schema = DATABASE() AND table_name IN (${textSql(name)}, ${textSql(`${name}_log`)})`)
-  if (existing.length === 2 && (await query(`SELECT 1 FROM ${log} WHERE number = 0`)).length === 1) return triggers
-  return [
-    `CREATE TABLE IF NOT EXISTS ${inbox}
+/** Reads in the reverse order of the creation, so that a concurrent first installation is not taken for a loss. */
+export async function inspectLog(executor: Executor, { name, log }: Omit<OwnTables, 'inbox'>): Promise<Condition> {
+  const triggers = await namesIn(executor, 'triggers', undefined, name)
+  const logName = `${name}_log`
+  const missing = await missingTables(executor, undefined, [name, logName])
+  const isEmptied =
+    !missing.includes(logName) && (await executor.query(`SELECT 1 FROM ${log} WHERE number = 0`)).rows.length === 0
+  return {
+    missing: isEmptied ? [...missing, logName] : missing,
+    wasInstalled: triggers.some((trigger) => isOwnTrigger(name.toLowerCase(), trigger)),
+  }
+}
+
+export const tablesSql = ({ inbox, log }: OwnTables, { emptiesLog = false } = {}): string[] => [
+  `CREATE TABLE IF NOT EXISTS ${inbox}
   (id BIGINT AUTO_INCREMENT PRIMARY KEY, at_us BIGINT NOT NULL, record LONGBLOB NOT NULL) ENGINE = InnoDB`,
-    `CREATE TABLE IF NOT EXISTS ${log}
+  `CREATE TABLE IF NOT EXISTS ${log}
   (number BIGINT PRIMARY KEY, at_us BIGINT NOT NULL, records LONGBLOB NOT NULL) ENGINE = InnoDB`,
-    `INSERT IGNORE INTO ${log} VALUES (0, ${NOW_US}, '[]')`,
-    ...triggers,
-  ]
-}
+  ...(emptiesLog ? [`DELETE FROM ${log} WHERE number >= 0`] : []),
+  `INSERT IGNORE INTO ${log} VALUES (0, ${NOW}, '[]')`,
+]
 
-async function missingTriggers({ name, inbox, query }: OwnTables, table: string): Promise<string[]> {
+/** Returns the statements that create the missing triggers of `table`, and drop its outdated ones. */
+export async function missingTriggersSql(
+  executor: Executor,
+  { name, inbox }: OwnTables,
+  table: string,
+): Promise<string[]> {
+  const query = async (sql: string): Promise<string[][]> =>
+    (await executor.query(sql)).rows.map((row) => row.map(textOf))
   const quoted = identifier('table', table)
   const all = await query(`SELECT column_name, data_type, column_type FROM information_schema.columns
     WHERE table_schema = DATABASE() AND table_name = ${textSql(table)} ORDER BY ordinal_position`)
@@ -51,21 +66,24 @@ async function missingTriggers({ name, inbox, query }: OwnTables, table: string)
     .slice(0, 12)
   const triggers = await query(`SELECT trigger_name, event_object_table FROM information_schema.triggers
     WHERE event_object_schema = DATABASE()`)
-  const isOwn = (trigger: string) => trigger.replace(/_[0-9a-f]{12}_(insert|update|delete)$/, '/') === `${name}/`
-  const existing = triggers.flatMap(([trigger = '', on]) => (on === table && isOwn(trigger) ? [trigger] : []))
+  const existing = triggers.flatMap(([trigger = '', on]) =>
+    on === table && isOwnTrigger(name, trigger) ? [trigger] : [],
+  )
   const drop = (trigger: string) => `DROP TRIGGER IF EXISTS ${identifier('trigger', trigger)}`
   const record = (rows: string) =>
-    `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW_US}, JSON_ARRAY(${textSql(table)}, ${rows}))`
+    `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, JSON_ARRAY(${textSql(table)}, ${rows}))`
 
   const statements = Object.entries(ROWS).flatMap(([event, rows]) => {
     const trigger = `${name}_${hash}_${event}`
     if (existing.includes(trigger)) return []
     // After a migration has dropped a column, writes go on and clear the cache until the trigger is replaced.
+    // They also go on while the inbox is missing, because its repair clears the cache.
     const create = `CREATE TRIGGER ${identifier('trigger', trigger)} AFTER ${event} ON ${quoted} FOR EACH ROW BEGIN
   DECLARE EXIT HANDLER FOR ${UNKNOWN_COLUMN} ${record('NULL')};
+  DECLARE EXIT HANDLER FOR ${NO_SUCH_TABLE} BEGIN END;
   ${record(rows.map((row) => `JSON_OBJECT(${columns.map((column) => memberSql(row, column)).join(', ')})`).join(', '))};
 END`
-    // A table that was renamed and replaced has taken the trigger's name with it.
+    // A renamed table keeps its triggers, so this name may exist.
     return triggers.some(([other]) => other === trigger) ? [drop(trigger), create] : [create]
   })
   // Changes from before the triggers were not recorded.

@@ -1,12 +1,15 @@
-// Checks that the client is a promise pool of mysql2, and takes connections from it. The types of mysql2 are not
-// imported, so that an application installs only the client that it uses.
+// The types of mysql2 that Holdfast uses, the check of a pool, and the conversion of answers. mysql2 is not imported, so
+// that an application installs only the client that it uses.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import type { Result } from '../../shared/sql/driver.js'
+
+export type Values = (string | number | null | Uint8Array)[]
 
 /** A statement for mysql2. Its options take precedence over those of the pool. */
 export interface MysqlStatement {
   sql: string
-  values?: (string | number | null | Uint8Array)[]
+  values?: Values
   rowsAsArray?: boolean
   nestTables?: boolean
   typeCast?: boolean
@@ -19,7 +22,7 @@ export type Answered = (error: unknown, answer: unknown) => void
 export interface MysqlConnection {
   query(statement: MysqlStatement, answered: Answered): unknown
   execute(statement: MysqlStatement, answered: Answered): unknown
-  execute(sql: string, values: NonNullable<MysqlStatement['values']>, answered: Answered): unknown
+  execute(sql: string, values: Values, answered: Answered): unknown
   release(): void
   destroy(): void
 }
@@ -62,7 +65,7 @@ let opened = 0
 const numbers = new WeakMap<object, number>()
 const numberedPools = new WeakSet<object>()
 
-/** From now on the pool's new connections are numbered. */
+/** Starts to number the pool's new connections. */
 export function numberConnections({ pool }: MysqlPool): void {
   if (numberedPools.has(pool)) return
   numberedPools.add(pool)
@@ -99,3 +102,42 @@ export function textOf(value: unknown): string {
 }
 
 const decoder = new TextDecoder()
+
+/** Returns the text as a parameter that does not depend on the connection's character set. */
+export const bytesOf = (text: string): Uint8Array => Buffer.from(text, 'utf8')
+
+export type Row = Readonly<Record<string, unknown>>
+
+/** The answer to a statement. `rows` is the first of `sets`, without the names of the columns. */
+export interface Answer extends Result {
+  readonly sets: readonly (readonly Row[])[]
+  /** The number of affected rows. */
+  readonly changed: number
+  readonly insertId: number
+}
+
+/** The answer of mysql2 to a statement without rows. */
+export interface Header {
+  readonly affectedRows: number
+  readonly insertId: number | string
+  readonly serverStatus?: number
+}
+
+const NONE: readonly never[] = []
+
+export function answerOf(answer: unknown): Answer {
+  if (!Array.isArray(answer)) {
+    const { affectedRows, insertId } = answer as Header
+    return { rows: NONE, sets: NONE, changed: affectedRows, insertId: Number(insertId) }
+  }
+  // The answer to a CALL has an array for each result set, and ends with a header.
+  const sets: Row[][] = Array.isArray(answer[0]) ? answer.slice(0, -1) : [answer]
+  return { rows: sets[0]?.map(Object.values) ?? NONE, sets, changed: 0, insertId: 0 }
+}
+
+/** Flags of the server's status. */
+export const IN_TRANSACTION = 1
+export const AUTOCOMMIT = 2
+
+/** Returns the server's status, which only a header has. */
+export const statusOf = (answer: unknown): number | undefined => (answer as Header | undefined)?.serverStatus

@@ -1,13 +1,15 @@
-// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied and what
-// to do. When the server reports an error it has rolled the transaction back. When the statement was interrupted, or
-// the connection broke, the outcome is unknown.
+// Turns the errors of the server and of mysql2 into StoreErrors, which say whether the statement was applied and what to
+// do. An error of the server means that the statement was rolled back. After an interruption or a broken connection,
+// the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import type { FailureKind } from '../../shared/sql/driver.js'
 
 const RIGHTS =
   'the user lacks rights: it needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database of the leases; and, to create tables and procedures, CREATE, INDEX and CREATE ROUTINE, or a user who has them runs the SQL of mysqlSchema() once (migrate: false)'
-const MISSING =
-  'tables or procedures are missing: let the store create them, or run the SQL of mysqlSchema(), for idempotency records that of mysqlRecordsSchema()'
+const MISSING = 'tables or procedures are missing: run the SQL that `holdfast schema mysql` prints'
+const OPEN_TRANSACTION =
+  'the pool gave a connection with an open transaction, which was released without commit or rollback: find that place, or give Holdfast a pool of its own'
 const READ_ONLY = 'the server is a replica or read-only: connect to the primary'
 
 /** What to do, by error number. */
@@ -31,10 +33,7 @@ const ADVICE = new Map<number, string>([
   [1792, READ_ONLY],
   [1836, READ_ONLY],
   [3100, READ_ONLY],
-  [
-    1568,
-    'the pool gave a connection with an open transaction, which was released without commit or rollback: find that place, or give the leases a pool of their own',
-  ],
+  [1568, OPEN_TRANSACTION],
   [
     1665,
     'binlog_format is STATEMENT, which MySQL refuses at READ COMMITTED: set it to ROW or MIXED (log_bin_trust_function_creators does not help)',
@@ -48,7 +47,7 @@ const ADVICE = new Map<number, string>([
 
 /**
  * Permanent errors, which end a wait at once: a refused login, a missing database, table or right, a foreign table, a
- * binary log format that MySQL refuses. A replica is not among them, since it may be promoted.
+ * binary log format that MySQL refuses. A read-only server may be promoted, so that error is transient.
  */
 const PERMANENT = new Set([1044, 1045, 1046, 1049, 1054, 1142, 1143, 1146, 1227, 1305, 1370, 1665, 1698])
 
@@ -59,11 +58,32 @@ const UNKNOWN_OUTCOME = new Set([1053, 1077, 1152, 1158, 1159, 1160, 1161, 1180,
 const CONFLICT = new Set([1213, 1205, 1020, 1412, 1615, 1243])
 
 /** The connection can be used again after these errors. After all others it is destroyed. */
-const HARMLESS = new Set([...CONFLICT, 1044, 1046, 1049, 1142, 1143, 1146, 1305, 1370, 1568, 1665, 1792])
+const HARMLESS = new Set([...CONFLICT, 1044, 1046, 1049, 1142, 1143, 1146, 1176, 1305, 1370, 1568, 1665, 1792])
 
 const READ_ONLY_SERVER = new Set([1290, 1836, 3100])
 
-/** The number of an error that the server reported, also when a StoreError was made of it. */
+const NOT_FOUND = new Set([1049, 1146, 1305])
+const DENIED = new Set([1044, 1142, 1143, 1227, 1370, 1419])
+
+/** A statement ran in a transaction that the application had left open. */
+export class OpenTransactionError extends StoreError {
+  /** If true, the connection has to be destroyed, which rolls the write back. */
+  readonly hasWritten: boolean
+
+  constructor(hasWritten: boolean) {
+    super(OPEN_TRANSACTION, { outcome: 'none' })
+    this.hasWritten = hasWritten
+  }
+}
+
+/** A table lacks the row that its installation inserts. */
+export class MissingRowError extends StoreError {
+  constructor(table: string) {
+    super(`the table ${table} is empty`, { outcome: 'none' })
+  }
+}
+
+/** Returns the server's error number, also from the cause of a StoreError. */
 export function errnoOf(error: unknown): number | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   if (error instanceof HoldfastError) return errnoOf((error as { cause?: unknown }).cause)
@@ -73,13 +93,19 @@ export function errnoOf(error: unknown): number | undefined {
     : undefined
 }
 
-export const isConflict = (error: unknown): boolean => CONFLICT.has(errnoOf(error) ?? 0)
-export const isHarmless = (error: unknown): boolean => HARMLESS.has(errnoOf(error) ?? 0)
+export function classify(error: unknown): FailureKind {
+  const errno = errnoOf(error) ?? 0
+  if (NOT_FOUND.has(errno) || error instanceof MissingRowError) return 'missing'
+  if (CONFLICT.has(errno)) return 'conflict'
+  return DENIED.has(errno) ? 'denied' : 'other'
+}
+
+export const isHarmless = (error: unknown): boolean =>
+  error instanceof OpenTransactionError ? !error.hasWritten : HARMLESS.has(errnoOf(error) ?? 0)
 export const isReadOnly = (error: unknown): boolean => READ_ONLY_SERVER.has(errnoOf(error) ?? 0)
-export const isMissing = (error: unknown): boolean => [1146, 1305, 1049].includes(errnoOf(error) ?? 0)
 
 /** Whether the data of one key may have made the statement of a whole batch fail. */
-export const blamesOne = (error: StoreError): boolean =>
+export const isPerKeyError = (error: StoreError): boolean =>
   [1264, 1366, 1406, 3140, 3141, 4037, 4038].includes(errnoOf(error) ?? 0)
 
 /** `sent`: whether the statement may have reached the server. */
@@ -102,6 +128,14 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
     outcome: 'unknown',
     cause: error,
   })
+}
+
+export function timedOut(label: string, timeoutMs: number, sent: boolean): StoreError {
+  const within = `within ${Math.round(timeoutMs)} ms`
+  const message = sent
+    ? `MySQL did not answer ${label} ${within}; whether it was applied is unknown`
+    : `${label} was not sent: the pool had no free connection ${within}: make it bigger, or hold connections for less time`
+  return new StoreError(message, { outcome: sent ? 'unknown' : 'none' })
 }
 
 const POOL_CLOSED = /pool is closed/i

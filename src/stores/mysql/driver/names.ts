@@ -1,4 +1,4 @@
-// The names of the store's tables and procedures, in any database and for any table name, quoted against SQL injection.
+// The parts of SQL that all features share: quoted names, literals and the server's clock.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { VERSION } from '../../shared/sql/schema-version.js'
 
@@ -44,10 +44,22 @@ export function identifier(option: string, name: unknown, lengthMax = NAME_LENGT
   return `\`${name.replaceAll('`', '``')}\``
 }
 
-/** The quoted names of one store. */
+/** Returns the quoted name of a table or procedure. Without `database`, it is in the database of the connection. */
+export const qualified = (database: string | undefined, name: string): string =>
+  `${database === undefined ? '' : `${identifier('database', database)}.`}${identifier('table', name)}`
+
+/** Returns the statement that creates `database`, if one is named. */
+export const createDatabaseSql = (database: string | undefined): string[] =>
+  database === undefined ? [] : [`CREATE DATABASE IF NOT EXISTS ${identifier('database', database)}`]
+
+/** Returns a literal that means the same under any `sql_mode` and character set. */
+export const textSql = (text: string): string => `_utf8mb4 X'${Buffer.from(text).toString('hex')}'`
+
+/** The names of one store. All are quoted, except `database` and `table`. */
 export interface Names {
-  /** Undefined: the database of the pool. */
+  /** Undefined for the database of the pool. */
   readonly database: string | undefined
+  readonly table: string
   readonly leases: string
   readonly waiters: string
   readonly holders: string
@@ -59,12 +71,11 @@ export interface Names {
 }
 
 export function namesOf({ database, table = 'holdfast_lease' }: MysqlNames = {}): Names {
-  const inDatabase = database === undefined ? undefined : identifier('database', database)
   identifier('table', table, TABLE_LENGTH_MAX)
-  const withSuffix = (suffix: string) =>
-    `${inDatabase === undefined ? '' : `${inDatabase}.`}${identifier('table', table + suffix)}`
+  const withSuffix = (suffix: string): string => qualified(database, table + suffix)
   return {
-    database: inDatabase,
+    database,
+    table,
     leases: withSuffix(''),
     waiters: withSuffix('_waiter'),
     holders: withSuffix('_holder'),
@@ -74,3 +85,9 @@ export function namesOf({ database, table = 'holdfast_lease' }: MysqlNames = {})
     procedure: (name, version = VERSION) => withSuffix(`_v${version}_${name}`),
   }
 }
+
+/**
+ * The current time in µs since 1970. UTC_TIMESTAMP is the start of the statement, so a procedure reads the clock after
+ * the statement that locks the row. SYSDATE would use the session's time zone, in which one hour occurs twice a year.
+ */
+export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))"

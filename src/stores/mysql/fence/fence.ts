@@ -1,24 +1,28 @@
 // Fences for the application's own tables in MySQL and MariaDB. The check runs in the transaction of the write and
 // locks the resource's row until the commit, so that no newer holder can write in between.
 
-import { InvalidArgumentError, LeaseLostError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { systemClock } from '../../../core/clock.js'
+import { LeaseLostError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
+import { warn } from '../../../core/warnings.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { newCall } from '../../shared/sql/cache-buster.js'
-import { cellsOf, textOf } from '../driver/client.js'
+import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { repairTrouble } from '../../shared/sql/schema.js'
+import { checkConnection, checkInTransaction } from '../driver/application.js'
+import { inspectMarked, markerSql } from '../driver/catalog.js'
+import { bytesOf, cellsOf, type Header } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
-import { identifier, type MysqlNames, namesOf } from '../driver/names.js'
+import { identifier, type MysqlNames, namesOf, qualified } from '../driver/names.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
-import { bytesOf } from '../leases/encoding.js'
 import {
-  IN_TRANSACTION,
   inTransaction,
   type MysqlFencePool,
   type MysqlFencePoolConnection,
   withIdleLimit,
-} from './transaction.js'
+} from '../driver/transaction.js'
 
 /** A connection of `mysql2/promise`. Typed by the method that is called. */
 export interface MysqlFenceConnection {
@@ -65,13 +69,13 @@ export interface MysqlFencePredicate {
 export interface MysqlFence {
   /** The SQL that creates the fence's table. It can run again. */
   readonly schema: string
-  /** Creates the fence's table. Not within a transaction: MySQL would commit it. `transaction` does it by itself. */
+  /** Creates the fence's table. Call it outside a transaction, since MySQL commits before it creates a table. */
   install(connection: MysqlFenceConnection): Promise<void>
   /**
    * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
    * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
-   * table if it is missing. Transactions of one holder run side by side, except that one which starts while the
-   * holder's very first `work` runs waits for it. Give several grants as a list. The server ends a transaction that
+   * table if it is missing. The holder's first transaction runs alone, and its later ones run
+   * side by side. Give several grants as a list. The server ends a transaction that
    * sends no statement for 30 seconds.
    */
   transaction<Connection extends MysqlFencePoolConnection, Result = undefined>(
@@ -132,8 +136,7 @@ export interface MysqlFence {
 export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   checkOptions(options, ['database', 'table', 'leases'])
   const { database, table = 'holdfast_fence', leases } = options
-  const inDatabase = database === undefined ? '' : `${identifier('database', database)}.`
-  const name = `${inDatabase}${identifier('table', table)}`
+  const name = qualified(database, table)
   const names = namesOf(leases)
   const schema = `CREATE TABLE IF NOT EXISTS ${name} (
   resource VARBINARY(512) NOT NULL,
@@ -143,9 +146,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   PRIMARY KEY (resource)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`
 
-  // Parameters: resource, token, claim. An admission changes the counter, so that it affects 2 rows, whether the
-  // connection counts found or changed rows. With 1 affected row the row is new or the grant was refused, and `read`
-  // finds out which.
+  // Parameters: resource, token, claim. An admission raises the counter, so the server reports 2 affected rows under
+  // any connection flags. Fewer mean a new row or a refusal, and `read` tells them apart.
   const raiseText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE
   admissions = admissions + (VALUES(token) > token OR (VALUES(token) = token AND VALUES(claim) = claim)),
   claim = IF(VALUES(token) > token, VALUES(claim), claim), token = GREATEST(token, VALUES(token))`
@@ -160,8 +162,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   // Parameters: those of `readText`, and the token. It returns no row if the token has to be raised.
   const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
 
-  // Parameters: key, token. It locks the index entry, which a new grant has to replace, and not the row, which renewals
-  // change.
+  // Parameters: key, token. It locks only the index entry. A new grant has to replace that entry, and renewals
+  // change only the row.
   const heldText = `SELECT token INTO @holdfast_token FROM ${names.leases} FORCE INDEX (by_token)
   WHERE lease_key = ? AND token = ? AND ${IS_NEW_CALL} LOCK IN SHARE MODE`
 
@@ -176,11 +178,21 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   }
 
   const transactions = new FencedTransactions()
+  let hasSeenTable = false
+
+  /** Creates the table, and reports a loss if it existed before. */
+  async function install(connection: MysqlFenceConnection): Promise<void> {
+    const hadSeenTable = hasSeenTable
+    const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
+    const { missing, wasInstalled } = await inspectMarked({ query }, database, table)
+    await connection.query(schema)
+    await connection.query(markerSql(database, table)).catch(() => {})
+    if (missing.length > 0 && (wasInstalled || hadSeenTable)) warn(systemClock, repairTrouble(FENCE, missing))
+  }
 
   async function admit(tx: MysqlFenceConnection, grant: Grant, options?: AdmitOptions): Promise<void> {
     const { raise, read } = statements(grant, options)
     const header = await run(tx, raise)
-    checkInTransaction(tx, header)
     if (header.affectedRows === 2) return
     const [rows] = await tx.query(read.sql, [...read.params])
     verify(rows as unknown[])
@@ -199,15 +211,12 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
 
   return {
     schema,
+    install,
     statements,
     verify,
 
     async admit(tx, grant, options) {
       for (const one of inKeyOrder(grant, options)) await admit(tx, one, options)
-    },
-
-    async install(connection) {
-      await connection.query(schema)
     },
 
     transaction: (pool, grant, work) =>
@@ -217,6 +226,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
             withIdleLimit(pool, async (tx) => {
               // Within the transaction these reads would fix its snapshot before the previous holder has committed.
               const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
+              hasSeenTable = true
               return inTransaction(tx, async () => {
                 for (const [i, one] of grants.entries()) await (locks[i] === 'shared' ? admitShared : admit)(tx, one)
                 return use(tx, locks)
@@ -224,7 +234,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
             }),
           async repair(error) {
             if (!isMissingTable(error)) return errnoOf(error) === DEADLOCK
-            await withIdleLimit(pool, (connection) => connection.query(schema))
+            await withIdleLimit(pool, install)
             return true
           },
         },
@@ -237,18 +247,15 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
       const { column = 'fence' } = predicateOptions
       checkGrant(grant)
       const quoted = identifier('column', column)
-      const { key, token } = grant
       return {
         set: `${quoted} = ?`,
         where: `(${quoted} IS NULL OR CAST(${quoted} AS SIGNED) <= ?)`,
-        value: token,
+        value: grant.token,
         async verify(affectedRows, read) {
           if (Number(affectedRows) > 0) return 'written'
           const seen = await read()
-          if (seen === undefined) return 'no such row'
-          if (seen === null || Number(seen) < token) return 'not matched'
-          if (Number(seen) > token) throw new StaleTokenError(key, token, Number(seen))
-          return 'unchanged'
+          const reason = whyUnchanged(grant, seen)
+          return seen !== null && Number(seen) === grant.token ? 'unchanged' : reason
         },
       }
     },
@@ -269,7 +276,6 @@ END`
     async whileHeld(tx, grant) {
       checkGrant(grant)
       const header = await run(tx, { sql: heldText, params: newCall([bytesOf(grant.key), grant.token]) })
-      checkInTransaction(tx, header)
       if (header.affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
     },
   }
@@ -278,11 +284,12 @@ END`
     checkConnection(tx)
     try {
       const [header] = await tx.query(sql, [...params])
+      checkInTransaction(tx, header)
       return header as Header
     } catch (error) {
       if (!isMissingTable(error)) throw error
       throw new StoreError(
-        'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
+        'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts, or the SQL of `holdfast schema mysql --fence`; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
         { outcome: 'none', permanent: true, cause: error },
       )
     }
@@ -294,36 +301,10 @@ const isMissingTable = (error: unknown) => errnoOf(error) === 1146
 /** Transactions that insert the same row deadlock when the first of them rolls back. */
 const DEADLOCK = 1213
 
-interface Header {
-  readonly affectedRows: number
-  readonly serverStatus?: number
+const FENCE = {
+  name: "the fence's table",
+  loss: 'The admitted tokens are gone, so an earlier holder can write until a later one has',
 }
 
-const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
-
-function verify(rows: readonly unknown[]): void {
-  const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as unknown) : undefined
-  const isRow = typeof row === 'object' && row !== null
-  const [resource, admitted, asked, ok] =
-    isRow && 'ok' in row ? COLUMNS.map((column) => (row as Record<string, unknown>)[column]) : isRow ? cellsOf(row) : []
-  if (resource === undefined || ok === undefined) {
-    throw new InvalidArgumentError('rows', rows, 'must be the one row that the read of fence.statements returned')
-  }
-  if (Number(textOf(ok)) === 1) return
-  throw new StaleTokenError(textOf(resource), Number(textOf(asked)), Number(textOf(admitted)))
-}
-
-const EXPECTED =
-  'must be a connection of mysql2/promise with an open transaction, so that the check and your writes are one step'
-
-function checkConnection(tx: unknown): void {
-  const methods = typeof tx === 'object' && tx !== null ? (tx as Record<string, unknown>) : {}
-  const isPool = typeof methods.getConnection === 'function'
-  const hasCallbacks = typeof methods.promise === 'function'
-  if (typeof methods.query !== 'function' || isPool || hasCallbacks) throw new InvalidArgumentError('tx', tx, EXPECTED)
-}
-
-function checkInTransaction(tx: unknown, { serverStatus }: Header): void {
-  if (serverStatus === undefined || (serverStatus & IN_TRANSACTION) !== 0) return
-  throw new InvalidArgumentError('tx', tx, EXPECTED)
-}
+const verify = (rows: readonly unknown[]): void =>
+  verifyAdmission(rows, 'must be the one row that the read of fence.statements returned', cellsOf)

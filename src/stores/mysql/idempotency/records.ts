@@ -2,10 +2,11 @@
 // its transaction. The server's clock decides.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { StoreError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
-import { type Random, systemRandom } from '../../../core/random.js'
+import type { Random } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import type {
   BeginRequest,
   Begun,
@@ -17,18 +18,21 @@ import type {
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { newCall } from '../../shared/sql/cache-buster.js'
-import { checkPool, type MysqlPool, type MysqlStatement, PLAIN_ROWS } from '../driver/client.js'
-import { errnoOf, isConflict, isMissing } from '../driver/failure.js'
-import { namesOf } from '../driver/names.js'
-import { checkVersion, type Row, Server, type Value } from '../driver/server.js'
-import { bytesOf } from '../leases/encoding.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Value } from '../../shared/sql/driver.js'
+import { missingTablesError, type Schema } from '../../shared/sql/schema.js'
+import type { MysqlTransaction } from '../driver/application.js'
+import { inspectMarked } from '../driver/catalog.js'
+import { type Answer, bytesOf, type MysqlPool } from '../driver/client.js'
+import { MysqlDriver } from '../driver/mysql2.js'
+import { addIndex, pruningOf } from './prune.js'
 import {
+  DEFAULT_TABLE,
   decodeRecord,
   isSame,
   type MysqlRecordsNames,
   RECORDS_OPTIONS,
-  ROWS_PER_PRUNE,
   recordsSql,
   saveValues,
 } from './sql.js'
@@ -45,17 +49,9 @@ export interface MysqlRecordsOptions extends MysqlRecordsNames {
   readonly random?: Random
 }
 
-/** A connection of `mysql2/promise` with an open transaction. Typed by the method that is called. */
-export interface MysqlTransaction {
-  query(statement: MysqlStatement): Promise<[unknown, ...unknown[]]>
-}
-
 /** Idempotency records in MySQL or MariaDB. */
 export interface MysqlRecords extends Records, TransactionRecords<MysqlTransaction> {
-  /**
-   * Creates the table if it does not exist. The first use does so too, unless `migrate` is false or it is in a
-   * transaction.
-   */
+  /** Creates the table and its index if they are missing. The first use does so too, unless `migrate` is false. */
   install(): Promise<void>
 }
 
@@ -66,12 +62,10 @@ export const mysqlRecordsCapabilities: RecordsCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-const TIMEOUT_MS = 10_000
-const SCHEMA_TIMEOUT_MS = 60_000
 const ATTEMPTS_MAX = 20
 
-/** The bit of `serverStatus` that is set while a transaction is open. */
-const IN_TRANSACTION = 1
+/** How long a transaction waits for the creation of the table. It may hold the pool's only connection itself. */
+const INSTALL_WAIT_MS = 5_000
 
 /**
  * Idempotency records for `once` and `onceInTransaction`, in MySQL 8.0 or MariaDB 10.6, or newer. For
@@ -89,72 +83,65 @@ const IN_TRANSACTION = 1
  */
 export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {}): MysqlRecords {
   checkOptions(options, RECORDS_OPTIONS)
-  checkPool(pool)
-  const { clock = systemClock, random = systemRandom, migrate = true } = options
+  const { clock = systemClock, random, migrate = true, table: tableName = DEFAULT_TABLE } = options
+  const driver = new MysqlDriver(pool, clock)
   const sql = recordsSql(options)
-  const server = new Server({ pool, names: namesOf(), migrate: false, clock, random })
+  const schema: Schema = {
+    name: 'the table of idempotency records',
+    command: 'holdfast schema mysql --records',
+    api: 'mysqlRecordsSchema()',
+    loss: 'The records are gone, so a repeated request runs again',
+    inspect: (executor) => inspectMarked(executor, options.database, tableName),
+    async create() {
+      await driver.define('the creation of the table of records', sql.schema)
+      await driver.define('the creation of a marker', [sql.addMarker]).catch(() => {})
+    },
+  }
+  const database = new Database(driver, schema, { migrate, clock, random })
+  const table = { driver, database, sql, clock, migrate }
+  const pruning = new Pruning(pruningOf(table), { clock, name: 'the idempotency records in MySQL' })
   let closed = false
-  let migrating: Promise<void> | undefined
-  let runs = 0
 
-  function install(): Promise<void> {
-    migrating ??= makeTable().finally(() => {
-      migrating = undefined
-    })
-    return migrating
-  }
+  const through =
+    (call?: CallOptions): Run =>
+    (label, text, values) =>
+      closed
+        ? Promise.reject(recordsClosedError())
+        : database.run({ text, values }, { label, timeoutMs: call?.timeoutMs })
 
-  async function makeTable(): Promise<void> {
-    checkVersion(await server.version(SCHEMA_TIMEOUT_MS))
-    for (const text of sql.schema) {
-      await server
-        .run('the creation of the table of records', SCHEMA_TIMEOUT_MS, (connection) => connection.query({ sql: text }))
-        .catch((error) => {
-          // 1044: the user has no right to create the database, but it may exist already.
-          if (!(text.startsWith('CREATE DATABASE') && errnoOf(error) === 1044)) throw error
-        })
-    }
-  }
-
-  async function run(label: string, text: string, values: Value[], call?: CallOptions): Promise<unknown> {
-    if (closed) throw recordsClosedError()
-    const untilMonoMs = clock.monoMs() + (call?.timeoutMs ?? TIMEOUT_MS)
-    let hasMigrated = !migrate
-    for (let attempt = 0; ; attempt++) {
-      try {
-        const timeoutMs = Math.max(1, untilMonoMs - clock.monoMs())
-        return await server.run(label, timeoutMs, async (connection) => {
-          const [answer] = await connection.execute({ ...PLAIN_ROWS, sql: text, values })
-          const { serverStatus = 0 } = answer as Header
-          if ((serverStatus & IN_TRANSACTION) !== 0) await connection.query({ sql: 'COMMIT' }) // autocommit is off
-          return answer
-        })
-      } catch (error) {
-        if (isMissing(error) && !hasMigrated) {
-          hasMigrated = true
-          await install()
-        } else if (!isConflict(error) || clock.monoMs() >= untilMonoMs) throw error
-        else await server.pause(attempt)
-      }
-    }
+  /** Runs statements in the application's transaction. A missing table is created through the pool, since DDL commits. */
+  async function within(tx: MysqlTransaction): Promise<Run> {
+    const { query } = await database.join(tx)
+    return (_label, text, values) =>
+      query(text, values).catch(async (error: unknown) => {
+        if (driver.classify(error) !== 'missing') throw error
+        if (!migrate) throw missingTablesError(schema, error)
+        const waiting = new AbortController()
+        const installing = database.install().then(() => true)
+        const timeout = sleep(clock, INSTALL_WAIT_MS, { signal: waiting.signal })
+        if (await Promise.race([installing, timeout]).finally(() => waiting.abort())) return query(text, values)
+        throw new StoreError(
+          'the table of records is being created: repeat the transaction, or run records.install() at the start',
+          { outcome: 'none', cause: error },
+        )
+      })
   }
 
   /** Reads the row with `load`, lets the protocol decide, and writes the row if it has not changed meanwhile. */
-  async function step<Answer>(
+  async function step<Outcome>(
     run: Run,
     load: string,
     key: string,
-    decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Answer> | 'gone',
-  ): Promise<Answer | 'gone'> {
+    decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Outcome> | 'gone',
+  ): Promise<Outcome | 'gone'> {
     for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
-      const [row] = (await run('a read of a record', load, newCall([bytesOf(key)]))) as Row[]
-      const loaded = decodeRecord(row)
+      const loaded = decodeRecord((await run('a read of a record', load, [bytesOf(key)])).sets[0]?.[0])
       const step = decide(loaded?.record, loaded?.nowMs ?? 0)
       if (step === 'gone') return 'gone'
       const { record, answer } = step
       if (loaded === undefined || record === undefined || isSame(loaded.record, record)) return answer
-      const saved = (await run('a record', sql.save, saveValues(key, loaded.record, record))) as Header
-      if (saved.affectedRows > 0) return answer
+      const saved = await run('a record', sql.save, saveValues(key, loaded.record, record))
+      if (saved.changed > 0) return answer
     }
     throw new StoreError('other clients kept changing the record of this key: try again', { outcome: 'none' })
   }
@@ -167,7 +154,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
   async function finish(run: Run, load: string, key: string, claim: string, end: End, retentionMs: number) {
     if ('text' in end) {
       const values = [END_STATE[end.is], bytesOf(end.text), retentionMs * 1000, bytesOf(key), bytesOf(claim)]
-      if (((await run('a record', sql.done, values)) as Header).affectedRows > 0) return 'recorded'
+      if ((await run('a record', sql.done, values)).changed > 0) return 'recorded'
     }
     const answer = await step(run, load, key, (record, nowMs) =>
       protocol.finish(record, claim, end, retentionMs, nowMs),
@@ -175,23 +162,22 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     return answer === 'recorded' ? answer : 'lost'
   }
 
-  const through =
-    (call?: CallOptions): Run =>
-    (label, text, values) =>
-      run(label, text, values, call)
-
   return {
     name: 'mysql',
     contract: 1,
     capabilities: mysqlRecordsCapabilities,
-    install,
+
+    async install() {
+      await database.install()
+      await addIndex(table)
+    },
 
     async begin(request, call) {
-      if (++runs % ROWS_PER_PRUNE === 0) run('a pruning', sql.prune, []).catch(() => {}) // the next pruning tries again
       for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
-        const inserted = (await run('a claim', sql.insert, insertValues(request), call)) as Header
-        if (inserted.affectedRows > 0) {
-          return { is: 'run', token: Number(inserted.insertId), attempt: 1, afterUnknown: false }
+        const inserted = await through(call)('a claim', sql.insert, insertValues(request))
+        if (inserted.changed > 0) {
+          pruning.countWrite()
+          return { is: 'run', token: inserted.insertId, attempt: 1, afterUnknown: false }
         }
         const begun = await step(through(call), sql.load, request.key, begin(request))
         if (begun !== 'gone') return rounded(begun)
@@ -210,8 +196,8 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
 
     async withdraw({ key, claim }, call) {
       const row = [bytesOf(key), 0, NOTHING, bytesOf(claim), NOTHING, 0, 0, protocol.ENDED_RETENTION_MS * 1000]
-      const inserted = (await run('a withdrawal', sql.insert, row, call)) as Header
-      if (inserted.affectedRows > 0) return
+      const inserted = await through(call)('a withdrawal', sql.insert, row)
+      if (inserted.changed > 0) return
       await step(through(call), sql.load, key, (record, nowMs) => ({
         record: protocol.withdraw(record, claim, nowMs),
         answer: undefined,
@@ -219,31 +205,27 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     },
 
     async inspect(key, call) {
-      const [row] = (await run('an inspection', sql.load, newCall([bytesOf(key)]), call)) as Row[]
-      const loaded = decodeRecord(row)
+      const loaded = decodeRecord((await through(call)('an inspection', sql.load, [bytesOf(key)])).sets[0]?.[0])
       return protocol.view(key, loaded?.record, loaded?.nowMs ?? 0)
     },
 
     async prune(call) {
-      let forgotten = 0
-      while (true) {
-        const { affectedRows } = (await run('a pruning', sql.prune, [], call)) as Header
-        if (affectedRows === 0) return forgotten
-        forgotten += affectedRows
-      }
+      if (closed) throw recordsClosedError()
+      return pruneAll(pruningOf(table, call?.timeoutMs))
     },
 
     async close() {
       closed = true
+      await pruning.close()
     },
 
     inTransaction: {
       async begin(tx, request) {
         const inside = await within(tx)
         await inside('a claim', sql.insertInside, insertValues(request))
-        const mine = { ...request }
+        pruning.countWrite()
         const begun = await step<Begun>(inside, sql.loadInside, request.key, (record, nowMs) => {
-          if (record?.claim !== mine.claim) return begin(mine)(record, nowMs)
+          if (record?.claim !== request.claim) return begin(request)(record, nowMs)
           const { token, attempt, afterUnknown } = record
           return { record, answer: { is: 'run', token, attempt, afterUnknown } }
         })
@@ -263,44 +245,9 @@ function insertValues({ key, fingerprint, claim, holder, ttlMs, retentionMs }: B
   return [bytesOf(key), 1, ...texts, 1, ttlMs * 1000, (ttlMs + retentionMs) * 1000]
 }
 
-type Run = (label: string, text: string, values: Value[]) => Promise<unknown>
-
-interface Header {
-  readonly affectedRows: number
-  readonly insertId: number | string
-  readonly serverStatus?: number
-}
+type Run = (label: string, text: string, values: Value[]) => Promise<Answer>
 
 const END_STATE = { returned: 2, threw: 3 } as const
 
 const rounded = (begun: Begun): Begun =>
   begun.is === 'running' ? { ...begun, remainingMs: Math.ceil(begun.remainingMs) } : begun
-
-const EXPECTED =
-  'must be a connection of mysql2/promise with an open transaction, so that the record and your writes are one step'
-
-/**
- * Runs statements in the application's transaction. Errors of mysql2 pass through, since the application decides on a
- * retry.
- */
-async function within(tx: MysqlTransaction): Promise<Run> {
-  const methods = typeof tx === 'object' && tx !== null ? (tx as unknown as Record<string, unknown>) : {}
-  const isPool = typeof methods.getConnection === 'function'
-  if (typeof methods.query !== 'function' || isPool || typeof methods.promise === 'function') {
-    throw new InvalidArgumentError('tx', tx, EXPECTED)
-  }
-  const [header] = await tx.query({ sql: 'DO 0' })
-  const { serverStatus = IN_TRANSACTION } = header as Header
-  if ((serverStatus & IN_TRANSACTION) === 0) throw new InvalidArgumentError('tx', tx, EXPECTED)
-  return async (_label, text, values) => {
-    try {
-      return (await tx.query({ ...PLAIN_ROWS, sql: text, values }))[0]
-    } catch (error) {
-      if (errnoOf(error) !== 1146) throw error
-      throw new StoreError(
-        'the table of records is missing: run records.install() once, when the application starts (not in a transaction)',
-        { outcome: 'none', permanent: true, cause: error },
-      )
-    }
-  }
-}

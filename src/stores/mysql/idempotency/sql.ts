@@ -1,17 +1,16 @@
 // The table of idempotency records and its statements. The common cases (a new key, a run that is done) take one
-// statement each. For all others the client reads the row, lets idempotency/protocol.ts decide, and writes the row if
-// it has not changed meanwhile.
+// statement each. In other cases the client reads the row, and idempotency/protocol.ts decides. The client then writes
+// the row, unless another client has changed it.
 
 import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import type { StoredEnd } from '../../../idempotency/contract.js'
 import type { RecordState } from '../../../idempotency/protocol.js'
-import { textOf } from '../driver/client.js'
-import { identifier } from '../driver/names.js'
+import type { Value } from '../../shared/sql/driver.js'
+import { markerSql } from '../driver/catalog.js'
+import { bytesOf, type Row, textOf } from '../driver/client.js'
+import { createDatabaseSql, NOW, qualified } from '../driver/names.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
-import type { Row, Value } from '../driver/server.js'
-import { bytesOf } from '../leases/encoding.js'
-import { NOW } from '../leases/one-key-sql.js'
 
 /** Where the records are. */
 export interface MysqlRecordsNames {
@@ -27,40 +26,43 @@ export const RECORDS_OPTIONS = ['database', 'table', 'migrate', 'clock', 'random
 /** The statements on one table, with their parameters in parentheses. Times are in µs of the server's clock. */
 export interface RecordsSql {
   readonly schema: readonly string[]
+  /** Adds the index on the expiry to a table of an earlier release. */
+  readonly addIndex: string
+  readonly addMarker: string
   /**
-   * (key, state, fingerprint, claim, holder, attempt, ttl, ttl + retention): inserts a new key. Its token is the insert
-   * id.
+   * (key, state, fingerprint, claim, holder, attempt, ttl, ttl + retention): inserts a new key.
+   * The insert id is the token.
    */
   readonly insert: string
-  /** The same, but waits for other transactions on this key, and locks an existing row. */
+  /** Like `insert`, but waits for other transactions on this key, and locks an existing row. */
   readonly insertInside: string
-  /** (key, the value for IS_NEW_CALL) → the row and the time. */
+  /** (key) → the row and the time. */
   readonly load: string
-  /** The same, and locks the row. */
+  /** Like `load`, and locks the row. */
   readonly loadInside: string
   /** (record, key, the row as it was read): see `saveValues`. */
   readonly save: string
   /** (state, text, retention, key, claim) */
   readonly done: string
-  /** Deletes expired records, ROWS_PER_PRUNE at most. */
-  readonly prune: string
+  /** (after) → the next keys, and whether each has expired. Takes no lock. */
+  page(limit: number): string
+  /** Deletes expired records that are not locked: the oldest ones, or those among `keys`. */
+  deleteExpired(limit: number, keys?: readonly Uint8Array[]): string
 }
 
-/** A longer transaction would hold up others. */
-export const ROWS_PER_PRUNE = 500
+export const DEFAULT_TABLE = 'holdfast_record'
 
 const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 const ROW = `state, fingerprint, claim, holder, CAST(token AS CHAR) AS token, attempt, after_unknown,
   CAST(term_us AS CHAR) AS term_us, CAST(keep_us AS CHAR) AS keep_us, end_text, CAST(${NOW} AS CHAR) AS us`
 
-export function recordsSql({ database, table = 'holdfast_record' }: MysqlRecordsNames = {}): RecordsSql {
-  const inDatabase = database === undefined ? '' : `${identifier('database', database)}.`
-  const name = `${inDatabase}${identifier('table', table)}`
+export function recordsSql({ database, table = DEFAULT_TABLE }: MysqlRecordsNames = {}): RecordsSql {
+  const name = qualified(database, table)
   const values = `(record_key, ${COLUMNS})
   VALUES (?, ?, ?, ?, ?, LAST_INSERT_ID(${NOW}), ?, 0, ${NOW} + ?, ${NOW} + ?, NULL)`
   return {
     schema: [
-      ...(database === undefined ? [] : [`CREATE DATABASE IF NOT EXISTS ${identifier('database', database)}`]),
+      ...createDatabaseSql(database),
       `CREATE TABLE IF NOT EXISTS ${name} (
   record_key VARBINARY(512) NOT NULL,
   state TINYINT NOT NULL,
@@ -73,19 +75,30 @@ export function recordsSql({ database, table = 'holdfast_record' }: MysqlRecords
   term_us BIGINT NOT NULL,
   keep_us BIGINT NOT NULL,
   end_text LONGBLOB,
-  PRIMARY KEY (record_key)
+  PRIMARY KEY (record_key),
+  KEY by_expiry (keep_us)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`,
     ],
+    addIndex: `CREATE INDEX by_expiry ON ${name} (keep_us) ALGORITHM = INPLACE LOCK = NONE`,
+    addMarker: markerSql(database, table),
     insert: `INSERT IGNORE INTO ${name} ${values}`,
     insertInside: `INSERT INTO ${name} ${values} ON DUPLICATE KEY UPDATE record_key = VALUES(record_key)`,
     load: `SELECT ${ROW} FROM ${name} WHERE record_key = ? AND ${IS_NEW_CALL}`,
     loadInside: `SELECT ${ROW} FROM ${name} WHERE record_key = ? AND ${IS_NEW_CALL} FOR UPDATE`,
-    save: `UPDATE ${name} SET state = ?, fingerprint = ?, claim = ?, holder = ?, token = ?, attempt = ?, after_unknown = ?,
+    save: `UPDATE ${name} FORCE INDEX (PRIMARY) SET state = ?, fingerprint = ?, claim = ?, holder = ?, token = ?, attempt = ?, after_unknown = ?,
   term_us = ?, keep_us = ?, end_text = ?
   WHERE record_key = ? AND state = ? AND claim = ? AND token = ? AND term_us = ? AND keep_us = ?`,
-    done: `UPDATE ${name} SET state = ?, end_text = ?, keep_us = ${NOW} + ?, term_us = 0
+    done: `UPDATE ${name} FORCE INDEX (PRIMARY) SET state = ?, end_text = ?, keep_us = ${NOW} + ?, term_us = 0
   WHERE record_key = ? AND claim = ? AND state = 1 AND keep_us > ${NOW}`,
-    prune: `DELETE FROM ${name} WHERE keep_us <= ${NOW} LIMIT ${ROWS_PER_PRUNE}`,
+    page: (limit) => `SELECT record_key, keep_us <= ${NOW} AS expired FROM ${name}
+  WHERE record_key > ? AND ${IS_NEW_CALL} ORDER BY record_key LIMIT ${limit}`,
+    deleteExpired(limit, keys) {
+      const list = keys?.map((key) => `X'${Buffer.from(key).toString('hex')}'`).join()
+      const among = list === undefined ? '(by_expiry) WHERE' : `(PRIMARY) WHERE record_key IN (${list}) AND`
+      return `DELETE ${name} FROM (
+    SELECT record_key FROM ${name} FORCE INDEX ${among} keep_us <= ${NOW} LIMIT ${limit} FOR UPDATE SKIP LOCKED
+  ) holdfast_expired STRAIGHT_JOIN ${name} FORCE INDEX (PRIMARY) ON ${name}.record_key = holdfast_expired.record_key`
+    },
   }
 }
 
@@ -101,15 +114,17 @@ export function recordsSql({ database, table = 'holdfast_record' }: MysqlRecords
  */
 export function mysqlRecordsSchema(options: MysqlRecordsNames = {}): string {
   checkOptions(options, RECORDS_OPTIONS)
-  return `-- Holdfast: records, version 1\n${recordsSql(options).schema.join(';\n\n')};\n`
+  const { schema, addIndex } = recordsSql(options)
+  // MySQL has no CREATE INDEX IF NOT EXISTS.
+  const upgrade = `-- If the table exists without the index by_expiry, run: ${addIndex.replaceAll(/[\r\n]/g, ' ')}`
+  return `-- Holdfast: records, version 1\n${upgrade}\n${schema.join(';\n\n')};\n`
 }
 
 const STATES = ['free', 'running', 'done', 'done'] as const
 const STATE_OF = { free: 0, running: 1, done: 2 } as const
 const END_OF = { returned: 2, threw: 3 } as const
 
-export const stateOf = (record: RecordState): number =>
-  record.end === null ? STATE_OF[record.state] : END_OF[record.end.is]
+const stateOf = (record: RecordState): number => (record.end === null ? STATE_OF[record.state] : END_OF[record.end.is])
 
 export interface Loaded {
   readonly record: RecordState
@@ -164,7 +179,7 @@ export const saveValues = (key: string, before: RecordState, after: RecordState)
   usOf(before.keepMs),
 ]
 
-/** Whether a write would change nothing: the server would then answer as it does for a missing row. */
+/** Whether a write would change nothing. The server answers such a write as if the row were missing. */
 export const isSame = (before: RecordState, after: RecordState): boolean =>
   before === after ||
   (before.token === after.token &&

@@ -1,36 +1,29 @@
-// Acquires and releases without a procedure, as one UPDATE for up to 64 keys: 1.7 times as many uncontended pairs as
-// with procedures. It is tried for keys that this process has released itself while no client was waiting, since their
-// row exists and is probably free. The WHERE admits only the common case, and whatever the statement leaves unchanged
-// goes to the procedure.
+// Acquires and releases up to 64 keys with one UPDATE, which gives 1.7 times as many uncontended pairs as procedures.
+// The UPDATE is tried for keys that this process released while no client was waiting, since their row is probably free.
+// Its WHERE admits only the common case. Operations that it leaves unchanged go to the procedure.
 //
-// The UPDATE must not wait for a row lock, since its clock is read when it starts. Only MariaDB can set that for one
-// statement. And the session has to commit by itself (autocommit), which the server's answer tells.
+// The UPDATE reads the clock when it starts, so it must not wait for a row lock. Only MariaDB can set that for one
+// statement.
 import type { Clock } from '../../../core/clock.js'
 import type { AcquireRequest, CallOptions } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'
+import type { Value } from '../../shared/sql/driver.js'
+import { type Answer, bytesOf } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
-import type { Names } from '../driver/names.js'
-import { DEFAULT_TIMEOUT_MS, type Server, type Value } from '../driver/server.js'
-import { bytesOf } from './encoding.js'
-import { NOW } from './one-key-sql.js'
+import { isMariaDB, type MysqlDriver } from '../driver/mysql2.js'
+import { type Names, NOW } from '../driver/names.js'
+import { BATCHES_IN_FLIGHT, type Claimed } from './batches.js'
 
-/** Whether an operation was applied. A number: it was, and for an acquire this is the token. */
+/** Whether an operation was applied. A number means yes. For an acquire, that number is the token. */
 export type Applied = number | 'no' | 'unknown'
 
 const NO_WAIT = 'SET STATEMENT innodb_lock_wait_timeout = 0 FOR'
 
-/** Flags of the server's answer. */
-const IN_TRANSACTION = 1
-const AUTOCOMMIT = 2
-
 /**
- * There is a statement for each of these numbers of keys. A batch of another size repeats its last key. With one for
- * each size the server would soon reach its limit of prepared statements, which counts each connection.
+ * There is a statement for each of these numbers of keys. A batch of another size repeats its last key. More sizes
+ * would exhaust the server's limit of prepared statements, which all connections share.
  */
 const SIZES = [1, 4, 16, 64]
-
-/** While one statement is being committed, the next is executed. */
-const STATEMENTS = 3
 
 const RELEASED_KEYS_MAX = 10_000
 const VERSION_TIMEOUT_MS = 5_000
@@ -39,35 +32,24 @@ const VERSION_TIMEOUT_MS = 5_000
  * Errors after which the procedure is called: a locked row, a conflict, missing tables, too many prepared statements,
  * or a session that is read-only.
  */
-const FOR_PROCEDURE = new Set([1205, 1213, 1020, 1146, 1461, 1792])
-
-interface Header {
-  readonly affectedRows: number
-  readonly insertId: number | string
-  readonly serverStatus: number
-}
-
-interface Claimed {
-  readonly key: string
-  readonly claim: string
-}
+const FOR_PROCEDURE = new Set([1205, 1213, 1020, 1049, 1146, 1461, 1792])
 
 export class FastPath {
-  readonly #server: Server
+  readonly #driver: MysqlDriver
   readonly #acquires: Batcher<AcquireRequest, Applied>
   readonly #releases: Batcher<Claimed, Applied>
   /** Keys that this process has released while no client was waiting. */
   readonly #released = new Set<string>()
   #isSupported: boolean | undefined
 
-  constructor(server: Server, names: Names, clock: Clock) {
-    this.#server = server
+  constructor(driver: MysqlDriver, names: Names, clock: Clock) {
+    this.#driver = driver
     const texts = textsOf(names.leases)
     const common = {
       keyOf: ({ key }: Claimed) => key,
       blamesOne: () => false,
       clock,
-      statements: STATEMENTS,
+      statements: BATCHES_IN_FLIGHT,
       batchMax: SIZES.at(-1) ?? 1,
     }
     this.#acquires = new Batcher<AcquireRequest, Applied>({
@@ -80,7 +62,7 @@ export class FastPath {
         const { text, filled } = statementFor(texts.releases, claims)
         const values: Value[] = []
         for (const { key, claim } of filled) values.push(bytesOf(key), bytesOf(claim))
-        return this.#run('a release', text, values, timeoutMs, (header) => this.#applied(claims, header, 1))
+        return this.#run('a release', text, values, timeoutMs, (answer) => this.#applied(claims, answer, 1))
       },
     })
   }
@@ -101,7 +83,7 @@ export class FastPath {
     return this.#releases.run(claimed, call)
   }
 
-  /** A procedure has released the key, and no client waits for it. */
+  /** Notes that a procedure has released the key while no client was waiting. */
   released(key: string): void {
     if (this.#released.size >= RELEASED_KEYS_MAX)
       for (const oldest of this.#released) if (this.#released.delete(oldest)) break
@@ -109,7 +91,7 @@ export class FastPath {
     this.#checkSupport()
   }
 
-  /** One statement sets one ttl and one holder, so requests with others than the first go to the procedure. */
+  /** A statement sets one ttl and one holder. Requests that differ from the first in these go to the procedure. */
   #acquire(
     requests: readonly AcquireRequest[],
     texts: readonly string[],
@@ -129,17 +111,17 @@ export class FastPath {
     }
     const values: Value[] = filled.length === 1 ? [] : [...keys]
     values.push(...claims, bytesOf(holder), ttlMs, ttlMs, ...keys, ...claims)
-    return this.#run('an acquire', text, values, timeoutMs, (header) => {
-      const applied = this.#applied(same, header, Number(header?.insertId))
+    return this.#run('an acquire', text, values, timeoutMs, (answer) => {
+      const applied = this.#applied(same, answer, answer?.insertId ?? 0)
       if (same.length === requests.length) return applied
       let next = 0
       return requests.map((request) => (request === same[next] ? (applied[next++] ?? 'no') : 'no'))
     })
   }
 
-  /** The answer tells only how many rows were changed: if some were, but not all, it is unknown which. */
-  #applied(ops: readonly Claimed[], header: Header | undefined, result: number): Applied[] {
-    const count = header?.affectedRows ?? 0
+  /** The answer has only the number of changed rows. After a partial change, each operation's outcome is unknown. */
+  #applied(ops: readonly Claimed[], answer: Answer | undefined, result: number): Applied[] {
+    const count = answer?.changed ?? 0
     if (count === ops.length) return ops.map(() => result)
     for (const { key } of ops) this.#released.delete(key)
     return ops.map(() => (count === 0 ? 'no' : 'unknown'))
@@ -149,9 +131,9 @@ export class FastPath {
   #checkSupport(): boolean {
     if (this.#isSupported === undefined) {
       this.#isSupported = false
-      this.#server.version(VERSION_TIMEOUT_MS).then(
+      this.#driver.version(VERSION_TIMEOUT_MS).then(
         (version) => {
-          this.#isSupported = /mariadb/i.test(version)
+          this.#isSupported = isMariaDB(version)
         },
         () => {
           this.#isSupported = undefined
@@ -161,34 +143,23 @@ export class FastPath {
     return this.#isSupported
   }
 
-  /** `read` gets no header if nothing was applied and the procedure has to be called. */
+  /** `read` gets no answer if nothing was applied and the procedure has to be called. */
   #run(
     label: string,
-    sql: string,
+    text: string,
     values: Value[],
-    timeoutMs = DEFAULT_TIMEOUT_MS,
-    read: (header: Header | undefined) => Applied[],
+    timeoutMs: number | undefined,
+    read: (answer: Answer | undefined) => Applied[],
   ): Promise<Applied[]> {
-    let isCommitted = false
-    const isReusable = (answer: unknown) => {
-      const { serverStatus } = answer as Header
-      isCommitted = (serverStatus & (IN_TRANSACTION | AUTOCOMMIT)) === AUTOCOMMIT
-      // The change is part of an open transaction: destroying the connection rolls it back.
-      if (!isCommitted) this.#isSupported = false
-      return isCommitted
-    }
-    return this.#server.change(label, timeoutMs, sql, values, isReusable).then(
-      (answer) => read(isCommitted ? (answer as Header) : undefined),
-      (error: unknown) => {
-        const errno = errnoOf(error)
-        if (errno !== undefined && FOR_PROCEDURE.has(errno)) return read(undefined)
-        throw error
-      },
-    )
+    return this.#driver.run({ text, values }, { label, timeoutMs }).then(read, (error: unknown) => {
+      const errno = errnoOf(error)
+      if (errno !== undefined && FOR_PROCEDURE.has(errno)) return read(undefined)
+      throw error
+    })
   }
 }
 
-/** The smallest statement that has room for all operations, which are filled up by repeating the last one. */
+/** Returns the smallest statement with room for all operations. The last operation is repeated to fill it. */
 function statementFor<T>(texts: readonly string[], ops: readonly T[]): { text: string; filled: readonly T[] } {
   if (ops.length === 1) return { text: texts[0] ?? '', filled: ops }
   const i = SIZES.findIndex((size) => size >= ops.length)
@@ -199,8 +170,8 @@ function statementFor<T>(texts: readonly string[], ops: readonly T[]): { text: s
 
 /**
  * The statements for each of SIZES. Without FORCE INDEX the server may scan a small table, or use the other index, and
- * lock rows of other keys. No value refers to a column that is set before it: whether that would give the old or the
- * new value depends on the sql_mode (SIMULTANEOUS_ASSIGNMENT).
+ * lock rows of other keys. No assignment reads a column that an earlier one sets, since the result would depend on
+ * the sql_mode (SIMULTANEOUS_ASSIGNMENT).
  */
 function textsOf(table: string): { acquires: string[]; releases: string[] } {
   const update = `${NO_WAIT} UPDATE ${table} FORCE INDEX (PRIMARY) SET`

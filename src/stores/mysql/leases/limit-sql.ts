@@ -7,49 +7,49 @@ import { SHARED } from '../../shared/sql/shared-rows.js'
 export const IS_SHARED = `v_claim = '${SHARED}' AND v_us < v_expires`
 
 /**
- * The waiters with their limits. A row of Q counts for the request that wrote it, which `fresh_us` identifies. A column
- * of W would be simpler, but the upgrade from version 1 would then need the right ALTER.
+ * The waiters with their limits. A limit applies only to the request with the same `fresh_us`. Limits have their own
+ * table, because a new column would make the upgrade from version 1 need the right ALTER.
  */
 export const WAITERS =
-  'W w LEFT JOIN Q q ON q.lease_key = w.lease_key AND q.claim = w.claim AND q.fresh_us = w.fresh_us'
+  '{waiters} w LEFT JOIN {waiterLimits} q ON q.lease_key = w.lease_key AND q.claim = w.claim AND q.fresh_us = w.fresh_us'
 
 /** Whether a claim may enter a key that has no exclusive holder. Waiters ahead of it count as holders. */
 export function hasRoom(of: { key: string; keyClaim: string; claim: string; limit: string }): string {
-  const holders = `FROM S s WHERE ${of.keyClaim} = '${SHARED}' AND s.lease_key = ${of.key} AND v_us < s.expires_us`
+  const holders = `FROM {holders} s WHERE ${of.keyClaim} = '${SHARED}' AND s.lease_key = ${of.key} AND v_us < s.expires_us`
   const ahead = `FROM ${WAITERS} WHERE w.lease_key = ${of.key} AND w.fresh_us > v_us
-        AND w.place < (SELECT COALESCE(MIN(own.place), ~0) FROM W own WHERE own.lease_key = ${of.key} AND own.claim = ${of.claim})`
+        AND w.place < (SELECT COALESCE(MIN(own.place), ~0) FROM {waiters} own WHERE own.lease_key = ${of.key} AND own.claim = ${of.claim})`
   return `(SELECT COUNT(*) ${holders}) + (SELECT COUNT(*) ${ahead})
       < LEAST(${of.limit}, (SELECT COALESCE(MIN(s.max_holders), ${LIMIT_MAX}) ${holders}),
         (SELECT COALESCE(MIN(COALESCE(q.max_holders, 1)), ${LIMIT_MAX}) ${ahead}))`
 }
 
 /** Records the limit of a request that has joined the queue. */
-export const QUEUE_LIMIT = `DELETE FROM Q WHERE lease_key = p_key AND (claim = p_claim OR fresh_us <= v_us);
-        INSERT INTO Q (lease_key, claim, fresh_us, max_holders) VALUES (p_key, p_claim, v_us + 2000 * p_poll, p_limit);`
+export const QUEUE_LIMIT = `DELETE FROM {waiterLimits} WHERE lease_key = p_key AND (claim = p_claim OR fresh_us <= v_us);
+        INSERT INTO {waiterLimits} (lease_key, claim, fresh_us, max_holders) VALUES (p_key, p_claim, v_us + 2000 * p_poll, p_limit);`
 
 /** Reads the unexpired lease of p_claim. v_own_token stays NULL if it has none. */
-export const READ_HOLDER = `SELECT token, revoked OR v_revoked INTO v_own_token, v_own_revoked FROM S
+export const READ_HOLDER = `SELECT token, revoked OR v_revoked INTO v_own_token, v_own_revoked FROM {holders}
       WHERE lease_key = p_key AND claim = p_claim AND v_us < expires_us;`
 
-/** Adds a holder. A revocation marks only the key's row, so the mark moves to the earlier holders here. */
-export const SHARE = `DELETE FROM S WHERE lease_key = p_key AND (expires_us <= v_us OR NOT (${IS_SHARED}));
-      IF v_revoked THEN UPDATE S SET revoked = 1 WHERE lease_key = p_key; END IF;
-      INSERT INTO S (lease_key, claim, holder, token, max_holders, granted_us, expires_us, meta)
+/** Adds a holder. A revocation is marked on the key's row, so the mark is first copied to the earlier holders. */
+export const SHARE = `DELETE FROM {holders} WHERE lease_key = p_key AND (expires_us <= v_us OR NOT (${IS_SHARED}));
+      IF v_revoked THEN UPDATE {holders} SET revoked = 1 WHERE lease_key = p_key; END IF;
+      INSERT INTO {holders} (lease_key, claim, holder, token, max_holders, granted_us, expires_us, meta)
         VALUES (p_key, p_claim, p_holder, v_next, p_limit, v_us, v_us + p_ttl * 1000, p_meta);
-      IF v_more THEN DELETE FROM Q WHERE lease_key = p_key AND claim = p_claim; END IF;`
+      IF v_more THEN DELETE FROM {waiterLimits} WHERE lease_key = p_key AND claim = p_claim; END IF;`
 
-/** Removes a holder. The key is free when it was the last one. */
+/** Removes a holder. The key becomes free when its last holder is removed. */
 export const unshare = (
   claim: string,
-): string => `DELETE FROM S WHERE lease_key = p_key AND claim = ${claim} AND v_us < expires_us;
+): string => `DELETE FROM {holders} WHERE lease_key = p_key AND claim = ${claim} AND v_us < expires_us;
     IF ROW_COUNT() > 0 THEN
-      SELECT GREATEST(v_us, COALESCE(MAX(expires_us), 0)), ${claim} INTO v_expires, v_last_ended FROM S WHERE lease_key = p_key;
+      SELECT GREATEST(v_us, COALESCE(MAX(expires_us), 0)), ${claim} INTO v_expires, v_last_ended FROM {holders} WHERE lease_key = p_key;
       IF v_expires = v_us THEN SET v_claim = '', v_revoked = 0; END IF;
-      UPDATE L SET claim = v_claim, revoked = v_revoked, expires_us = v_expires, last_ended = v_last_ended WHERE lease_key = p_key;
+      UPDATE {leases} SET claim = v_claim, revoked = v_revoked, expires_us = v_expires, last_ended = v_last_ended WHERE lease_key = p_key;
     END IF;`
 
 /** Renews the lease of p_claim. A last renewal may shorten it. */
-export const RENEW_SHARED = `UPDATE S SET expires_us = GREATEST(IF(p_is_last, 0, expires_us), v_us + p_ttl * 1000)
+export const RENEW_SHARED = `UPDATE {holders} SET expires_us = GREATEST(IF(p_is_last, 0, expires_us), v_us + p_ttl * 1000)
         WHERE lease_key = p_key AND claim = p_claim;
-      IF p_is_last THEN SELECT MAX(expires_us) INTO v_expires FROM S WHERE lease_key = p_key; END IF;
-      UPDATE L SET expires_us = GREATEST(v_expires, v_us + p_ttl * 1000), ttl_ms = p_ttl WHERE lease_key = p_key;`
+      IF p_is_last THEN SELECT MAX(expires_us) INTO v_expires FROM {holders} WHERE lease_key = p_key; END IF;
+      UPDATE {leases} SET expires_us = GREATEST(v_expires, v_us + p_ttl * 1000), ttl_ms = p_ttl WHERE lease_key = p_key;`

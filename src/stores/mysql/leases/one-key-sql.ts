@@ -1,24 +1,16 @@
 // Stored procedures that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before it
-// reads the clock, so that an expired lease never counts as held. Waiters and withdrawn claims have tables of their
-// own, and the lock on the key's row guards them too. No procedure waits for a row lock: it answers -7, and the store
-// calls again.
+// reads the clock, so that an expired lease never counts as held. That lock also guards the key's rows in other tables.
+// A procedure never waits for a row lock: it answers -7, and the store calls again.
 //
-// In these texts L, W, Q, S, E and M stand for the tables of leases, waiters, their limits, holders with a limit, ended
-// claims and meta data, and P_ for the prefix of the procedures' names. Databases keep the procedures that they have,
-// so a change of their behaviour needs a new version: see `stores/shared/sql/schema-version.ts`.
+// schema.ts replaces the names in braces. A database keeps its procedures, so a change of their behaviour needs a new
+// version: see `stores/shared/sql/schema-version.ts`.
 //
-// Times are in µs of the server's clock, as tokens are; `ttl` and `poll` are in ms. A key is free when `claim` is empty
-// or `expires_us` has passed, and `expires_us` then says since when. `more` is 1 if the key may have waiters or ended
-// claims, so that the common case reads one table only.
+// Times and tokens are in µs of the server's clock, and `ttl` and `poll` are in ms. A key is free if `claim` is empty or
+// `expires_us` has passed. For a free key, `expires_us` is the time at which it became free. `more` is 1 if the key may
+// have waiters or ended claims, so the common case reads only one table.
 import { SHARED } from '../../shared/sql/shared-rows.js'
+import { NOW } from '../driver/names.js'
 import { hasRoom, IS_SHARED, QUEUE_LIMIT, READ_HOLDER, RENEW_SHARED, SHARE, unshare } from './limit-sql.js'
-
-/**
- * The current time, in µs since 1970. UTC_TIMESTAMP is the time at which the current statement started: so the clock is
- * read by a statement of its own, after the one that locks the row. (SYSDATE is the current time within a statement
- * too, but in the session's time zone, where one hour occurs twice each autumn.)
- */
-export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))"
 
 /**
  * Locks the row of a key and reads it into variables. v_token stays NULL if there is no row, or another transaction has
@@ -26,7 +18,7 @@ export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMEST
  */
 const LOCK = `SELECT token, claim, holder, ttl_ms, expires_us, revoked, more, reserved_us, last_ended
     INTO v_token, v_claim, v_holder, v_ttl, v_expires, v_revoked, v_more, v_reserved, v_last_ended
-    FROM L WHERE lease_key = p_key FOR UPDATE SKIP LOCKED`
+    FROM {leases} WHERE lease_key = p_key FOR UPDATE SKIP LOCKED`
 
 /** The variables of LOCK. */
 const ROW = `DECLARE v_us, v_token, v_ttl, v_expires, v_reserved BIGINT;
@@ -35,15 +27,15 @@ const ROW = `DECLARE v_us, v_token, v_ttl, v_expires, v_reserved BIGINT;
   DECLARE v_revoked, v_more, v_there, v_tries, v_place INT DEFAULT 0;`
 
 /**
- * Whether a row that LOCK did not return exists, and so is locked. It has to be a SELECT INTO: within SET or IF it
- * would wait for the lock.
+ * Tells a locked row from a missing one, after LOCK has returned nothing. It has to be a SELECT INTO, because a query
+ * within SET or IF would wait for the lock.
  */
-export const IS_THERE = 'SELECT COUNT(*) INTO v_there FROM L WHERE lease_key = p_key'
+export const IS_THERE = 'SELECT COUNT(*) INTO v_there FROM {leases} WHERE lease_key = p_key'
 
 /** A SELECT INTO without a result leaves its variables unchanged. */
 const KEEP_VARIABLES = 'DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;'
 
-/** As LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked. */
+/** Like LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked. */
 const LOCK_OR_CREATE = `WHILE v_token IS NULL DO
     ${LOCK};
     IF v_token IS NULL THEN
@@ -53,7 +45,7 @@ const LOCK_OR_CREATE = `WHILE v_token IS NULL DO
         SET o_is = -7;
         LEAVE step;
       END IF;
-      INSERT INTO L (lease_key, token, expires_us) SELECT p_key, pruned_token, ${NOW} FROM M
+      INSERT INTO {leases} (lease_key, token, expires_us) SELECT p_key, pruned_token, ${NOW} FROM {meta}
         ON DUPLICATE KEY UPDATE lease_key = VALUES(lease_key);
     END IF;
   END WHILE;
@@ -71,15 +63,15 @@ const ON_LOCK_TIMEOUT = `DECLARE EXIT HANDLER FOR 1205 BEGIN
 const HELD = "v_claim <> '' AND v_us < v_expires"
 
 /**
- * Whether the claim has released the key itself and was the last to hold it: a repeated release then succeeds again.
+ * Whether the claim was the last holder, and released the key itself. A repeated release then succeeds again.
  */
 const hasReleased = (claim: string) => `(v_last_ended = ${claim} AND NOT (v_more
-    AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = ${claim} AND revoked)))`
+    AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = ${claim} AND revoked)))`
 
 /** Why a claim does not hold: 0 expired, -1 taken, -2 revoked, -3 released. */
 const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
-  ELSEIF v_more AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = p_claim) THEN
-    SET o_is = IF((SELECT revoked FROM E WHERE lease_key = p_key AND claim = p_claim), -2, -3);
+  ELSEIF v_more AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = p_claim) THEN
+    SET o_is = IF((SELECT revoked FROM {ended} WHERE lease_key = p_key AND claim = p_claim), -2, -3);
   ELSEIF v_last_ended = p_claim THEN SET o_is = -3;
   ELSE SET o_is = IF(v_claim IN ('', '${SHARED}'), 0, -1);
   END IF;`
@@ -88,16 +80,16 @@ const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
  * Reserves a free key for the first waiter, until its next poll is due. A waiter that missed its reservation, or has
  * stopped polling, loses its place in the queue. o_head: the first waiter, or NULL.
  */
-const PASS_TURN = `PROCEDURE P_pass_turn(IN p_key VARBINARY(512), IN p_us BIGINT, INOUT p_reserved BIGINT, OUT o_head VARBINARY(255))
+const PASS_TURN = `PROCEDURE {procedure:pass_turn}(IN p_key VARBINARY(512), IN p_us BIGINT, INOUT p_reserved BIGINT, OUT o_head VARBINARY(255))
 BEGIN
   DECLARE v_before, v_poll BIGINT;
   DECLARE v_place BIGINT;
   DECLARE v_missed INT DEFAULT p_reserved <> 0 AND p_us >= p_reserved;
   ${KEEP_VARIABLES}
-  SELECT place INTO v_before FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+  SELECT place INTO v_before FROM {waiters} WHERE lease_key = p_key ORDER BY place LIMIT 1;
   IF v_before IS NOT NULL THEN
-    DELETE FROM W WHERE lease_key = p_key AND (fresh_us <= p_us OR (v_missed AND place = v_before));
-    SELECT place, claim, poll_ms INTO v_place, o_head, v_poll FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+    DELETE FROM {waiters} WHERE lease_key = p_key AND (fresh_us <= p_us OR (v_missed AND place = v_before));
+    SELECT place, claim, poll_ms INTO v_place, o_head, v_poll FROM {waiters} WHERE lease_key = p_key ORDER BY place LIMIT 1;
     IF v_place IS NULL THEN SET p_reserved = 0;
     ELSEIF v_place <> v_before OR p_reserved = 0 THEN SET p_reserved = p_us + v_poll * 1000;
     END IF;
@@ -105,35 +97,35 @@ BEGIN
 END`
 
 /** Removes a claim from the queue, and frees the key if that claim holds it. */
-const END_CLAIM = `PROCEDURE P_end_claim(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_us BIGINT, INOUT p_reserved BIGINT)
+const END_CLAIM = `PROCEDURE {procedure:end_claim}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_us BIGINT, INOUT p_reserved BIGINT)
 BEGIN
-  IF p_claim = (SELECT claim FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1) THEN SET p_reserved = 0; END IF;
-  DELETE FROM W WHERE lease_key = p_key AND claim = p_claim;
-  UPDATE L SET last_ended = claim, expires_us = p_us, revoked = 0, claim = '' WHERE lease_key = p_key AND claim = p_claim;
+  IF p_claim = (SELECT claim FROM {waiters} WHERE lease_key = p_key ORDER BY place LIMIT 1) THEN SET p_reserved = 0; END IF;
+  DELETE FROM {waiters} WHERE lease_key = p_key AND claim = p_claim;
+  UPDATE {leases} SET last_ended = claim, expires_us = p_us, revoked = 0, claim = '' WHERE lease_key = p_key AND claim = p_claim;
 END`
 
 /** Writes the reservation and `more`. */
-const WRITE_QUEUE_STATE = `UPDATE L SET reserved_us = v_reserved,
-      more = EXISTS (SELECT 1 FROM W WHERE lease_key = p_key) OR EXISTS (SELECT 1 FROM E WHERE lease_key = p_key)
+const WRITE_QUEUE_STATE = `UPDATE {leases} SET reserved_us = v_reserved,
+      more = EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key) OR EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key)
     WHERE lease_key = p_key`
 
-/** The answer to a refused acquire: the holder or first waiter, its token, and for how long it keeps the key. */
+/** The answer to a refused acquire: the holder or first waiter, the key's token, and the remaining time. */
 const REFUSAL = `SET o_token = v_token, o_holder = '', o_left = 0;
   IF ${IS_SHARED} THEN
-    SELECT holder INTO o_holder FROM S WHERE lease_key = p_key AND v_us < expires_us ORDER BY token LIMIT 1;
-    SELECT MIN(expires_us) - v_us INTO o_left FROM S WHERE lease_key = p_key AND v_us < expires_us;
+    SELECT holder INTO o_holder FROM {holders} WHERE lease_key = p_key AND v_us < expires_us ORDER BY token LIMIT 1;
+    SELECT MIN(expires_us) - v_us INTO o_left FROM {holders} WHERE lease_key = p_key AND v_us < expires_us;
   ELSEIF ${HELD} THEN
     SET o_holder = v_holder, o_left = v_expires - v_us;
   ELSEIF v_more THEN
-    SELECT holder, GREATEST(0, v_reserved - v_us) INTO o_holder, o_left FROM W WHERE lease_key = p_key ORDER BY place LIMIT 1;
+    SELECT holder, GREATEST(0, v_reserved - v_us) INTO o_holder, o_left FROM {waiters} WHERE lease_key = p_key ORDER BY place LIMIT 1;
   END IF;`
 
 /**
  * An acquire with all its cases. o_is: 1 granted, -1 held, -2 reserved, -3 the claim has ended, -4 revoked, -7 locked,
- * -8 no token left. o_replaced: whether the claim that this one replaces held the key; -1 if there is none. o_wake: the
+ * -8 no token left. o_replaced: whether p_replaces held the key, or -1 without p_replaces. o_wake: the
  * waiter for which the key was reserved.
  */
-const ACQUIRE_ONE = `PROCEDURE P_acquire_one(
+const ACQUIRE_ONE = `PROCEDURE {procedure:acquire_one}(
   IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_holder VARBINARY(1024), IN p_ttl BIGINT, IN p_poll BIGINT,
   IN p_replaces VARBINARY(255), IN p_floor BIGINT, IN p_meta MEDIUMBLOB, IN p_limit INT,
   OUT o_is INT, OUT o_token BIGINT, OUT o_left BIGINT, OUT o_holder VARBINARY(1024), OUT o_replaced INT, OUT o_wake VARBINARY(255))
@@ -145,14 +137,14 @@ step: BEGIN
   ${ON_LOCK_TIMEOUT}
   SET o_replaced = -1, o_left = 0, o_token = 0;
   ${LOCK_OR_CREATE}
-  IF v_last_ended = p_claim OR (v_more AND EXISTS (SELECT 1 FROM E WHERE lease_key = p_key AND claim = p_claim)) THEN
+  IF v_last_ended = p_claim OR (v_more AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = p_claim)) THEN
     SET o_is = -3;
     ${REFUSAL}
     LEAVE step;
   END IF;
   IF NOT (${HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED}' THEN
     -- A new holder has to wait for transactions that are tied to the old lease (whileHeld of the fence).
-    SELECT 1 INTO v_free FROM L FORCE INDEX (by_token) WHERE lease_key = p_key AND token = v_token FOR UPDATE SKIP LOCKED;
+    SELECT 1 INTO v_free FROM {leases} FORCE INDEX (by_token) WHERE lease_key = p_key AND token = v_token FOR UPDATE SKIP LOCKED;
     IF v_free IS NULL THEN
       SET o_is = -7;
       LEAVE step;
@@ -170,10 +162,10 @@ step: BEGIN
     ${unshare('p_replaces')}
     END IF;
     SET o_replaced = (v_claim = p_replaces AND v_us < v_expires) OR ${hasReleased('p_replaces')};
-    CALL P_end_claim(p_key, p_replaces, v_us, v_reserved);
+    CALL {procedure:end_claim}(p_key, p_replaces, v_us, v_reserved);
     IF v_claim = p_replaces THEN SET v_claim = '', v_last_ended = p_replaces, v_revoked = 0; END IF;
   END IF;
-  IF v_more AND NOT (${HELD}) THEN CALL P_pass_turn(p_key, v_us, v_reserved, v_head); END IF;
+  IF v_more AND NOT (${HELD}) THEN CALL {procedure:pass_turn}(p_key, v_us, v_reserved, v_head); END IF;
 
   IF p_limit > 1 OR ${IS_SHARED} THEN
     IF ${IS_SHARED} THEN ${READ_HOLDER} END IF;
@@ -187,11 +179,11 @@ step: BEGIN
     ${REFUSAL}
   ELSEIF ${HELD} AND v_claim = p_claim THEN
     SET o_is = 1, o_token = GREATEST(v_token, p_floor);
-    UPDATE L SET token = o_token, expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
+    UPDATE {leases} SET token = o_token, expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
   ELSEIF v_own_token IS NOT NULL THEN
     SET o_is = 1, o_token = v_own_token;
-    UPDATE S SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key AND claim = p_claim;
-    UPDATE L SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
+    UPDATE {holders} SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key AND claim = p_claim;
+    UPDATE {leases} SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000) WHERE lease_key = p_key;
   ELSEIF v_has_room IS NOT TRUE AND (${HELD} OR (v_head IS NOT NULL AND v_head <> p_claim)) THEN
     SET o_is = IF(${HELD}, -1, -2);
     ${REFUSAL}
@@ -199,37 +191,37 @@ step: BEGIN
       IF p_limit > 1 THEN
         ${QUEUE_LIMIT}
       END IF;
-      UPDATE W SET poll_ms = p_poll, fresh_us = v_us + 2000 * p_poll WHERE lease_key = p_key AND claim = p_claim;
-      IF NOT EXISTS (SELECT 1 FROM W WHERE lease_key = p_key AND claim = p_claim) THEN
-        DELETE FROM W WHERE lease_key = p_key AND fresh_us <= v_us;
-        SET v_place = (SELECT COALESCE(MAX(place), 0) + 1 FROM W WHERE lease_key = p_key);
-        INSERT INTO W (lease_key, place, claim, holder, since_us, poll_ms, fresh_us)
+      UPDATE {waiters} SET poll_ms = p_poll, fresh_us = v_us + 2000 * p_poll WHERE lease_key = p_key AND claim = p_claim;
+      IF NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key AND claim = p_claim) THEN
+        DELETE FROM {waiters} WHERE lease_key = p_key AND fresh_us <= v_us;
+        SET v_place = (SELECT COALESCE(MAX(place), 0) + 1 FROM {waiters} WHERE lease_key = p_key);
+        INSERT INTO {waiters} (lease_key, place, claim, holder, since_us, poll_ms, fresh_us)
           VALUES (p_key, v_place, p_claim, p_holder, v_us, p_poll, v_us + 2000 * p_poll);
-        IF NOT v_more THEN UPDATE L SET more = 1 WHERE lease_key = p_key; END IF;
+        IF NOT v_more THEN UPDATE {leases} SET more = 1 WHERE lease_key = p_key; END IF;
       END IF;
     END IF;
     IF v_reserved <> v_was_reserved THEN
       SET o_wake = v_head;
-      UPDATE L SET reserved_us = v_reserved WHERE lease_key = p_key;
+      UPDATE {leases} SET reserved_us = v_reserved WHERE lease_key = p_key;
     END IF;
     LEAVE step;
   ELSE
     SET o_is = 1, o_token = v_next, v_reserved = 0;
     IF v_more THEN
-      DELETE FROM W WHERE lease_key = p_key AND claim = p_claim;
-      DELETE FROM E WHERE lease_key = p_key AND until_us <= v_us;
+      DELETE FROM {waiters} WHERE lease_key = p_key AND claim = p_claim;
+      DELETE FROM {ended} WHERE lease_key = p_key AND until_us <= v_us;
     END IF;
     IF p_limit > 1 THEN
       ${SHARE}
     END IF;
-    UPDATE L SET token = v_next, claim = IF(p_limit > 1, '${SHARED}', p_claim), holder = p_holder, ttl_ms = p_ttl, granted_us = v_us,
+    UPDATE {leases} SET token = v_next, claim = IF(p_limit > 1, '${SHARED}', p_claim), holder = p_holder, ttl_ms = p_ttl, granted_us = v_us,
       expires_us = GREATEST(v_us + p_ttl * 1000, IF(${IS_SHARED}, v_expires, 0)), revoked = 0, changes = changes + 1, meta = p_meta WHERE lease_key = p_key;
   END IF;
   IF v_more OR v_reserved <> v_was_reserved THEN ${WRITE_QUEUE_STATE}; END IF;
 END`
 
 /** o_is: 1 renewed, -7 locked, else why the lease is lost. */
-const RENEW_ONE = `PROCEDURE P_renew_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ttl BIGINT, IN p_is_last INT,
+const RENEW_ONE = `PROCEDURE {procedure:renew_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ttl BIGINT, IN p_is_last INT,
   OUT o_is INT)
 step: BEGIN
   ${ROW}
@@ -241,7 +233,7 @@ step: BEGIN
     ${IS_THERE};
     SET o_is = IF(v_there, -7, 0);
   ELSEIF v_claim = p_claim AND v_us < v_expires AND NOT v_revoked THEN
-    UPDATE L SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000), ttl_ms = p_ttl WHERE lease_key = p_key;
+    UPDATE {leases} SET expires_us = GREATEST(expires_us, v_us + p_ttl * 1000), ttl_ms = p_ttl WHERE lease_key = p_key;
     SET o_is = 1;
   ELSE
     IF ${IS_SHARED} THEN ${READ_HOLDER} END IF;
@@ -256,10 +248,10 @@ step: BEGIN
 END`
 
 /**
- * o_is: 1 released, -7 locked, else why the lease is lost. o_wake: the waiter for which the key was reserved; empty:
- * the queue is empty.
+ * o_is: 1 released, -7 locked, else why the lease is lost. o_wake: the waiter for which the key was reserved, or an
+ * empty text if there are no waiters.
  */
-const RELEASE_ONE = `PROCEDURE P_release_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), OUT o_is INT, OUT o_wake VARBINARY(255))
+const RELEASE_ONE = `PROCEDURE {procedure:release_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), OUT o_is INT, OUT o_wake VARBINARY(255))
 step: BEGIN
   ${ROW}
   ${KEEP_VARIABLES}
@@ -272,10 +264,10 @@ step: BEGIN
     IF ${IS_SHARED} THEN
     ${unshare('p_claim')}
       IF v_more AND v_claim = '' THEN
-        CALL P_pass_turn(p_key, v_us, v_reserved, o_wake);
+        CALL {procedure:pass_turn}(p_key, v_us, v_reserved, o_wake);
         ${WRITE_QUEUE_STATE};
       ELSEIF v_more THEN
-        SELECT claim INTO o_wake FROM W WHERE lease_key = p_key AND fresh_us > v_us ORDER BY place LIMIT 1;
+        SELECT claim INTO o_wake FROM {waiters} WHERE lease_key = p_key AND fresh_us > v_us ORDER BY place LIMIT 1;
       END IF;
     END IF;
     IF ${hasReleased('p_claim')} THEN SET o_is = 1;
@@ -285,21 +277,21 @@ step: BEGIN
   ELSE
     SET o_is = 1, o_wake = '';
     IF v_more THEN
-      CALL P_end_claim(p_key, p_claim, v_us, v_reserved);
-      CALL P_pass_turn(p_key, v_us, v_reserved, v_head);
+      CALL {procedure:end_claim}(p_key, p_claim, v_us, v_reserved);
+      CALL {procedure:pass_turn}(p_key, v_us, v_reserved, v_head);
       SET o_wake = COALESCE(v_head, '');
       ${WRITE_QUEUE_STATE};
     ELSE
-      UPDATE L SET last_ended = claim, expires_us = v_us, revoked = 0, claim = '' WHERE lease_key = p_key;
+      UPDATE {leases} SET last_ended = claim, expires_us = v_us, revoked = 0, claim = '' WHERE lease_key = p_key;
     END IF;
   END IF;
 END`
 
 /**
- * Ends a claim and records that, so that an acquire of the same claim is refused if it arrives later. o_is: 1, or -7
+ * Ends a claim and remembers it, so that a late acquire of the same claim is refused. o_is: 1, or -7
  * locked.
  */
-const FORGET_ONE = `PROCEDURE P_forget_one(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT, IN p_revoked INT,
+const FORGET_ONE = `PROCEDURE {procedure:forget_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT, IN p_revoked INT,
   OUT o_is INT, OUT o_wake VARBINARY(255))
 step: BEGIN
   ${ROW}
@@ -307,16 +299,16 @@ step: BEGIN
   ${ON_LOCK_TIMEOUT}
   ${LOCK_OR_CREATE}
   SET o_is = 1;
-  DELETE FROM E WHERE lease_key = p_key AND until_us <= v_us;
-  INSERT INTO E (lease_key, claim, until_us, revoked)
+  DELETE FROM {ended} WHERE lease_key = p_key AND until_us <= v_us;
+  INSERT INTO {ended} (lease_key, claim, until_us, revoked)
     VALUES (p_key, p_claim, v_us + GREATEST(p_keep_ms, 2 * v_ttl) * 1000, p_revoked)
     ON DUPLICATE KEY UPDATE until_us = VALUES(until_us), revoked = VALUES(revoked);
-  CALL P_end_claim(p_key, p_claim, v_us, v_reserved);
+  CALL {procedure:end_claim}(p_key, p_claim, v_us, v_reserved);
   IF ${IS_SHARED} THEN
     ${unshare('p_claim')}
   END IF;
   IF v_claim = p_claim OR NOT (${HELD}) THEN
-    CALL P_pass_turn(p_key, v_us, v_reserved, v_head);
+    CALL {procedure:pass_turn}(p_key, v_us, v_reserved, v_head);
     SET o_wake = COALESCE(v_head, '');
   END IF;
   ${WRITE_QUEUE_STATE};

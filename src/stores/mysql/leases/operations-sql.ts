@@ -1,22 +1,23 @@
-// The stored procedures that the store calls: one per operation, for a batch of keys, as one transaction. The common
-// cases (a free key, a lease that is held) are decided for all keys by one statement; the procedures of one-key-sql.ts
-// decide the others, key by key. Operations come as JSON, sorted by key, with texts as hex digits: see encoding.ts.
+// The stored procedures that the store calls. Each runs one operation for a batch of keys, in one transaction.
+// One statement decides the common cases for all keys: a free key, or a lease that is still held. The procedures of
+// one-key-sql.ts decide the other cases. Operations arrive as JSON, sorted by key, with texts as hex digits (reply.ts).
 import { LIMIT_MAX } from '../../../protocol/contract.js'
 import { SHARED } from '../../shared/sql/shared-rows.js'
+import { NOW } from '../driver/names.js'
 import { hasRoom, WAITERS } from './limit-sql.js'
-import { IS_THERE, NOW } from './one-key-sql.js'
+import { IS_THERE } from './one-key-sql.js'
 
 /**
- * In a statement for all keys the clock is read before the rows are locked. A lease that expires within this time is
- * left to the procedure for one key, and if the statement takes longer, it is rolled back, and all leases are.
+ * A statement for all keys reads the clock before it locks the rows. So it skips leases that expire within this time.
+ * If the statement takes longer than this time, it is rolled back, and each key is decided alone.
  */
 const SLACK_US = 250_000
 
 /**
- * Wraps a procedure in a transaction at READ COMMITTED, whatever the session's default: it sees committed rows, and
- * locks no gaps. It waits for a lock only when another transaction inserts the same row, and then for a second at most,
- * which is the minimum of MySQL (with 0, MariaDB 10.11 answers SKIP LOCKED with error 1180). The session's settings are
- * restored. If the session is in a transaction already, SET TRANSACTION fails, and nothing is changed.
+ * Wraps a procedure in a transaction at READ COMMITTED, which locks no gaps, and restores the session's settings.
+ * The procedure waits for a lock only while another transaction inserts the same row. That wait ends after one second,
+ * which is MySQL's minimum. With a limit of 0, MariaDB 10.11 would answer SKIP LOCKED with error 1180.
+ * If the session has an open transaction, SET TRANSACTION fails before anything is changed.
  */
 const transaction = (declare: string, body: string) => `BEGIN
   DECLARE v_lock_wait INT DEFAULT @@SESSION.innodb_lock_wait_timeout;
@@ -39,25 +40,25 @@ const END = `COMMIT AND NO CHAIN NO RELEASE;
     SET SESSION innodb_lock_wait_timeout = v_lock_wait;`
 
 /**
- * The operations as rows. Each is a JSON array: key, claim, ttl, poll interval, index of the holder, and rarely more.
+ * The operations as rows. Each is a JSON array: key, claim, ttl, poll interval, index of the holder, and optional fields.
  */
 const ops = (...columns: string[]) => `JSON_TABLE(p_ops, '$[*]' COLUMNS (${columns.join(', ')})) o`
-const I = 'i FOR ORDINALITY'
-const K = "k VARCHAR(1024) CHARACTER SET ascii PATH '$[0]'"
-const C = "c VARCHAR(510) CHARACTER SET ascii PATH '$[1]'"
-const T = "t BIGINT PATH '$[2]'"
-const Q = "q BIGINT PATH '$[3]'"
+const POSITION = 'i FOR ORDINALITY'
+const KEY = "k VARCHAR(1024) CHARACTER SET ascii PATH '$[0]'"
+const CLAIM = "c VARCHAR(510) CHARACTER SET ascii PATH '$[1]'"
+const TTL = "t BIGINT PATH '$[2]'"
+const POLL = "q BIGINT PATH '$[3]'"
 const IS_LAST = "is_last INT EXISTS PATH '$[3]'" // of a renewal, which has no poll interval
-const H = "h INT PATH '$[4]'"
-const X = "x INT EXISTS PATH '$[5]'"
+const HOLDER = "h INT PATH '$[4]'"
+const HAS_MORE = "x INT EXISTS PATH '$[5]'"
 
 /**
- * Locks the rows of L, and skips locked ones. MySQL needs `OF l`, since the join has a second table; MariaDB does not
+ * Locks rows of leases, and skips locked ones. MySQL needs `OF l`, since the join has a second table. MariaDB does not
  * know that clause, so it stands in a comment that only MySQL executes.
  */
 const LOCKED = 'FOR UPDATE /*!80000 OF l */ SKIP LOCKED'
 
-/** A statement that may run into a lock timeout: it is rolled back alone, and the keys are decided one by one. */
+/** Catches a lock timeout of `statement`. Only that statement is rolled back, and each key is then decided alone. */
 const attempt = (statement: string, done = 'ROW_COUNT()') => `BEGIN
         DECLARE EXIT HANDLER FOR 1205 BEGIN
           IF @@innodb_rollback_on_timeout THEN RESIGNAL; END IF;
@@ -77,7 +78,7 @@ const LOOP_VARIABLES = `DECLARE v_us, v_ttl, v_poll BIGINT;
  * (operations, their number, holders) → at_us, answers. An operation that is not in `answers` was granted with the
  * token at_us. The others have `position,code,token,remaining µs,replaced,holder,wake;`, with texts as hex digits.
  */
-const ACQUIRE = `PROCEDURE P_acquire(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT, IN p_holders LONGTEXT CHARACTER SET ascii)
+const ACQUIRE = `PROCEDURE {procedure:acquire}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT, IN p_holders LONGTEXT CHARACTER SET ascii)
 ${transaction(
   `${LOOP_VARIABLES}
     DECLARE v_token, v_left, v_floor BIGINT;
@@ -87,28 +88,28 @@ ${transaction(
     DECLARE v_replaces VARBINARY(255);
     DECLARE v_meta MEDIUMBLOB;
     DECLARE v_cursor CURSOR FOR
-      SELECT o.i, UNHEX(o.k), UNHEX(o.c), o.t, o.q, o.h, o.x FROM ${ops(I, K, C, T, Q, H, X)}
-      WHERE p_count = 1 OR NOT EXISTS (SELECT 1 FROM L l WHERE l.lease_key = UNHEX(o.k) AND l.claim = UNHEX(o.c)
+      SELECT o.i, UNHEX(o.k), UNHEX(o.c), o.t, o.q, o.h, o.x FROM ${ops(POSITION, KEY, CLAIM, TTL, POLL, HOLDER, HAS_MORE)}
+      WHERE p_count = 1 OR NOT EXISTS (SELECT 1 FROM {leases} l WHERE l.lease_key = UNHEX(o.k) AND l.claim = UNHEX(o.c)
         AND l.granted_us = v_us AND l.token = v_us)
       ORDER BY o.i;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
   `SET v_us = ${NOW};
     IF p_count > 1 THEN
       SET v_first = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, '$[0]')));
-      ${attempt(`INSERT INTO L (lease_key, token, claim, holder, ttl_ms, granted_us, expires_us)
+      ${attempt(`INSERT INTO {leases} (lease_key, token, claim, holder, ttl_ms, granted_us, expires_us)
         SELECT l.lease_key, v_us, UNHEX(o.c), v_first, o.t, v_us, v_us + o.t * 1000
-        FROM ${ops(K, C, T, H, X)} STRAIGHT_JOIN L l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
+        FROM ${ops(KEY, CLAIM, TTL, HOLDER, HAS_MORE)} STRAIGHT_JOIN {leases} l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
         WHERE o.h = 0 AND o.x = 0 AND l.token < v_us AND l.expires_us <= v_us AND l.last_ended <> UNHEX(o.c) AND l.more = 0
         ${LOCKED}
         ON DUPLICATE KEY UPDATE token = VALUES(token), claim = VALUES(claim), holder = VALUES(holder), ttl_ms = VALUES(ttl_ms),
-          granted_us = VALUES(granted_us), expires_us = VALUES(expires_us), revoked = 0, changes = L.changes + 1, meta = NULL`)};
+          granted_us = VALUES(granted_us), expires_us = VALUES(expires_us), revoked = 0, changes = {leases}.changes + 1, meta = NULL`)};
     END IF;
     IF p_count > 1 AND v_done < 2 * p_count THEN
       ${attempt(
-        `INSERT IGNORE INTO L (lease_key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
+        `INSERT IGNORE INTO {leases} (lease_key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
         SELECT UNHEX(o.k), v_us, UNHEX(o.c), v_first, o.t, v_us, v_us + o.t * 1000, 1
-        FROM ${ops(K, C, T, H, X)} LEFT JOIN L l ON l.lease_key = UNHEX(o.k)
-        WHERE l.lease_key IS NULL AND o.h = 0 AND o.x = 0 AND v_us > (SELECT pruned_token FROM M)`,
+        FROM ${ops(KEY, CLAIM, TTL, HOLDER, HAS_MORE)} LEFT JOIN {leases} l ON l.lease_key = UNHEX(o.k)
+        WHERE l.lease_key IS NULL AND o.h = 0 AND o.x = 0 AND v_us > (SELECT pruned_token FROM {meta})`,
         'v_done + 2 * ROW_COUNT()',
       )};
     END IF;
@@ -125,7 +126,7 @@ ${transaction(
           SET v_meta = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_ops, CONCAT('$[', v_i - 1, '][7]'))));
           SET v_limit = COALESCE(JSON_UNQUOTE(JSON_EXTRACT(p_ops, CONCAT('$[', v_i - 1, '][8]'))), 1);
         END IF;
-        CALL P_acquire_one(v_key, v_claim, v_who, v_ttl, v_poll, NULLIF(v_replaces, ''), v_floor, NULLIF(v_meta, ''), v_limit,
+        CALL {procedure:acquire_one}(v_key, v_claim, v_who, v_ttl, v_poll, NULLIF(v_replaces, ''), v_floor, NULLIF(v_meta, ''), v_limit,
           v_is, v_token, v_left, v_by, v_replaced, v_wake);
         SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ',', COALESCE(v_token, 0), ',', COALESCE(v_left, 0), ',',
           COALESCE(v_replaced, -1), ',', COALESCE(HEX(v_by), ''), ',', COALESCE(HEX(v_wake), ''), ';');
@@ -137,22 +138,22 @@ ${transaction(
 )}`
 
 /** (operations, their number) → answers: `position,code;` for each lease that was not renewed. */
-const RENEW = `PROCEDURE P_renew(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT)
+const RENEW = `PROCEDURE {procedure:renew}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT)
 ${transaction(
   `${LOOP_VARIABLES}
     DECLARE v_is_last INT;
     DECLARE v_cursor CURSOR FOR
-      SELECT o.i, UNHEX(o.k), UNHEX(o.c), o.t, o.is_last FROM ${ops(I, K, C, T, IS_LAST)}
-      WHERE v_us = 0 OR NOT EXISTS (SELECT 1 FROM L l WHERE l.lease_key = UNHEX(o.k) AND l.claim = UNHEX(o.c)
+      SELECT o.i, UNHEX(o.k), UNHEX(o.c), o.t, o.is_last FROM ${ops(POSITION, KEY, CLAIM, TTL, IS_LAST)}
+      WHERE v_us = 0 OR NOT EXISTS (SELECT 1 FROM {leases} l WHERE l.lease_key = UNHEX(o.k) AND l.claim = UNHEX(o.c)
         AND l.revoked = 0 AND l.expires_us >= v_us + o.t * 1000)
       ORDER BY o.i;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
   `SET v_us = 0;
     IF p_count > 1 THEN
       SET v_us = ${NOW};
-      ${attempt(`INSERT INTO L (lease_key, expires_us, ttl_ms)
+      ${attempt(`INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
         SELECT l.lease_key, GREATEST(l.expires_us, v_us + o.t * 1000), o.t
-        FROM ${ops(K, C, T)} STRAIGHT_JOIN L l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
+        FROM ${ops(KEY, CLAIM, TTL)} STRAIGHT_JOIN {leases} l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
         WHERE l.claim = UNHEX(o.c) AND l.expires_us > v_us + ${SLACK_US} AND l.revoked = 0
         ${LOCKED}
         ON DUPLICATE KEY UPDATE expires_us = VALUES(expires_us), ttl_ms = VALUES(ttl_ms)`)};
@@ -168,7 +169,7 @@ ${transaction(
       every_op: LOOP
         FETCH v_cursor INTO v_i, v_key, v_claim, v_ttl, v_is_last;
         IF v_over THEN LEAVE every_op; END IF;
-        CALL P_renew_one(v_key, v_claim, v_ttl, v_is_last, v_is);
+        CALL {procedure:renew_one}(v_key, v_claim, v_ttl, v_is_last, v_is);
         IF v_is <> 1 THEN SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ';'); END IF;
       END LOOP;
       CLOSE v_cursor;
@@ -178,27 +179,26 @@ ${transaction(
 )}`
 
 /**
- * (operations, their number) → answers: `position,code,wake;` for those that the statement for all keys has not
- * released.
+ * (operations, their number) → answers: `position,code,wake;` for each lease that was decided alone.
  */
-const RELEASE = `PROCEDURE P_release(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT)
+const RELEASE = `PROCEDURE {procedure:release}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT)
 ${transaction(
   `${LOOP_VARIABLES}
     DECLARE v_cursor CURSOR FOR
-      SELECT o.i, UNHEX(o.k), UNHEX(o.c) FROM ${ops(I, K, C)}
-      WHERE v_us = 0 OR NOT EXISTS (SELECT 1 FROM L l WHERE l.lease_key = UNHEX(o.k) AND l.claim = ''
+      SELECT o.i, UNHEX(o.k), UNHEX(o.c) FROM ${ops(POSITION, KEY, CLAIM)}
+      WHERE v_us = 0 OR NOT EXISTS (SELECT 1 FROM {leases} l WHERE l.lease_key = UNHEX(o.k) AND l.claim = ''
         AND l.last_ended = UNHEX(o.c) AND l.expires_us = v_us)
       ORDER BY o.i;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
   `SET v_us = 0;
     IF p_count > 1 THEN
       SET v_us = ${NOW};
-      ${attempt(`INSERT INTO L (lease_key, expires_us)
+      ${attempt(`INSERT INTO {leases} (lease_key, expires_us)
         SELECT l.lease_key, v_us
-        FROM ${ops(K, C)} STRAIGHT_JOIN L l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
+        FROM ${ops(KEY, CLAIM)} STRAIGHT_JOIN {leases} l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
         WHERE l.claim = UNHEX(o.c) AND l.expires_us > v_us + ${SLACK_US} AND l.more = 0
         ${LOCKED}
-        ON DUPLICATE KEY UPDATE last_ended = L.claim, claim = '', revoked = 0, expires_us = VALUES(expires_us)`)};
+        ON DUPLICATE KEY UPDATE last_ended = {leases}.claim, claim = '', revoked = 0, expires_us = VALUES(expires_us)`)};
       IF ${NOW} > v_us + ${SLACK_US} THEN
         ROLLBACK AND NO CHAIN NO RELEASE;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -212,7 +212,7 @@ ${transaction(
         FETCH v_cursor INTO v_i, v_key, v_claim;
         IF v_over THEN LEAVE every_op; END IF;
         SET v_wake = NULL;
-        CALL P_release_one(v_key, v_claim, v_is, v_wake);
+        CALL {procedure:release_one}(v_key, v_claim, v_is, v_wake);
         SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ',', COALESCE(HEX(v_wake), '-'), ';');
       END LOOP;
       CLOSE v_cursor;
@@ -222,11 +222,11 @@ ${transaction(
 )}`
 
 /** (key, claim, retention) → answers: `code,wake`. */
-const WITHDRAW = `PROCEDURE P_withdraw(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT)
+const WITHDRAW = `PROCEDURE {procedure:withdraw}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT)
 ${transaction(
   `DECLARE v_is INT;
     DECLARE v_wake VARBINARY(255);`,
-  `CALL P_forget_one(p_key, p_claim, p_keep_ms, 0, v_is, v_wake);
+  `CALL {procedure:forget_one}(p_key, p_claim, p_keep_ms, 0, v_is, v_wake);
     ${END}
     SELECT CONCAT(v_is, ',', COALESCE(HEX(v_wake), '-')) AS answers;`,
 )}`
@@ -242,23 +242,23 @@ const records = (
       s.claim AS s_claim, s.holder AS s_holder, CAST(s.token AS CHAR) AS s_token, s.max_holders AS s_limit, s.meta AS s_meta,
       CAST(s.granted_us AS CHAR) AS s_granted_us, CAST(s.expires_us AS CHAR) AS s_expires_us, s.revoked AS s_revoked
       FROM ${keys} l JOIN (SELECT 0 AS holders UNION ALL SELECT 1) part ON part.holders = 0 OR l.claim = '${SHARED}'
-      LEFT JOIN W w ON part.holders = 0 AND w.lease_key = l.lease_key AND w.fresh_us > v_us
-      LEFT JOIN S s ON part.holders = 1 AND s.lease_key = l.lease_key AND s.expires_us > v_us
+      LEFT JOIN {waiters} w ON part.holders = 0 AND w.lease_key = l.lease_key AND w.fresh_us > v_us
+      LEFT JOIN {holders} s ON part.holders = 1 AND s.lease_key = l.lease_key AND s.expires_us > v_us
       WHERE ${where} ORDER BY l.lease_key, w.place, s.token;`
 
 /**
  * (key, force, retention) → first the record before the revocation, then answers: `code,wake`; 1 revoked, 0 not held,
  * -7 locked.
  */
-const REVOKE = `PROCEDURE P_revoke(IN p_key VARBINARY(512), IN p_force INT, IN p_keep_ms BIGINT)
+const REVOKE = `PROCEDURE {procedure:revoke}(IN p_key VARBINARY(512), IN p_force INT, IN p_keep_ms BIGINT)
 ${transaction(
   `DECLARE v_us, v_token, v_expires BIGINT;
     DECLARE v_claim, v_wake VARBINARY(255);
     DECLARE v_is, v_there INT DEFAULT 0;
     DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;`,
-  `SELECT token, claim, expires_us INTO v_token, v_claim, v_expires FROM L WHERE lease_key = p_key FOR UPDATE SKIP LOCKED;
+  `SELECT token, claim, expires_us INTO v_token, v_claim, v_expires FROM {leases} WHERE lease_key = p_key FOR UPDATE SKIP LOCKED;
     SET v_us = ${NOW};
-    ${records('L', 'l.lease_key = p_key')}
+    ${records('{leases}', 'l.lease_key = p_key')}
     IF v_token IS NULL THEN
       ${IS_THERE};
       SET v_is = IF(v_there, -7, 0);
@@ -268,12 +268,12 @@ ${transaction(
         SET v_token = 0;
         REPEAT
           SET v_claim = NULL;
-          SELECT claim, token INTO v_claim, v_token FROM S WHERE lease_key = p_key AND v_us < expires_us AND token > v_token
+          SELECT claim, token INTO v_claim, v_token FROM {holders} WHERE lease_key = p_key AND v_us < expires_us AND token > v_token
             ORDER BY token LIMIT 1;
-          IF v_claim IS NOT NULL THEN CALL P_forget_one(p_key, v_claim, p_keep_ms, 1, v_is, v_wake); END IF;
+          IF v_claim IS NOT NULL THEN CALL {procedure:forget_one}(p_key, v_claim, p_keep_ms, 1, v_is, v_wake); END IF;
         UNTIL v_claim IS NULL OR v_is <> 1 END REPEAT;
-      ELSEIF p_force THEN CALL P_forget_one(p_key, v_claim, p_keep_ms, 1, v_is, v_wake);
-      ELSE UPDATE L SET revoked = 1 WHERE lease_key = p_key;
+      ELSEIF p_force THEN CALL {procedure:forget_one}(p_key, v_claim, p_keep_ms, 1, v_is, v_wake);
+      ELSE UPDATE {leases} SET revoked = 1 WHERE lease_key = p_key;
       END IF;
     END IF;
     ${END}
@@ -281,21 +281,21 @@ ${transaction(
 )}`
 
 /** (key) → the record. */
-const INSPECT = `PROCEDURE P_inspect(IN p_key VARBINARY(512))
+const INSPECT = `PROCEDURE {procedure:inspect}(IN p_key VARBINARY(512))
 ${transaction(
   'DECLARE v_us BIGINT;',
   `SET v_us = ${NOW};
-    ${records('L', 'l.lease_key = p_key')}
+    ${records('{leases}', 'l.lease_key = p_key')}
     ${END}`,
 )}`
 
 /** (after, prefix, whether to list free keys, limit) → the records of the next keys, in the order of their bytes. */
-const LIST = `PROCEDURE P_list(IN p_after VARBINARY(512), IN p_prefix VARBINARY(512), IN p_free INT, IN p_limit INT)
+const LIST = `PROCEDURE {procedure:list}(IN p_after VARBINARY(512), IN p_prefix VARBINARY(512), IN p_free INT, IN p_limit INT)
 ${transaction(
   'DECLARE v_us BIGINT;',
   `SET v_us = ${NOW};
     ${records(`(
-      SELECT * FROM L WHERE lease_key > p_after AND lease_key >= p_prefix
+      SELECT * FROM {leases} WHERE lease_key > p_after AND lease_key >= p_prefix
         AND (p_free OR more OR (claim <> '' AND expires_us > v_us)) ORDER BY lease_key LIMIT p_limit
     )`)}
     ${END}`,
@@ -306,11 +306,11 @@ const OWN_LIMIT = `(SELECT COALESCE(MIN(COALESCE(q.max_holders, 1)), ${LIMIT_MAX
         WHERE w.lease_key = l.lease_key AND w.claim = UNHEX(o.c))`
 
 /** (keys and claims) → the positions of the claims for which the key may be free. */
-const LOOK = `PROCEDURE P_look(IN p_ops LONGTEXT CHARACTER SET ascii)
+const LOOK = `PROCEDURE {procedure:look}(IN p_ops LONGTEXT CHARACTER SET ascii)
 ${transaction(
   'DECLARE v_us BIGINT;',
   `SET v_us = ${NOW};
-    SELECT o.i AS place FROM ${ops(I, K, C)} LEFT JOIN L l ON l.lease_key = UNHEX(o.k)
+    SELECT o.i AS place FROM ${ops(POSITION, KEY, CLAIM)} LEFT JOIN {leases} l ON l.lease_key = UNHEX(o.k)
       WHERE CASE WHEN l.lease_key IS NULL THEN 1
         WHEN l.claim NOT IN ('', '${SHARED}') AND v_us < l.expires_us THEN 0
         WHEN (l.claim = '' OR l.expires_us <= v_us) AND (l.more = 0 OR v_us >= l.reserved_us) THEN 1
@@ -320,50 +320,50 @@ ${transaction(
 
 /**
  * (after, limit, age) → how many of the next keys were deleted, and the last key of this page; NULL at the end. A row
- * with a token ahead of the clock stays: remembered as the biggest, that token would lift the tokens of all keys.
+ * whose token is ahead of the clock stays. As `pruned_token`, that token would raise the tokens of all keys.
  */
-const PRUNE = `PROCEDURE P_prune(IN p_after VARBINARY(512), IN p_limit INT, IN p_older_ms BIGINT)
+const PRUNE = `PROCEDURE {procedure:prune}(IN p_after VARBINARY(512), IN p_limit INT, IN p_older_ms BIGINT)
 ${transaction(
   `DECLARE v_us, v_token, v_top BIGINT DEFAULT 0;
     DECLARE v_key, v_last VARBINARY(512);
     DECLARE v_over, v_count INT DEFAULT 0;
-    DECLARE v_cursor CURSOR FOR SELECT lease_key FROM L
+    DECLARE v_cursor CURSOR FOR SELECT lease_key FROM {leases}
       WHERE lease_key > p_after AND (v_last IS NULL OR lease_key <= v_last)
         AND (claim = '' OR expires_us <= v_us) AND expires_us <= v_us - p_older_ms * 1000 AND token <= v_us ORDER BY lease_key;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
   `SET v_us = ${NOW};
-    SELECT lease_key INTO v_last FROM L WHERE lease_key > p_after ORDER BY lease_key LIMIT p_limit, 1;
+    SELECT lease_key INTO v_last FROM {leases} WHERE lease_key > p_after ORDER BY lease_key LIMIT p_limit, 1;
     SET v_over = 0;
     OPEN v_cursor;
     every_op: LOOP
       FETCH v_cursor INTO v_key;
       IF v_over THEN LEAVE every_op; END IF;
       SET v_token = NULL;
-      SELECT token INTO v_token FROM L WHERE lease_key = v_key AND (claim = '' OR expires_us <= v_us)
+      SELECT token INTO v_token FROM {leases} WHERE lease_key = v_key AND (claim = '' OR expires_us <= v_us)
         AND expires_us <= v_us - p_older_ms * 1000 AND token <= v_us
-        AND NOT EXISTS (SELECT 1 FROM W WHERE lease_key = v_key AND fresh_us > v_us)
-        AND NOT EXISTS (SELECT 1 FROM E WHERE lease_key = v_key AND until_us > v_us) FOR UPDATE SKIP LOCKED;
+        AND NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = v_key AND fresh_us > v_us)
+        AND NOT EXISTS (SELECT 1 FROM {ended} WHERE lease_key = v_key AND until_us > v_us) FOR UPDATE SKIP LOCKED;
       IF v_token IS NOT NULL THEN
-        DELETE FROM W WHERE lease_key = v_key;
-        DELETE FROM Q WHERE lease_key = v_key;
-        DELETE FROM S WHERE lease_key = v_key;
-        DELETE FROM E WHERE lease_key = v_key;
-        DELETE FROM L WHERE lease_key = v_key;
+        DELETE FROM {waiters} WHERE lease_key = v_key;
+        DELETE FROM {waiterLimits} WHERE lease_key = v_key;
+        DELETE FROM {holders} WHERE lease_key = v_key;
+        DELETE FROM {ended} WHERE lease_key = v_key;
+        DELETE FROM {leases} WHERE lease_key = v_key;
         SET v_count = v_count + 1, v_top = GREATEST(v_top, v_token);
       END IF;
       SET v_over = 0;
     END LOOP;
     CLOSE v_cursor;
-    IF v_count > 0 THEN UPDATE M SET pruned_token = GREATEST(pruned_token, v_top); END IF;
+    IF v_count > 0 THEN UPDATE {meta} SET pruned_token = GREATEST(pruned_token, v_top); END IF;
     ${END}
     SELECT v_count AS forgotten, v_last AS last_key;`,
 )}`
 
-/** () → the name that the tables got when they were created. */
-const NAME = `PROCEDURE P_name()
+/** () → the id that the tables got at their creation. */
+const NAME = `PROCEDURE {procedure:name}()
 ${transaction(
   'DECLARE v_name CHAR(36);',
-  `SELECT name INTO v_name FROM M;
+  `SELECT name INTO v_name FROM {meta};
     ${END}
     SELECT v_name AS name;`,
 )}`

@@ -1,39 +1,45 @@
-// Deletes the rows of keys that have not been used for long. The biggest deleted token is kept in the meta table, and a
-// key without a row starts above it, so that tokens rise even if the server's clock was set back in the meantime.
+// Deletes the rows of keys that have not been used for long. The meta table keeps the biggest deleted token, and a key
+// without a row starts above it. So tokens rise even if the server's clock was set back.
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Prunable } from '../../shared/pruning.js'
-import { PLAIN_ROWS } from '../driver/client.js'
+import { VERSION } from '../../shared/sql/schema-version.js'
+import { MissingRowError } from '../driver/failure.js'
 import type { Names } from '../driver/names.js'
-import { DEFAULT_TIMEOUT_MS, type Server } from '../driver/server.js'
-import { IN_TRANSACTION } from '../fence/transaction.js'
+import { IS_NEW_CALL } from '../driver/proxies.js'
+import type { Procedures } from './procedures.js'
 
-const KEYS_PER_PASS = 500
+const START = Buffer.of()
 
 /** Prunes keys that were last used more than `olderThanMs` ago. */
-export const pruningOf = (
-  server: Server,
-  { waiters }: Names,
-  olderThanMs: number,
-  call?: CallOptions,
-): Prunable<Uint8Array> => ({
-  start: new Uint8Array(),
-  rowsPerPass: KEYS_PER_PASS,
-  async pass(limit, after) {
-    const options = { label: 'a pruning', timeoutMs: call?.timeoutMs ?? DEFAULT_TIMEOUT_MS }
-    const run = (sql: string, values: Uint8Array[]) =>
-      server.run(options.label, options.timeoutMs, async (session) => {
-        const [{ serverStatus }] = (await session.query({ sql: 'DO 0' })) as [{ serverStatus: number }]
-        if ((serverStatus & IN_TRANSACTION) !== 0) return []
-        const [answer] = await session.query({ ...PLAIN_ROWS, sql, values })
-        await session.query({ sql: 'COMMIT AND NO CHAIN NO RELEASE' })
-        return answer as { holder: Uint8Array }[]
-      })
-    const from =
-      after ?? (await run(`SELECT holder FROM ${waiters} WHERE lease_key = ''`, []))[0]?.holder ?? Buffer.of()
-    const [rows = []] = await server.call('prune', [from, limit, olderThanMs], options)
-    const { forgotten = 0, last_key: last } = rows[0] ?? {}
-    const save = `REPLACE INTO ${waiters} VALUES ('', 0, '', ?, 0, 0, 0)`
-    if (after === undefined) await run(save, [last instanceof Uint8Array ? last : Buffer.of()])
-    return { forgotten: Number(forgotten), last: last instanceof Uint8Array ? last : undefined }
-  },
+export const pruningOf = (procedures: Procedures, olderThanMs: number, call?: CallOptions): Prunable<Uint8Array> => ({
+  start: START,
+  rowsPerPass: 500,
+  pass: (limit, after) =>
+    procedures.withConnection({ label: 'a pruning', timeoutMs: call?.timeoutMs }, async ({ query }, version) => {
+      const { names } = procedures
+      const [stored] = (await query(loadPositionSql(names, version))).rows
+      if (stored === undefined) throw new MissingRowError(names.meta)
+      const from = after ?? (stored[0] as Uint8Array | null) ?? START
+      const { text, values } = procedures.statement('prune', [from, limit, olderThanMs], version)
+      const [[forgotten, last] = []] = (await query(text, values)).rows
+      const next = last instanceof Uint8Array ? last : undefined
+      if (after === undefined && (next ?? from).length > 0) await query(savePositionSql(names), [next ?? START])
+      return { forgotten: Number(forgotten), last: next }
+    }),
 })
+
+/**
+ * Background passes of all processes share one position. It is stored as the `holder` of a waiter for the empty key,
+ * which no lease can have. So it needs no migration and no further rights.
+ *
+ * The statement names every table, so that the first pass of a process also finds a dropped table that is rarely used.
+ */
+function loadPositionSql(names: Names, version: number): string {
+  const others = version === VERSION ? [names.ended, names.holders, names.waiterLimits] : [names.ended]
+  const joins = others.map((table) => `LEFT JOIN ${table} ON FALSE`).join(' ')
+  return `SELECT w.holder FROM ${names.meta} LEFT JOIN ${names.waiters} w ON w.lease_key = '' ${joins} WHERE ${IS_NEW_CALL}`
+}
+
+const savePositionSql = ({ waiters }: Names): string =>
+  `INSERT INTO ${waiters} (lease_key, place, claim, holder, since_us, poll_ms, fresh_us) VALUES ('', 0, '', ?, 0, 0, 0)
+  ON DUPLICATE KEY UPDATE holder = VALUES(holder)`

@@ -1,21 +1,26 @@
-// The SQL that creates the store's tables and procedures. The store runs it at its first use, or the user by hand; each
-// statement can run again, and in several processes at once. No index covers a column that a renewal changes. The index
-// on key and token is there for `whileHeld` of the fence, which locks its entry: a new grant replaces that entry, a
-// renewal does not.
+// The SQL that creates the store's tables and procedures, and the check for missing ones. Each statement can run again,
+// and in several processes at once. No index covers a column that a renewal changes. `whileHeld` of the fence locks an
+// entry of the index `by_token`: a new grant replaces that entry, and a renewal leaves it alone.
 import { checkOptions } from '../../../core/options.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Condition } from '../../shared/sql/schema.js'
 import { VERSION } from '../../shared/sql/schema-version.js'
-import { type MysqlNames, type Names, namesOf, STORE_OPTIONS } from '../driver/names.js'
+import { missingTables, namesIn } from '../driver/catalog.js'
+import { textOf } from '../driver/client.js'
+import { classify } from '../driver/failure.js'
+import { createDatabaseSql, type MysqlNames, type Names, namesOf, STORE_OPTIONS } from '../driver/names.js'
+import { IS_NEW_CALL } from '../driver/proxies.js'
 import { ONE_KEY_PROCEDURES } from './one-key-sql.js'
 import { OPERATION_PROCEDURES } from './operations-sql.js'
 
 const OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
 
 /**
- * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces. M has one row;
- * its `name` identifies the tables, and is replicated with them.
+ * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces. The meta table has
+ * one row. Its `name` identifies the tables, also on a replica.
  */
 const TABLES: readonly string[] = [
-  `CREATE TABLE IF NOT EXISTS L (
+  `CREATE TABLE IF NOT EXISTS {leases} (
   lease_key VARBINARY(512) NOT NULL,
   token BIGINT NOT NULL DEFAULT 0,
   claim VARBINARY(255) NOT NULL DEFAULT '',
@@ -32,7 +37,7 @@ const TABLES: readonly string[] = [
   PRIMARY KEY (lease_key),
   UNIQUE KEY by_token (lease_key, token)
 ) ${OPTIONS}`,
-  `CREATE TABLE IF NOT EXISTS W (
+  `CREATE TABLE IF NOT EXISTS {waiters} (
   lease_key VARBINARY(512) NOT NULL,
   place BIGINT NOT NULL,
   claim VARBINARY(255) NOT NULL,
@@ -42,14 +47,14 @@ const TABLES: readonly string[] = [
   fresh_us BIGINT NOT NULL,
   PRIMARY KEY (lease_key, place)
 ) ${OPTIONS}`,
-  `CREATE TABLE IF NOT EXISTS Q (
+  `CREATE TABLE IF NOT EXISTS {waiterLimits} (
   lease_key VARBINARY(512) NOT NULL,
   claim VARBINARY(255) NOT NULL,
   fresh_us BIGINT NOT NULL,
   max_holders INT NOT NULL,
   PRIMARY KEY (lease_key, claim)
 ) ${OPTIONS}`,
-  `CREATE TABLE IF NOT EXISTS S (
+  `CREATE TABLE IF NOT EXISTS {holders} (
   lease_key VARBINARY(512) NOT NULL,
   claim VARBINARY(255) NOT NULL,
   holder VARBINARY(1024) NOT NULL,
@@ -61,53 +66,76 @@ const TABLES: readonly string[] = [
   meta MEDIUMBLOB,
   PRIMARY KEY (lease_key, claim)
 ) ${OPTIONS}`,
-  `CREATE TABLE IF NOT EXISTS E (
+  `CREATE TABLE IF NOT EXISTS {ended} (
   lease_key VARBINARY(512) NOT NULL,
   claim VARBINARY(255) NOT NULL,
   until_us BIGINT NOT NULL,
   revoked TINYINT NOT NULL,
   PRIMARY KEY (lease_key, claim)
 ) ${OPTIONS}`,
-  `CREATE TABLE IF NOT EXISTS M (
+  `CREATE TABLE IF NOT EXISTS {meta} (
   id TINYINT NOT NULL,
   version INT NOT NULL,
   pruned_token BIGINT NOT NULL DEFAULT 0,
   name CHAR(36) CHARACTER SET ascii NOT NULL,
   PRIMARY KEY (id)
 ) ${OPTIONS}`,
-  `INSERT INTO M (id, version, name) VALUES (1, ${VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`,
+  `INSERT INTO {meta} (id, version, name) VALUES (1, ${VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`,
 ]
 
 /** Comes last, so that other processes stay with version 1 until all procedures exist. */
-const UPGRADE = [`UPDATE M SET version = ${VERSION} WHERE id = 1 AND version < ${VERSION}`, 'COMMIT']
+const UPGRADE = [`UPDATE {meta} SET version = ${VERSION} WHERE id = 1 AND version < ${VERSION}`, 'COMMIT']
 
 /** A procedure keeps the sql_mode and the character set of the session that created it. */
-export const SESSION: readonly string[] = [
+const SESSION: readonly string[] = [
   'SET NAMES utf8mb4',
   "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'",
 ]
 
-/** For a procedure that exists the server reports error 1304, which the caller ignores. */
-export function statements(names: Names): string[] {
-  const database = names.database === undefined ? [] : [`CREATE DATABASE IF NOT EXISTS ${names.database}`]
-  return [...database, ...[...TABLES, ...procedures, ...UPGRADE].map((text) => named(text, names))]
-}
+export const creationSql = (names: Names): string[] => [
+  ...SESSION,
+  ...createDatabaseSql(names.database),
+  ...[...TABLES, ...procedures, ...UPGRADE].map((text) => named(text, names)),
+]
 
 const procedures = [...ONE_KEY_PROCEDURES, ...OPERATION_PROCEDURES].map((text) => {
   const body = text.search(/\n(?:step: )?BEGIN/)
   return `CREATE ${text.slice(0, body)}\n  SQL SECURITY INVOKER${text.slice(body)}`
 })
 
-/** Puts the names into an SQL text: see one-key-sql.ts. */
+/** Replaces `{leases}` by the name of that table, and `{procedure:renew}` by the name of that procedure. */
 const named = (text: string, names: Names): string =>
-  text.replaceAll(/\b(?:([LWQSEM])|P_(\w+))\b/g, (_, table?: string, procedure?: string) => {
-    if (procedure !== undefined) return names.procedure(procedure)
-    return (
-      { L: names.leases, W: names.waiters, Q: names.waiterLimits, S: names.holders, E: names.ended, M: names.meta }[
-        table ?? ''
-      ] ?? ''
-    )
-  })
+  text.replaceAll(/\{(procedure:)?(\w+)\}/g, (_, isProcedure: string | undefined, name: string) =>
+    isProcedure ? names.procedure(name) : String(names[name as keyof Names]),
+  )
+
+/** Returns the version in the meta table, or undefined if that table is missing or empty. */
+export async function storedVersion({ query }: Executor, { meta }: Names): Promise<number | undefined> {
+  try {
+    const [row] = (await query(`SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`)).rows
+    return row && Number(textOf(row[0]))
+  } catch (error) {
+    if (classify(error) === 'missing') return undefined
+    throw error
+  }
+}
+
+/** Reads in the reverse order of the creation, so that a concurrent first installation is not taken for a loss. */
+export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
+  const { database, table } = names
+  const routines = await namesIn(executor, 'routines', database, `${table}_v`)
+  const version = await storedVersion(executor, names)
+  const suffixes = ['', '_waiter', '_ended', ...(version === 1 ? [] : ['_waiter_limit', '_holder'])]
+  const missing = await missingTables(
+    executor,
+    database,
+    suffixes.map((suffix) => table + suffix),
+  )
+  return {
+    missing: version === undefined ? [...missing, `${table}_meta`] : missing,
+    wasInstalled: version !== undefined || routines.some((name) => /^_v\d+_acquire$/.test(name.slice(table.length))),
+  }
+}
 
 /**
  * The SQL that creates the store's tables and procedures, to run with the `mysql` or `mariadb` command when the store
@@ -123,10 +151,10 @@ const named = (text: string, names: Names): string =>
 export function mysqlSchema(options: MysqlNames = {}): string {
   checkOptions(options, STORE_OPTIONS)
   const names = namesOf(options)
-  const parts = statements(names).map((text) => {
+  const parts = creationSql(names).map((text) => {
     const [, procedure] = /^CREATE PROCEDURE ((?:`(?:[^`]|``)*`\.?)+)\(/.exec(text) ?? []
     if (procedure === undefined) return `${text};`
     return `DROP PROCEDURE IF EXISTS ${procedure};\nDELIMITER //\n${text}//\nDELIMITER ;`
   })
-  return `-- Holdfast: leases, version ${VERSION}\n${[...SESSION.map((text) => `${text};`), ...parts].join('\n\n')}\n`
+  return `-- Holdfast: leases, version ${VERSION}\n${parts.join('\n\n')}\n`
 }

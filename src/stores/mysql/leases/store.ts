@@ -1,5 +1,5 @@
-// The store of leases in MySQL and MariaDB: one row for each key. Stored procedures decide, by the server's clock; each
-// call is one transaction, for all operations that a process requests at the same time.
+// The store of leases in MySQL and MariaDB, with one row for each key. Stored procedures decide by the server's clock.
+// Operations that a process requests at the same time share one call and one transaction.
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -21,18 +21,21 @@ import { exactToken } from '../../shared/answer-codes.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
-import { lockedRenewalMs } from '../../shared/sql/locked-rows.js'
+import { lockedRenewalMs, type RowLocks, runSingle } from '../../shared/sql/batches.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
-import { checkPool, type MysqlPool, textOf } from '../driver/client.js'
-import { type MysqlNames, namesOf, STORE_OPTIONS } from '../driver/names.js'
-import { DEFAULT_TIMEOUT_MS, Server } from '../driver/server.js'
-import { Batches, runSingle } from './batches.js'
+import { bytesOf, type MysqlPool, textOf } from '../driver/client.js'
+import { MysqlDriver } from '../driver/mysql2.js'
+import { type MysqlNames, NOW, namesOf, STORE_OPTIONS } from '../driver/names.js'
+import { batchesOf, type Claimed } from './batches.js'
+import { type Applied, FastPath } from './fast-path.js'
+import { Procedures } from './procedures.js'
+import { pruningOf } from './prune.js'
 import {
   acquireReplies,
   acquireValues,
-  bytesOf,
   checkClaim,
   codeReplies,
+  isLocked,
   type Reply,
   readAcquire,
   readRecords,
@@ -41,10 +44,7 @@ import {
   releaseValues,
   renewValues,
   singleReply,
-} from './encoding.js'
-import { type Applied, FastPath } from './fast-path.js'
-import { NOW } from './one-key-sql.js'
-import { pruningOf } from './prune.js'
+} from './reply.js'
 
 /** The options of `mysqlStore`. */
 export interface MysqlStoreOptions extends MysqlNames {
@@ -77,7 +77,7 @@ export interface MysqlStore extends LeaseStore {
   prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
   /** Yields when the key may be free for this claim, found by polling. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
-  /** A name that the tables got when they were created. A server and its replica have the same. */
+  /** Returns the id that the tables got at their creation. A server and its replica have the same id. */
   serverId(): Promise<string>
 }
 
@@ -103,6 +103,11 @@ const RENEWAL_BATCH_MAX = 500
 
 const ROWS_PER_PAGE = 200
 
+const asItIs = (reply: Reply): Reply => reply
+
+/** A key that is still locked at this retry makes the store check its meta table. Contention rarely lasts so long. */
+const META_CHECK_ATTEMPT = 5
+
 /**
  * A store of leases in MySQL 8.0 or MariaDB 10.6, or newer, through the application's own pool.
  *
@@ -117,14 +122,15 @@ const ROWS_PER_PAGE = 200
  */
 export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): MysqlStore {
   checkOptions(options, STORE_OPTIONS)
-  checkPool(pool)
   const { clock = systemClock, random = systemRandom, migrate = true } = options
+  const driver = new MysqlDriver(pool, clock)
   const names = namesOf(options)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
-  const server = new Server({ pool, names, migrate, clock, random })
-  const fastPath = new FastPath(server, names, clock)
-  const pruning = new Pruning(pruningOf(server, names, retentionMs), { clock, name: 'the leases in MySQL' })
+  const procedures = new Procedures(driver, names, { migrate, clock, random })
+  const { database, schemaVersion } = procedures
+  const fastPath = new FastPath(driver, names, clock)
+  const pruning = new Pruning(pruningOf(procedures, retentionMs), { clock, name: 'the leases in MySQL' })
   // MySQL has no notifications, so one query without locks polls for all waiters of this process.
   const watches = new PolledWatches({
     clock,
@@ -132,71 +138,69 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     batchMax: 500,
     async poll(watched) {
       const [ops] = releaseValues(watched)
-      const [rows = []] = await server.call('look', [ops], { label: 'a poll', timeoutMs: 2_000 })
-      const free = new Set(rows.map((row) => Number(row.place)))
+      const { rows } = await procedures.call('look', [ops], { label: 'a poll', timeoutMs: 2_000 })
+      const free = new Set(rows.map(([place]) => Number(place)))
       return watched.map((_, i) => free.has(i + 1))
     },
   })
-  const schema = server.schemaVersion
   let closed = false
 
   function check(): void {
     if (closed) throw closedError('mysql')
   }
 
-  const common = { server, clock }
-  const acquires = new Batches<AcquireRequest>({
-    ...common,
+  const locks: RowLocks<Reply> = {
+    clock,
+    seeLocks: 'information_schema.innodb_trx',
+    isLocked,
+    pause: (attempt, leftMs) =>
+      attempt === META_CHECK_ATTEMPT ? procedures.checkMeta(leftMs) : database.pause(attempt),
+  }
+  const acquires = batchesOf<AcquireRequest>(locks, {
     label: 'an acquire',
     inserts: true,
     batchMax: BATCH_MAX,
-    async send(requests, timeoutMs) {
-      const [rows] = await server.call('acquire', acquireValues(requests), { label: 'an acquire', timeoutMs })
-      return acquireReplies(rows?.[0], requests.length)
+    async send(requests, call) {
+      const { sets } = await procedures.call('acquire', acquireValues(requests), call)
+      return acquireReplies(sets[0]?.[0], requests.length)
     },
   })
-  const renewals = new Batches<RenewRequest>({
-    ...common,
+  const renewals = batchesOf<RenewRequest>(locks, {
     label: 'a renewal',
     batchMax: RENEWAL_BATCH_MAX,
-    async send(leases, timeoutMs) {
-      const [rows] = await server.call('renew', renewValues(leases), { label: 'a renewal', timeoutMs })
-      return codeReplies(rows?.[0], leases.length)
+    async send(leases, call) {
+      const { sets } = await procedures.call('renew', renewValues(leases), call)
+      return codeReplies(sets[0]?.[0], leases.length)
     },
   })
-  const releases = new Batches<{ readonly key: string; readonly claim: string }>({
-    ...common,
+  const releases = batchesOf<Claimed>(locks, {
     label: 'a release',
     batchMax: BATCH_MAX,
-    async send(claims, timeoutMs) {
-      const [rows] = await server.call('release', releaseValues(claims), { label: 'a release', timeoutMs })
-      return codeReplies(rows?.[0], claims.length, '')
+    async send(claims, call) {
+      const { sets } = await procedures.call('release', releaseValues(claims), call)
+      return codeReplies(sets[0]?.[0], claims.length, '')
     },
   })
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
     if (lease.last === true && (await renewLast(lease, call?.timeoutMs))) return { is: 'renewed', ttlMs: lease.ttlMs }
-    return readRenew(await renewals.run(lease, call, lockedMs), lease.ttlMs)
+    return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
   }
 
   /**
-   * The last renewal may shorten the lease. It is a statement, since the procedures of version 1 lack it.
-   * False if the lease is lost or has a limit. The procedure handles both.
+   * Sends a last renewal, which may shorten the lease. The procedures of version 1 cannot do that. Returns false if the
+   * lease is lost or has a limit; the procedure handles both cases.
    */
-  function renewLast({ key, claim, ttlMs }: RenewRequest, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<boolean> {
-    const sql = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
+  async function renewLast({ key, claim, ttlMs }: RenewRequest, timeoutMs: number | undefined): Promise<boolean> {
+    const text = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
       WHERE lease_key = ? AND claim = ? AND expires_us > ${NOW} AND revoked = 0`
     const values = [ttlMs, ttlMs, bytesOf(key), bytesOf(claim)]
-    return server.run('a renewal', timeoutMs, async (session) => {
-      const [header] = await session.execute({ sql, values })
-      await session.query({ sql: 'COMMIT' }) // for sessions without autocommit
-      return (header as { affectedRows: number }).affectedRows > 0
-    })
+    return (await database.run({ text, values }, { label: 'a renewal', timeoutMs })).changed > 0
   }
 
   /**
-   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. If the fast
-   * path did succeed, the procedure names no waiter to wake, and `wake` is used instead.
+   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. After a
+   * fast path that did succeed, the procedure names no waiter. Then `wake` is the waiter to wake.
    */
   async function afterFastPath(
     applied: Applied,
@@ -233,13 +237,13 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         return Promise.reject(error)
       }
       const { key, ttlMs } = request
-      const callProcedure = (own: CallOptions | undefined) => acquires.run(request, own)
+      const callProcedure = (own: CallOptions | undefined) => acquires.run(request, own, asItIs)
       const read = (reply: Reply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
         pruning.countWrite()
         return readAcquire(reply, key, ttlMs)
       }
-      if ((request.limit ?? 1) > 1) return schema.withLimit(call, callProcedure).then(read)
+      if ((request.limit ?? 1) > 1) return schemaVersion.withLimit(call, callProcedure).then(read)
       if (!fastPath.canAcquire(request)) return callProcedure(call).then(read)
       const startMonoMs = clock.monoMs()
       return fastPath.acquire(request, call).then((applied) => {
@@ -254,20 +258,21 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     async renew(leases, call) {
       check()
       return renewEach(leases, (lease) =>
-        schema.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
+        schemaVersion.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
       )
     },
 
     release({ key, claim, limit = 1 }, call) {
       if (closed) return Promise.reject(closedError('mysql'))
       const claimed = { key, claim }
-      const callProcedure = (own: CallOptions | undefined) => releases.run(claimed, own)
+      const callProcedure = (own: CallOptions | undefined) => releases.run(claimed, own, asItIs)
       const read = (reply: Reply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
         if (reply.code === 1 && reply.wake === '') fastPath.released(key)
         return readRelease(reply)
       }
-      if (limit > 1 || !fastPath.canRelease(key)) return schema.orUpgraded(call, () => callProcedure(call).then(read))
+      if (limit > 1 || !fastPath.canRelease(key))
+        return schemaVersion.orUpgraded(call, () => callProcedure(call).then(read))
       const startMonoMs = clock.monoMs()
       return fastPath.release(claimed, call).then((applied) => {
         // The fast path releases only keys without a queue.
@@ -280,29 +285,31 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     async withdraw(key, claim, call) {
       check()
       checkClaim(claim)
-      const reply = await runSingle(common, 'a withdrawal', call, async (timeoutMs) => {
+      const reply = await runSingle(locks, 'a withdrawal', call, async (timeoutMs) => {
         const values = [bytesOf(key), bytesOf(claim), endedRetentionMs]
-        const [rows] = await server.call('withdraw', values, { label: 'a withdrawal', timeoutMs })
-        return singleReply(rows?.[0])
+        const { sets } = await procedures.call('withdraw', values, { label: 'a withdrawal', timeoutMs })
+        return singleReply(sets[0]?.[0])
       })
       if (reply.wake !== undefined) watches.wake(key, reply.wake)
     },
 
     async inspect(key, call) {
       check()
-      await schema.refresh(call)
-      const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
-      const rows = await server.read('inspect', [bytesOf(key)], { label: 'an inspection', timeoutMs })
+      await schemaVersion.refresh(call)
+      const rows = await procedures.read('inspect', [bytesOf(key)], {
+        label: 'an inspection',
+        timeoutMs: call?.timeoutMs,
+      })
       return readRecords(rows)[0]?.record ?? null
     },
 
     async *list({ prefix = '', free = false } = {}) {
       check()
-      await schema.refresh()
+      await schemaVersion.refresh()
       let after = ''
       while (true) {
         const values = [bytesOf(after), bytesOf(prefix), free ? 1 : 0, ROWS_PER_PAGE]
-        const rows = await server.read('list', values, { label: 'a listing', timeoutMs: DEFAULT_TIMEOUT_MS })
+        const rows = await procedures.read('list', values, { label: 'a listing' })
         const page = readRecords(rows)
         for (const { key, record } of page) {
           if (!key.startsWith(prefix)) return
@@ -315,11 +322,11 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async revoke(key, { force = false } = {}, call) {
       check()
-      await schema.refresh(call)
+      await schemaVersion.refresh(call)
       let before = readRecords([])[0]
-      const reply = await runSingle(common, 'a revocation', call, async (timeoutMs) => {
+      const reply = await runSingle(locks, 'a revocation', call, async (timeoutMs) => {
         const values = [bytesOf(key), force ? 1 : 0, endedRetentionMs]
-        const sets = await server.call('revoke', values, { label: 'a revocation', timeoutMs })
+        const { sets } = await procedures.call('revoke', values, { label: 'a revocation', timeoutMs })
         before = readRecords(sets[0] ?? [])[0]
         return singleReply(sets[1]?.[0])
       })
@@ -331,18 +338,18 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async serverId() {
       check()
-      const [rows] = await server.call('name', [], { label: 'a check of the server', timeoutMs: DEFAULT_TIMEOUT_MS })
-      return `mysql ${textOf(rows?.[0]?.name)}`
+      const { rows } = await procedures.call('name', [], { label: 'a check of the server' })
+      return `mysql ${textOf(rows[0]?.[0])}`
     },
 
     async install() {
       check()
-      await server.migrate()
+      await database.install()
     },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       check()
-      return pruneAll(pruningOf(server, names, checkInteger('olderThanMs', olderThanMs), call))
+      return pruneAll(pruningOf(procedures, checkInteger('olderThanMs', olderThanMs), call))
     },
 
     async close() {

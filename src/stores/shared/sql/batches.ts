@@ -24,7 +24,7 @@ export interface RowLocks<Reply> {
   readonly seeLocks: string
   isLocked(reply: Reply): boolean
   /** Waits before a retry, for a server that does not wait for the lock itself. `attempt` counts from 1. */
-  pause?(attempt: number): Promise<void>
+  pause?(attempt: number, leftMs: number): Promise<void>
 }
 
 export interface BatchesOptions<Op, Reply> {
@@ -88,7 +88,7 @@ async function retryLocked<Reply>(
   const share = RESERVED_SHARE * (endMonoMs - clock.monoMs())
   const reservedMs = Math.max(RESERVED_MS_MIN, Math.min(RESERVED_MS_MAX, share))
   for (let attempt = 1; ; attempt++) {
-    await pause?.(attempt)
+    await pause?.(attempt, endMonoMs - clock.monoMs())
     const leftMs = endMonoMs - clock.monoMs()
     if (leftMs <= reservedMs) {
       throw new StoreError(

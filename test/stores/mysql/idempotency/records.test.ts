@@ -114,13 +114,17 @@ describe('mysql records', () => {
     await ran(records, asks())
   })
 
-  it('say that the table is missing rather than commit the transaction of the application by making it', async () => {
-    const records = mysqlRecords(pool, { table: 'missing' })
-    const tx = await pool.getConnection()
+  it('say that the table is missing if the transaction of the application holds the only connection', async () => {
+    const small = server.pool({ connectionLimit: 1 })
+    const records = mysqlRecords(small, { table: 'missing' })
+    const tx = await small.getConnection()
     await tx.beginTransaction()
     await expect(records.inTransaction.begin(tx, asks())).rejects.toThrow(/records.install\(\)/)
     await tx.rollback()
     tx.release()
+    await ran(records, asks())
+    await records.close()
+    await small.end()
   })
 
   // The second: rows that changed are counted, not those that were found; no commit by itself; backslashes stand for

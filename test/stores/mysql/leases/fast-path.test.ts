@@ -36,13 +36,15 @@ describe.skipIf(isMysql)('the fast path', () => {
       const store = bench.store({ table })
       await store.install()
       const keys = await fastKeys(store, count)
+      const otherStore = bench.store({ table })
       const other = await Promise.all(
         Array.from({ length: 8 }, async () => {
           const key = fresh('other')
-          await granted(bench.store({ table }), key, 'o')
+          await granted(otherStore, key, 'o')
           return key
         }),
       )
+      await otherStore.close() // waits for its pruning, which calls a procedure
       const locks = await Promise.all(other.map((key) => lockRow(bench.shared, key, table)))
       const before = await calls()
       const tokens = await Promise.all(keys.map((key) => granted(store, key, `of ${key}`, { holder: 'one' })))

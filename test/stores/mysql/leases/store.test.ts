@@ -9,7 +9,7 @@ import { createConnection as connect, type Pool, type RowDataPacket } from 'mysq
 import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import { InvalidArgumentError, StoreError } from '../../../../src/core/errors.js'
-import { checkVersion } from '../../../../src/stores/mysql/driver/server.js'
+import { checkVersion } from '../../../../src/stores/mysql/driver/mysql2.js'
 import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, isMysql, waitUntil } from '../../../servers/mysql.js'
 import { lateClock } from '../../../servers/waiting.js'
@@ -285,7 +285,7 @@ describe('tables and rights', () => {
     expect(early).toMatchObject({
       outcome: 'none',
       permanent: true,
-      message: expect.stringMatching(/run the SQL of mysqlSchema\(\)/),
+      message: expect.stringMatching(/`holdfast schema mysql` prints, or that of mysqlSchema\(\)/),
     })
     const unable = await reasonOf(bench.store({ table }, pool).acquire(request(fresh(), 'a')))
     expect(unable).toMatchObject({ outcome: 'none', message: expect.stringMatching(/CREATE ROUTINE/) })

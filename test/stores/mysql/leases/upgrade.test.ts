@@ -12,10 +12,12 @@ const bench = Bench.here()
 const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
   .replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '')
   .replaceAll('END//', 'END;')
+/** The free keys of the golden file are old enough to be pruned. */
+const KEEP_KEYS = { retentionMs: 100 * 365 * 86_400_000 }
 
 it.each(['unchanged', 'after install()'])('leases, fences and idempotency records of version 1, %s', async (how) => {
   const { pool } = await version1()
-  const store = bench.store({ migrate: false }, pool)
+  const store = bench.store({ ...KEEP_KEYS, migrate: false }, pool)
   const records = mysqlRecords(pool, { migrate: false })
   const fence = mysqlFence()
   if (how !== 'unchanged') {
@@ -52,7 +54,7 @@ async function version1() {
   async function storeWith(rights: string) {
     await bench.shared.query(`CREATE USER ${database} IDENTIFIED BY 'secret'`)
     await bench.shared.query(`GRANT ${rights} ON ${database}.* TO ${database}`)
-    return bench.store({}, bench.pool({ database, user: database, password: 'secret' }))
+    return bench.store(KEEP_KEYS, bench.pool({ database, user: database, password: 'secret' }))
   }
   return { pool: bench.pool({ database }), storeWith }
 }
@@ -62,7 +64,7 @@ const RIGHTS = 'SELECT, INSERT, UPDATE, DELETE, EXECUTE'
 limitCases(async () => {
   const { pool, storeWith } = await version1()
   return {
-    store: (options) => bench.store(options, pool),
+    store: (options) => bench.store({ ...KEEP_KEYS, ...options }, pool),
     restrictedStore: () => storeWith(RIGHTS),
     rows: async (sql) => (await pool.query(sql))[0] as unknown[],
     revoke: (force) => pool.query(`CALL holdfast_lease_v1_revoke('k', ${force}, 60000)`),

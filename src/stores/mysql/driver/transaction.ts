@@ -1,7 +1,7 @@
-// Transactions that `fence.transaction` opens on the application's pool. While one is open, the server ends it if the
-// process does not send a statement for 30 s: a frozen holder would otherwise keep its locks, and the next one waiting.
+// Opens the transactions of `fence.transaction` on the application's pool. The server ends such a transaction after 30 s
+// without a statement, since a frozen holder would keep its locks and block the next holder.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { errnoOf } from '../driver/failure.js'
+import { errnoOf } from './failure.js'
 
 /** A connection of a pool of `mysql2/promise`. Typed by the methods that are called. */
 export interface MysqlFencePoolConnection {
@@ -17,9 +17,6 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
 
 const IDLE_SECONDS_MAX = 30
 const NO_SUCH_SAVEPOINT = 1305
-
-/** A flag in the server's answer. */
-export const IN_TRANSACTION = 1
 
 /**
  * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is off: a
@@ -51,7 +48,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
 /** Runs `use` in a new transaction, and commits if it resolves. */
 export async function inTransaction<T>(connection: MysqlFencePoolConnection, use: () => Promise<T>): Promise<T> {
   await connection.query('START TRANSACTION')
-  // If this transaction ends early, the next statement opens another one. Only the missing savepoint shows that.
+  // If this transaction ends early, the next statement opens another. The lost savepoint reveals the early end.
   await connection.query('SAVEPOINT holdfast_fence')
   const result = await use()
   await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {

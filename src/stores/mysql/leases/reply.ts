@@ -14,8 +14,7 @@ import type {
 } from '../../../protocol/contract.js'
 import { acquireOutcome, exactToken, LOCKED, releaseOutcome, renewOutcome } from '../../shared/answer-codes.js'
 import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
-import { textOf } from '../driver/client.js'
-import type { Row } from '../driver/server.js'
+import { type Row, textOf } from '../driver/client.js'
 
 /** The size of the column. */
 const CLAIM_BYTES_MAX = 255
@@ -27,7 +26,7 @@ export interface Reply {
   readonly remainingUs: number
   readonly replaced: number
   readonly holder: string
-  /** The claim for which the key is reserved from now on; empty: the key is free for any claim; undefined: neither. */
+  /** The claim for which the key was reserved. Empty if the key became free for any claim, and otherwise undefined. */
   readonly wake: string | undefined
 }
 
@@ -36,15 +35,12 @@ export const isLocked = (reply: Reply): boolean => reply.code === LOCKED
 const hexOf = (text: string) => Buffer.from(text, 'utf8').toString('hex')
 const fromHex = (digits: string) => Buffer.from(digits, 'hex').toString('utf8')
 
-/** The text as a parameter that does not depend on the connection's character set. */
-export const bytesOf = (text: string): Uint8Array => Buffer.from(text, 'utf8')
-
 export function checkClaim(claim: string): void {
   if (claim.length * 3 <= CLAIM_BYTES_MAX || Buffer.byteLength(claim) <= CLAIM_BYTES_MAX) return
   throw new InvalidArgumentError('claim', claim, `must be at most ${CLAIM_BYTES_MAX} bytes of UTF-8`)
 }
 
-/** The parameters of P_acquire: operations, their number, and the holders, to which the operations refer by index. */
+/** The parameters of `acquire`: operations, their number, and the holders, to which the operations refer by index. */
 export function acquireValues(requests: readonly AcquireRequest[]): [string, number, string] {
   const holders = new Map<string, number>()
   const ops = requests.map((request) => {
@@ -73,7 +69,7 @@ export const releaseValues = (claims: readonly { key: string; claim: string }[])
 
 const SUCCESS: Reply = { code: 1, token: 0, remainingUs: 0, replaced: -1, holder: '', wake: undefined }
 
-/** The answers of P_acquire. Operations that it does not list were granted with the token `at_us`. */
+/** The answers of `acquire`. Unlisted operations were granted with the token `at_us`. */
 export function acquireReplies(row: Row | undefined, count: number): Reply[] {
   const token = Number(textOf(row?.at_us))
   const replies = Array.from({ length: count }, () => ({ ...SUCCESS, token }))
@@ -91,7 +87,7 @@ export function acquireReplies(row: Row | undefined, count: number): Reply[] {
   return replies
 }
 
-/** The answers of P_renew or P_release. Operations that it does not list succeeded, with `wake`. */
+/** The answers of `renew` or `release`. Unlisted operations have succeeded, and get `wake`. */
 export function codeReplies(row: Row | undefined, count: number, wake?: string): Reply[] {
   const replies = Array.from({ length: count }, (): Reply => ({ ...SUCCESS, wake }))
   for (const [position, code, digits] of answersOf(row)) replies[Number(position) - 1] = codeReply(code, digits)
@@ -127,7 +123,7 @@ export const readRenew = ({ code }: Reply, ttlMs: number): RenewOutcome => renew
 export const readRelease = ({ code }: Reply): ReleaseOutcome => releaseOutcome(code)
 
 /**
- * Groups rows by key: there is one for each waiter and each holder with a limit. The record is null for a key that was
+ * Groups rows by key. Each waiter and each holder with a limit has a row. The record is null for a key that was
  * never granted and has no waiters.
  */
 export function readRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {

@@ -1,0 +1,76 @@
+// Deletes expired records, and skips those that a transaction has locked. Tables of earlier releases lack the index on
+// the expiry: they are pruned in the order of their keys until a background pass has added it.
+import type { Clock } from '../../../core/clock.js'
+import type { Pass, Prunable } from '../../shared/pruning.js'
+import type { Database } from '../../shared/sql/database.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Answer } from '../driver/client.js'
+import { classify, errnoOf } from '../driver/failure.js'
+import { isMariaDB, type MysqlDriver } from '../driver/mysql2.js'
+import type { RecordsSql } from './sql.js'
+
+const NO_SUCH_INDEX = 1176
+const START = Buffer.of()
+/** How long an attempt to add the index waits for transactions on the table to end. */
+const INDEX_WAIT_MS = 1_000
+
+export interface RecordsTable {
+  readonly driver: MysqlDriver
+  readonly database: Database<Answer>
+  readonly sql: RecordsSql
+  readonly clock: Clock
+  readonly migrate: boolean
+}
+
+export function pruningOf(table: RecordsTable, timeoutMs?: number): Prunable<Uint8Array> {
+  const { database, sql, migrate } = table
+  const executor = database.executor({ label: 'a pruning', timeoutMs })
+  let position: Uint8Array = START
+  return {
+    start: START,
+    rowsPerPass: 500,
+    async pass(limit, after) {
+      try {
+        const { changed } = await executor.query(sql.deleteExpired(limit))
+        return { forgotten: changed, last: changed < limit ? undefined : START }
+      } catch (error) {
+        if (errnoOf(error) !== NO_SUCH_INDEX) throw error
+      }
+      const pass = await passByKey(executor, sql, limit, after ?? position)
+      position = pass.last ?? START
+      if (after === undefined && migrate) await addIndex(table)
+      return pass
+    },
+  }
+}
+
+async function passByKey(
+  { query }: Executor<Answer>,
+  sql: RecordsSql,
+  limit: number,
+  after: Uint8Array,
+): Promise<Pass<Uint8Array>> {
+  const { rows } = await query(sql.page(limit), [after])
+  const expired = rows.flatMap(([key, isExpired]) => (Number(isExpired) === 1 ? [key as Uint8Array] : []))
+  const forgotten = expired.length === 0 ? 0 : (await query(sql.deleteExpired(limit, expired))).changed
+  return { forgotten, last: rows.length < limit ? undefined : (rows.at(-1)?.[0] as Uint8Array) }
+}
+
+/**
+ * Adds the index and the marker while the table stays in use. Never rejects, since the table works without them.
+ *
+ * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the wait is as short as the server
+ * allows: none in MariaDB, and one second in MySQL.
+ */
+export async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise<void> {
+  const endMonoMs = clock.monoMs() + INDEX_WAIT_MS
+  for (let attempt = 1; clock.monoMs() < endMonoMs; attempt++) {
+    try {
+      const lockWaitSeconds = isMariaDB(await driver.version()) ? 0 : 1
+      return await driver.define('the creation of an index', [sql.addIndex, sql.addMarker], lockWaitSeconds)
+    } catch (error) {
+      if (classify(error) !== 'conflict') return
+      await database.pause(attempt + 4)
+    }
+  }
+}

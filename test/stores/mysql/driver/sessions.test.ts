@@ -1,0 +1,63 @@
+// Every feature reaches MySQL through one driver: connections return without a transaction, and every wait has a limit.
+import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { describe, expect, it, vi } from 'vitest'
+import { systemClock } from '../../../../src/core/clock.js'
+import { once } from '../../../../src/idempotency/index.js'
+import { mysqlChanges, mysqlRecords } from '../../../../src/stores/mysql/index.js'
+import { asks } from '../../../idempotency/record-cases.js'
+import { Bench, fresh, reasonOf } from '../harness.js'
+
+const bench = Bench.here()
+
+async function isInTransaction(pool: Pool): Promise<boolean> {
+  const [header] = await pool.query('DO 0')
+  return ((header as { serverStatus: number }).serverStatus & 1) === 1
+}
+
+describe('the MySQL driver', () => {
+  it('leaves no transaction open after a replay or a failed statement, on a session without autocommit', async () => {
+    const pool = bench.pool({ connectionLimit: 1 })
+    const table = fresh('records')
+    const records = mysqlRecords(pool, { table })
+    await records.install()
+    await pool.query('SET autocommit = 0, innodb_lock_wait_timeout = 1')
+    const pay = () => once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')
+    await pay()
+    await pay()
+    expect(await isInTransaction(pool)).toBe(false)
+
+    const blocker = await bench.shared.getConnection()
+    await blocker.query('START TRANSACTION')
+    await blocker.query(`SELECT 1 FROM ${table} FOR UPDATE`)
+    const blocked = records.begin({ ...asks(), key: 'order' }, { timeoutMs: 60_000 })
+    await pool.query('DO 0') // gets the connection after the first lock timeout
+    expect(await isInTransaction(pool)).toBe(false)
+    await blocker.rollback()
+    blocker.release()
+    await blocked
+  })
+
+  it('never commits a transaction that the application left open on a connection of the pool', async () => {
+    const pool = bench.pool({ connectionLimit: 1 })
+    const records = mysqlRecords(pool, { table: fresh('records') })
+    await records.install()
+    await pool.query('CREATE TABLE abandoned (n INT)')
+    await pool.query('START TRANSACTION')
+    await pool.query('INSERT INTO abandoned VALUES (1)')
+    await expect(records.inspect('order')).rejects.toThrow(/released without commit or rollback/)
+    expect(await once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')).toBe('paid')
+    expect((await bench.shared.query<RowDataPacket[]>('SELECT * FROM abandoned'))[0]).toEqual([])
+  })
+
+  it('stops waiting for a connection for the change log when the pool stays exhausted', async () => {
+    const pool = bench.pool({ connectionLimit: 1 })
+    const taken = await pool.getConnection()
+    const setTimer = systemClock.setTimer.bind(systemClock)
+    const hurried = vi.spyOn(systemClock, 'setTimer').mockImplementation((_ms, fire) => setTimer(1, fire))
+    const source = mysqlChanges(pool) as unknown as { open(tables: string[]): Promise<unknown> }
+    const opening = reasonOf(source.open(['users']))
+    hurried.mockRestore()
+    expect(await opening).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no free connection/) })
+    taken.release()
+  }, 10_000)
+})
