@@ -76,11 +76,15 @@ create table if not exists ${meta} (
 insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
 `
 
-/** Upgrades version 1. It comes last and waits only briefly for its table lock, since acquires queue behind it. */
+/**
+ * Upgrades version 1, which it recognizes by the columns, since the meta table may have been lost. It comes last and
+ * waits only briefly for its table lock, since acquires queue behind it.
+ */
 const UPGRADE: Sql = ({ waiters, meta }) => `
 do $do$ begin
   update ${meta} set version = ${VERSION} where version < ${VERSION};
-  if exists (select from pg_attribute where attrelid = ${literal(waiters)}::regclass and attname = 'max_holders') then return; end if;
+  if (select string_agg(attname, ',') from pg_attribute where attrelid = ${literal(waiters)}::regclass
+    and attname in ('fresh_us', 'max_holders')) is distinct from 'fresh_us' then return; end if;
   perform set_config('lock_timeout', '500', true);
   alter table ${waiters} add column if not exists max_holders int not null default 1;
 end $do$;
