@@ -426,13 +426,15 @@ export const recordCases: readonly RecordCase[] = [
     about: 'pruning forgets what is past its retention, and nothing else',
     async run({ records, passMs, unitMs, prunesItself }) {
       for (const [key, retentionMs] of [
+        ['kept', KEPT_MS],
         ['gone-1', 1],
         ['gone-2', 1],
-        ['kept', KEPT_MS],
       ] as const) {
         const request = asks({ key, retentionMs })
         await ran(records, request)
         await records.finish(request, DONE, retentionMs)
+        // The first write starts a pass in the background, which must not delete the records that are counted below.
+        if (key === 'kept') await passMs(unitMs)
       }
       await passMs(unitMs)
       expect(await records.prune()).toBe(prunesItself ? 0 : 2)

@@ -17,7 +17,7 @@ import type {
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { type Prunable, Pruning, pruneAll } from '../../shared/pruning.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Cells, Executor, Statement } from '../../shared/sql/driver.js'
 import type { Schema } from '../../shared/sql/schema.js'
@@ -25,6 +25,7 @@ import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
 import { executorOf, outsideTransaction, type PostgresTransaction } from '../driver/join.js'
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/tables.js'
+import { pruningOf } from './prune.js'
 import { type PostgresRecordsNames, RECORDS_OPTIONS, type RecordsSql, recordsSql } from './sql.js'
 
 /** The options of `postgresRecords`. */
@@ -56,8 +57,6 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
 /** How often a claim is repeated when other clients change the record at the same time. */
 const ATTEMPTS_MAX = 20
 
-const ROWS_PER_PASS = 500
-
 /**
  * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).
  * For `onceInTransaction` the records have to be in the database that the transaction writes to.
@@ -80,7 +79,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
   const driver = new PostgresDriver(client, clock, { prepare })
   const database = new Database(driver, recordsSchema(driver, sql, options), { migrate, clock })
   const migrateTable = migrateOnce(driver, sql.migration)
-  const pruning = new Pruning(prunable(driver, sql), { clock, name: 'the idempotency records in Postgres' })
+  const pruning = new Pruning(pruningOf(driver, sql), { clock, name: 'the idempotency records in Postgres' })
   let closed = false
 
   async function run(label: string, statement: Statement, call?: CallOptions): Promise<readonly Cells[]> {
@@ -151,7 +150,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
 
     async prune(call) {
       if (closed) throw recordsClosedError()
-      return database.attempt({ ...call, label: 'a pruning' }, () => pruneAll(prunable(driver, sql, call)))
+      return database.attempt({ ...call, label: 'a pruning' }, () => pruneAll(pruningOf(driver, sql, call)))
     },
 
     async close() {
@@ -195,23 +194,6 @@ const recordsSchema = (driver: PostgresDriver, sql: RecordsSql, names: PostgresR
   },
 })
 
-const prunable = (driver: PostgresDriver, sql: RecordsSql, call?: CallOptions): Prunable<string> => ({
-  start: '',
-  rowsPerPass: ROWS_PER_PASS,
-  async pass(limit, after) {
-    try {
-      const statement = { text: sql.prune, values: [limit, after ?? null] }
-      const { rows } = await driver.run(statement, { label: 'a pruning', timeoutMs: call?.timeoutMs })
-      const [forgotten, last] = rows[0] ?? []
-      return { forgotten: Number(forgotten), last: typeof last === 'string' ? last : undefined }
-    } catch (error) {
-      // The transaction that creates the table may still be open.
-      if (after === undefined && driver.classify(error) === 'missing') return { forgotten: 0, last: undefined }
-      throw error
-    }
-  },
-})
-
 const STATES = ['free', 'running', 'done', 'done'] as const
 const STATE_OF = { returned: 2, threw: 3 } as const
 
@@ -242,7 +224,7 @@ function recordOf(row: Found): { record: protocol.RecordState; nowMs: number } {
   return { record, nowMs: Number(row.us) / 1000 }
 }
 
-/** Undefined if other clients changed the row after the statement had refused the claim: it has to be sent again. */
+/** Returns undefined if the claim has to be sent again, since another client changed the row during the statement. */
 function readBegun(found: unknown, request: BeginRequest): Begun | undefined {
   if (typeof found !== 'string') return undefined
   const row = JSON.parse(found) as Found

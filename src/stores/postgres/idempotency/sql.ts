@@ -165,7 +165,7 @@ on conflict (key) do update set
 where (${NOW} >= r.keep_us or (r.state = 1 and r.claim = excluded.claim))`,
     look: `select ${ROW}::text as found from ${name} where key = $1`,
     prune: `with page as materialized (
-  select key from ${name} where key > coalesce($2::text, ${passStartSql(name, `keep_us <= ${NOW}`, '$1::int')})
+  select key from ${name} where key > coalesce($2::text, ${passStartSql(name, `keep_us <= (select ${NOW})`, '$1::int')})
   order by key limit $1::int
 ), gone as (
   delete from ${name} where ctid = any(array(

@@ -1,0 +1,24 @@
+// Deletes expired idempotency records, a bounded number in each pass.
+import type { CallOptions } from '../../../protocol/contract.js'
+import type { Prunable } from '../../shared/pruning.js'
+import type { PostgresDriver } from '../driver/driver.js'
+import type { RecordsSql } from './sql.js'
+
+const ROWS_PER_PASS = 250
+
+export const pruningOf = (driver: PostgresDriver, sql: RecordsSql, call?: CallOptions): Prunable<string> => ({
+  start: '',
+  rowsPerPass: ROWS_PER_PASS,
+  async pass(limit, after) {
+    try {
+      const statement = { text: sql.prune, values: [limit, after ?? null] }
+      const { rows } = await driver.run(statement, { label: 'a pruning', timeoutMs: call?.timeoutMs })
+      const [forgotten, last] = rows[0] ?? []
+      return { forgotten: Number(forgotten), last: typeof last === 'string' ? last : undefined }
+    } catch (error) {
+      // The transaction that creates the table may still be open.
+      if (after === undefined && driver.classify(error) === 'missing') return { forgotten: 0, last: undefined }
+      throw error
+    }
+  },
+})
