@@ -2,8 +2,8 @@
 
 export type { AdmitOptions } from '../../fence/fence.js'
 export { type PostgresChangesOptions, postgresChanges } from './changes/changes.js'
+export type { PostgresTransaction } from './driver/application.js'
 export type { PostgresClient } from './driver/client.js'
-export type { PostgresTransaction } from './driver/join.js'
 export type { PostgresNames } from './driver/names.js'
 export type { PgConnection, PgPool } from './driver/pg-pool.js'
 export type { PostgresJs } from './driver/postgres-js.js'

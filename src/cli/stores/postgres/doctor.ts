@@ -2,10 +2,10 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { changeLogObjects } from '../../../stores/postgres/changes/sql.js'
+import { inspectTables, markerOf } from '../../../stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../stores/postgres/driver/driver.js'
 import { type Names, namesOf } from '../../../stores/postgres/driver/names.js'
 import { viaPrimary } from '../../../stores/postgres/driver/proxies.js'
-import { inspectTables, markerOf } from '../../../stores/postgres/driver/tables.js'
 import type { PostgresNames, PostgresStore } from '../../../stores/postgres/index.js'
 import { inspectLeases, schemaText } from '../../../stores/postgres/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'

@@ -2,8 +2,8 @@
 // one reader and cannot go back. The log serves any number of caches, including one that was restored from a backup.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { Executor } from '../../shared/sql/driver.js'
+import { executorOf } from '../driver/application.js'
 import { type CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
-import { executorOf } from '../driver/join.js'
 import { literal } from '../driver/names.js'
 import { PgOutput } from './pgoutput.js'
 import { type FollowedTable, recordGap } from './sql.js'

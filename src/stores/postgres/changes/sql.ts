@@ -1,7 +1,7 @@
 // The PL/pgSQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
 import type { CacheTables } from '../driver/cache-tables.js'
+import type { Objects } from '../driver/catalog.js'
 import { literal, NOW } from '../driver/names.js'
-import type { Objects } from '../driver/tables.js'
 
 export interface FollowedTable {
   readonly quoted: string

@@ -12,13 +12,20 @@ import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { reportRepair, type Schema } from '../../shared/sql/schema.js'
+import { executorOf, join, type PostgresTransaction } from '../driver/application.js'
+import {
+  beginInstallSql,
+  INSTALL_CALL,
+  inspectTables,
+  markerOf,
+  migrateOnce,
+  schemaCommand,
+} from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
 import { classify } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
-import { executorOf, join, type PostgresTransaction } from '../driver/join.js'
 import { identifier, literal, NOW, namesOf, type PostgresNames } from '../driver/names.js'
-import { beginInstallSql, INSTALL_CALL, inspectTables, markerOf, migrateOnce, schemaCommand } from '../driver/tables.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
 
 /** The options of `postgresFence`. */

@@ -1,10 +1,10 @@
 // The table of idempotency records and its statements. Each operation is one statement that follows the rules of
 // idempotency/protocol.ts. If a statement changes nothing, the client reads the row, and those rules give the reason.
 import { checkOptions } from '../../../core/options.js'
+import { beginInstallSql, markerOf, type Objects } from '../driver/catalog.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW } from '../driver/names.js'
 import { passStartSql } from '../driver/pruning.js'
-import { beginInstallSql, markerOf, type Objects } from '../driver/tables.js'
 
 /** Where the records are. */
 export interface PostgresRecordsNames {

@@ -7,11 +7,11 @@ import { systemClock } from '../../../core/clock.js'
 import { checkOptions } from '../../../core/options.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Schema } from '../../shared/sql/schema.js'
+import { executorOf } from '../driver/application.js'
 import { CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
+import { inspectTables, markerOf, migrateOnce } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
-import { executorOf } from '../driver/join.js'
-import { inspectTables, markerOf, migrateOnce } from '../driver/tables.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
 
 /** The options of `postgresJournal`. */
