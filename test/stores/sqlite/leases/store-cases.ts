@@ -169,6 +169,7 @@ const faults: Case[] = [
       await assert.rejects(store.withdraw('k', 'b'), notApplied(/check the disk/))
       const answer = await store.acquire(request('k', 'b'))
       assert.equal(answer.is, 'granted')
+      await store.prune() // Runs after the background pass, which would share its transaction with the release.
       failOnce('UPDATE holdfast_lease SET claim')
       await assert.rejects(store.release(grantOf('k', 'b')), (error: StoreError) => error.outcome === 'unknown')
       assert.deepEqual(await store.release(grantOf('k', 'b')), { is: 'released' })
