@@ -30,7 +30,7 @@ export interface BatcherOptions<Op, Answer> {
    * Whether a single operation may have caused this error. If the statement was not applied, the batch is then resent
    * in halves to isolate that operation.
    */
-  blamesOne(error: StoreError): boolean
+  isPerKeyError(error: StoreError): boolean
   /** How many statements may run at the same time. Default 1. */
   readonly statements?: number
   /** How many slow statements may run in addition. Default 4. */
@@ -154,8 +154,8 @@ export class Batcher<Op, Answer> {
    */
   #send(batch: readonly Pending<Op, Answer>[], nowMonoMs: number, done: () => void): void {
     const failed = (error: unknown) => {
-      const mayBeOne = error instanceof StoreError && error.outcome === 'none' && this.#options.blamesOne(error)
-      if (batch.length > 1 && mayBeOne) {
+      const mayBePerKey = error instanceof StoreError && error.outcome === 'none' && this.#options.isPerKeyError(error)
+      if (batch.length > 1 && mayBePerKey) {
         const half = Math.ceil(batch.length / 2)
         this.#send(batch.slice(0, half), this.#clock.monoMs(), () =>
           this.#send(batch.slice(half), this.#clock.monoMs(), done),

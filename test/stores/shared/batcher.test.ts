@@ -16,7 +16,7 @@ function setUp(options: Partial<BatcherOptions<string, string>> = {}) {
   const clock = new VirtualClock()
   const batcher = new Batcher<string, string>({
     keyOf: (op) => op.split('#')[0] ?? '',
-    blamesOne: (error) => error.message.startsWith('bad'),
+    isPerKeyError: (error) => error.message.startsWith('bad'),
     clock,
     send: (ops, timeoutMs) =>
       new Promise((resolve, reject) => {

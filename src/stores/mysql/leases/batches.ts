@@ -27,7 +27,7 @@ export function batchesOf<Op extends Claimed>(locks: RowLocks<Reply>, operation:
   const { label, batchMax, inserts, send } = operation
   const batcher = new Batcher<Op, Reply>({
     keyOf: inserts ? ({ key }) => key : keyAndClaim,
-    blamesOne: isPerKeyError,
+    isPerKeyError,
     clock: locks.clock,
     statements: BATCHES_IN_FLIGHT,
     batchMax,

@@ -47,7 +47,7 @@ export class FastPath {
     const texts = textsOf(names.leases)
     const common = {
       keyOf: ({ key }: Claimed) => key,
-      blamesOne: () => false,
+      isPerKeyError: () => false,
       clock,
       statements: BATCHES_IN_FLIGHT,
       batchMax: SIZES.at(-1) ?? 1,

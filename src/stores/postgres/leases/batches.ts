@@ -43,7 +43,7 @@ export function batchesOf<Op extends { readonly key: string; readonly claim: str
   }
   const keyOf = ({ key }: Op) => key
   const statements = database.driver.adapter.connections <= 2 ? 1 : BATCHES_IN_FLIGHT
-  const common = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, blamesOne: isPerKeyError, clock, statements }
+  const common = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
   const batcher = new Batcher<Op, Reply>({ ...common, send: sender(LOCK_WAIT_MS) })
   const singles = new Batcher<Op, Reply>({
     ...common,
