@@ -10,6 +10,7 @@ const LATE_RENEWAL = 'Check the store and its connections, and look for a blocke
 const NEXT_STEPS: Partial<Record<LostReason, string>> = {
   deadline: LATE_RENEWAL,
   revoked: 'If nothing should have revoked it, look for `holdfast revoke` or leases.revoke',
+  closing: 'Let the work end when its signal aborts, and release the lease; or raise drainMs',
   maxHold: 'Find out where the work hangs, or raise maxHoldMs',
 }
 
