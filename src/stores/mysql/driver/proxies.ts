@@ -1,6 +1,6 @@
 // Keeps proxies from answering in place of the server. MaxScale, ProxySQL and Cloudflare Hyperdrive can answer a
 // repeated SELECT from a cache unless a parameter has changed. None of them caches a CALL.
-import { newCall } from '../../shared/sql/cache-buster.js'
+import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import type { Statement } from '../../shared/sql/driver.js'
 import type { Values } from './client.js'
 
@@ -9,4 +9,4 @@ export const IS_NEW_CALL = '? IS NOT NULL'
 
 /** Returns the values of a statement, with the value for `IS_NEW_CALL` if the text has that condition. */
 export const withProxyValue = ({ text, values }: Statement): Values =>
-  (text.includes(IS_NEW_CALL) ? newCall(values) : values) as Values
+  (text.includes(IS_NEW_CALL) ? withCacheBuster(values) : values) as Values

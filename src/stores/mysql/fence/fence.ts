@@ -8,7 +8,7 @@ import { warn } from '../../../core/warnings.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { newCall } from '../../shared/sql/cache-buster.js'
+import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
 import { checkConnection, checkInTransaction } from '../driver/application.js'
@@ -173,7 +173,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     const [resource, claim] = [bytesOf(resourceOf(grant, options)), bytesOf(grant.claim)]
     return {
       raise: { sql: raiseText, params: [resource, token, claim] },
-      read: { sql: readText, params: newCall([token, token, claim, resource]) },
+      read: { sql: readText, params: withCacheBuster([token, token, claim, resource]) },
     }
   }
 
@@ -200,7 +200,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
 
   /** The lock that a grant needs: a shared one if its token is in the table already. */
   async function lockFor(connection: MysqlFenceConnection, { key, token }: Grant): Promise<FenceLock> {
-    const [rows] = await connection.query(raisedText, newCall([bytesOf(key), token]))
+    const [rows] = await connection.query(raisedText, withCacheBuster([bytesOf(key), token]))
     return (rows as unknown[]).length > 0 ? 'shared' : 'exclusive'
   }
 
@@ -275,7 +275,7 @@ END`
 
     async whileHeld(tx, grant) {
       checkGrant(grant)
-      const header = await run(tx, { sql: heldText, params: newCall([bytesOf(grant.key), grant.token]) })
+      const header = await run(tx, { sql: heldText, params: withCacheBuster([bytesOf(grant.key), grant.token]) })
       if (header.affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
     },
   }

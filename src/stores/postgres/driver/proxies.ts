@@ -1,6 +1,6 @@
 // Keeps proxies from answering in place of the primary. Cloudflare Hyperdrive answers a repeated SELECT from its cache
 // unless a parameter has changed, and Pgpool-II sends a SELECT to a replica unless a comment precedes it.
-import { newCall } from '../../shared/sql/cache-buster.js'
+import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import type { Statement } from '../../shared/sql/driver.js'
 
 /** Whether the statement reads or writes rows. Only such a statement can have parameters and a WITH clause. */
@@ -15,5 +15,5 @@ export function viaPrimary(statement: Statement): Statement {
   const { text, values } = statement
   if (!isQuery(text)) return statement
   const cacheBuster = `cache_buster as (select $${values.length + 1}::text)`
-  return { text: `/*NO LOAD BALANCE*/ ${withCte(cacheBuster, text)}`, values: newCall(values) }
+  return { text: `/*NO LOAD BALANCE*/ ${withCte(cacheBuster, text)}`, values: withCacheBuster(values) }
 }

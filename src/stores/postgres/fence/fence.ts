@@ -7,7 +7,7 @@ import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { newCall } from '../../shared/sql/cache-buster.js'
+import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
@@ -203,7 +203,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
 
   function statement(grant: Grant, admit?: AdmitOptions): PostgresFenceStatement {
     // The last parameter is different in each call, so that no proxy answers from its cache.
-    return { sql: `${statementText} where $4::text is not null`, params: newCall(valuesOf(grant, admit)) }
+    return { sql: `${statementText} where $4::text is not null`, params: withCacheBuster(valuesOf(grant, admit)) }
   }
 
   const transactions = new FencedTransactions()

@@ -9,7 +9,7 @@ let drawn = ''
 let left = 0
 
 /** Appends a parameter that is unique to this call. */
-export function newCall<Value>(values: readonly Value[]): (Value | string)[] {
+export function withCacheBuster<Value>(values: readonly Value[]): (Value | string)[] {
   if (left === 0) {
     drawn = systemRandom.claim()
     left = CALLS_PER_DRAW
