@@ -36,7 +36,8 @@ describe('mysql', () => {
         store,
         open: () => mysqlStore(pool, { table }),
         passMs: pass,
-        ttlMs: 1_500,
+        // MySQL needs more processor time for a call. A busy machine must not overrun the ttl between two calls.
+        ttlMs: isMysql ? 4_000 : 1_500,
         prune: () => store.prune({ olderThanMs: 0 }),
         close: () => tables.push(table),
       }
