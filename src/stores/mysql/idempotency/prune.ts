@@ -44,6 +44,12 @@ export function pruningOf(table: RecordsTable, timeoutMs?: number): Prunable<Uin
   }
 }
 
+/** Adds the index if the table lacks it. */
+export async function ensureIndex(table: RecordsTable): Promise<void> {
+  const probe = table.database.executor({ label: 'a check of the index' }).query(table.sql.useIndex)
+  await probe.catch((error: unknown) => (errnoOf(error) === NO_SUCH_INDEX ? addIndex(table) : undefined))
+}
+
 async function passByKey(
   { query }: Executor<Answer>,
   sql: RecordsSql,
@@ -62,7 +68,7 @@ async function passByKey(
  * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the wait is as short as the server
  * allows: none in MariaDB, and one second in MySQL.
  */
-export async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise<void> {
+async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise<void> {
   const endMonoMs = clock.monoMs() + INDEX_WAIT_MS
   for (let attempt = 1; clock.monoMs() < endMonoMs; attempt++) {
     try {

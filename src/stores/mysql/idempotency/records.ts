@@ -26,7 +26,7 @@ import type { MysqlTransaction } from '../driver/application.js'
 import { inspectMarked } from '../driver/catalog.js'
 import { type Answer, bytesOf, type MysqlPool } from '../driver/client.js'
 import { MysqlDriver } from '../driver/mysql2.js'
-import { addIndex, pruningOf } from './prune.js'
+import { ensureIndex, pruningOf } from './prune.js'
 import {
   DEFAULT_TABLE,
   decodeRecord,
@@ -169,7 +169,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
 
     async install() {
       await database.install()
-      await addIndex(table)
+      await ensureIndex(table)
     },
 
     async begin(request, call) {

@@ -29,6 +29,8 @@ export interface RecordsSql {
   /** Adds the index on the expiry to a table of an earlier release. */
   readonly addIndex: string
   readonly addMarker: string
+  /** Fails if the table lacks the index on the expiry. */
+  readonly useIndex: string
   /**
    * (key, state, fingerprint, claim, holder, attempt, ttl, ttl + retention): inserts a new key.
    * The insert id is the token.
@@ -80,6 +82,7 @@ export function recordsSql({ database, table = DEFAULT_TABLE }: MysqlRecordsName
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`,
     ],
     addIndex: `CREATE INDEX by_expiry ON ${name} (keep_us) ALGORITHM = INPLACE LOCK = NONE`,
+    useIndex: `SELECT 1 FROM ${name} FORCE INDEX (by_expiry) LIMIT 0`,
     addMarker: markerSql(database, table),
     insert: `INSERT IGNORE INTO ${name} ${values}`,
     insertInside: `INSERT INTO ${name} ${values} ON DUPLICATE KEY UPDATE record_key = VALUES(record_key)`,

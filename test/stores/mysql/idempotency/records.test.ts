@@ -30,9 +30,11 @@ runRecordCases(
   'mysql',
   async () => {
     const table = `case ${cases++} of \`records\``
-    const open = () => mysqlRecords(pool, { table })
+    // With a shared pool, a case that measures time would queue behind the statements of all others.
+    const own = server.pool({ connectionLimit: 4 })
+    const open = () => mysqlRecords(own, { table })
     await open().install() // not within the times that a case measures
-    return { records: open(), other: open(), unitMs: 1_500, passMs: pass, close: async () => {} }
+    return { records: open(), other: open(), unitMs: 1_500, passMs: pass, close: () => own.end() }
   },
   { concurrent: true },
 )
