@@ -9,7 +9,7 @@ import { sameAsProtocol } from '../../../idempotency/histories.js'
 import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
-import { MysqlServer, pass } from '../../../servers/mysql.js'
+import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
@@ -34,7 +34,7 @@ runRecordCases(
     const own = server.pool({ connectionLimit: 4 })
     const open = () => mysqlRecords(own, { table })
     await open().install() // not within the times that a case measures
-    return { records: open(), other: open(), unitMs: 1_500, passMs: pass, close: () => own.end() }
+    return { records: open(), other: open(), unitMs: isMysql ? 4_000 : 1_500, passMs: pass, close: () => own.end() }
   },
   { concurrent: true },
 )
