@@ -57,6 +57,7 @@ export class Process {
     const urls = {
       postgresUrl: url('postgres', postgres),
       redisUrl: url('redis', redis),
+      mount: members[0]?.mount,
       storeUrls: members.map((member) => url(store, member)),
     }
     const argument = JSON.stringify({ ...this.settings, ...urls })

@@ -1,5 +1,5 @@
 // The store's server is killed, and comes back with what its default settings keep. For Redis that is an old snapshot.
-import { cli } from '../servers/redis.js'
+import { cli, type RedisServer } from '../servers/redis.js'
 import { everyday, storesOf } from './stage.js'
 
 everyday(
@@ -11,8 +11,9 @@ everyday(
     const isRedis = stage.scene.store === 'redis'
     if (isRedis) await cli(stage.server.port, 'save')
     await stage.goesOn()
-    await stage.server.kill()
+    const server = stage.server as RedisServer
+    await server.kill()
     await stage.saysSo()
-    await (stage.server as typeof stage.servers.redis).start()
+    await server.start()
   },
 )

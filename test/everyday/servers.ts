@@ -1,5 +1,9 @@
 // The servers of one staged event: the application's Postgres and Redis, and the servers of its lease store.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { EtcdCluster, EtcdServer } from '../servers/etcd.js'
+import { removeFolder, serverFolder } from '../servers/folders.js'
+import { KubernetesServer } from '../servers/kubernetes.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
@@ -8,7 +12,8 @@ import type { Scene, StoreKind } from './feature.js'
 
 export interface Server {
   readonly port: number
-  kill(): Promise<void>
+  /** The folder of a Kubernetes service account, as it is mounted into a pod. */
+  readonly mount?: string
   stop(): Promise<void>
 }
 
@@ -25,6 +30,7 @@ const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
   quorum: (port, user) => URLS.redis(port, user),
   mysql: (port, user = 'root') => `mysql://${user}@127.0.0.1:${port}/app`,
   etcd: (port) => `http://127.0.0.1:${port}`,
+  kubernetes: (port) => `https://127.0.0.1:${port}`,
   nats: (port) => `nats://127.0.0.1:${port}`,
 }
 
@@ -45,9 +51,20 @@ async function startOtherStore({ store, event }: Scene): Promise<readonly Server
   if (store === 'quorum') return Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
   if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
   if (store === 'nats') return hasSeveral ? NatsServer.cluster() : [await NatsServer.start()]
+  if (store === 'kubernetes') return [await startKubernetes()]
   if (store !== 'mysql') return undefined
   const server = await MysqlServer.start()
   const pool = server.pool()
   await pool.query('create database if not exists app').finally(() => pool.end())
   return [server]
+}
+
+async function startKubernetes(): Promise<Server> {
+  const server = await KubernetesServer.start()
+  const { name, token } = await server.namespace()
+  const mount = serverFolder('mount')
+  for (const [file, text] of Object.entries({ token, namespace: name, 'ca.crt': server.ca })) {
+    writeFileSync(join(mount, file), text)
+  }
+  return { port: server.port, mount, stop: () => server.stop().finally(() => removeFolder(mount)) }
 }

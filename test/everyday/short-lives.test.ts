@@ -6,7 +6,7 @@ import { everyday } from './stage.js'
 everyday(
   'short-lives',
   'processes that make one call each get the work done',
-  ['postgres', 'redis', 'mysql', 'etcd', 'nats'],
+  ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
   async (stage) => {
     const live = async () => (await stage.start({ shortLife: true })).exited()
     await Promise.all([live(), live()])

@@ -5,7 +5,7 @@ import { everyday, TTL_MS } from './stage.js'
 everyday(
   'slow-server',
   'work is safe on a slow server, and resumes',
-  ['postgres', 'redis', 'mysql', 'etcd', 'nats'],
+  ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
   async (stage) => {
     const proxies = (await stage.startTwo()).map((process) => process.proxyTo(stage.server))
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')

@@ -32,7 +32,7 @@ const FEATURES: [string, Feature][] = await Promise.all(
 export const storesOf = (always: StoreKind[], inSoak: StoreKind[] = []): StoreKind[] =>
   process.env.HOLDFAST_SOAK ? [...always, ...inSoak] : always
 
-export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'nats'])
+export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'nats', 'kubernetes'])
 
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
 export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {

@@ -16,7 +16,7 @@ const now = () => Number(process.hrtime.bigint()) / 1e6
 const stopping = new AbortController()
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})
 const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', () => {})
-const { store, end } = await openStore(settings.store, settings.storeUrls, redis)
+const { store, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */

@@ -7,7 +7,7 @@ const OPENERS = {
     const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
     return { store: (await import('holdfast/postgres')).postgresStore(pool), end: () => pool.end() }
   },
-  async redis(_, redis) {
+  async redis(_, { redis }) {
     return { store: (await import('holdfast/redis')).redisStore(redis), end: ignore }
   },
   async quorum(urls) {
@@ -24,6 +24,12 @@ const OPENERS = {
   async etcd(endpoints) {
     return { store: (await import('holdfast/etcd')).etcdStore({ endpoints }), end: ignore }
   },
+  async kubernetes([url], { mount }) {
+    const { inClusterLeases } = await import('holdfast/kubernetes/in-cluster')
+    const api = inClusterLeases({ folder: mount, host: '127.0.0.1', port: Number(new URL(url).port) })
+    const store = (await import('holdfast/kubernetes')).kubernetesStore(api, { namespace: api.namespace })
+    return { store, end: () => api.close() }
+  },
   async nats(servers) {
     const { connect } = await import('@nats-io/transport-node')
     const connection = await connect({ servers, maxReconnectAttempts: -1, ignoreClusterUpdates: true })
@@ -33,4 +39,4 @@ const OPENERS = {
 }
 
 /** Returns the store, and a function that closes its database client. */
-export const openStore = (kind, urls, redis) => OPENERS[kind](urls, redis)
+export const openStore = ({ store, storeUrls, mount }, redis) => OPENERS[store](storeUrls, { redis, mount })
