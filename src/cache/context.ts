@@ -25,6 +25,8 @@ export class Context {
   readonly events: Events<CacheEvent>
   /** Whether other processes can use the same store. */
   readonly isShared: boolean
+  /** Tells this cache's entries in a journal from those of other caches. */
+  readonly storePrefix: string
   readonly connection: Connection
   readonly loadLimit: LoadLimit
   readonly copies: Copies
@@ -44,11 +46,12 @@ export class Context {
   constructor(options: CacheOptions) {
     const { clock = systemClock, storeTimeoutMs = 500, maxFallbackLoads = 20, maxMemoryBytes = 64 * 2 ** 20 } = options
     const budget = new MemoryBudget(maxMemoryBytes)
-    const store = (options.store as Backend | undefined) ?? new MemoryCacheStore(clock, budget)
+    const store: Backend = (options.store as Backend | undefined) ?? new MemoryCacheStore(clock, budget)
     this.time = new Time(clock)
     this.random = options.random ?? systemRandom
     this.events = new Events(options.onEvent)
     this.isShared = options.store !== undefined
+    this.storePrefix = store.prefix ?? ''
     this.loadLimit = new LoadLimit(maxFallbackLoads, this.time)
     this.copies = new Copies(budget)
     this.subscriber = new InvalidationSubscriber(store, this.copies)

@@ -90,7 +90,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
       throw new InvalidArgumentError(
         'update',
         write,
-        'cannot be used with writeBehind, which would overwrite it: use set',
+        'cannot be used with writeBehind, which would overwrite it: use set or delete',
       )
     }
     return this.#update(keys, write)
@@ -116,6 +116,14 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
       if (row.ttlMs === 0) return
       await transactions.submit([{ invalidation: { kind: 'replace', name, ...row }, namespace, key: ownKey }])
     })
+  }
+
+  async delete(keys: Key | readonly Key[]): Promise<void> {
+    this.#context.checkOpen()
+    if (this.#writeBehind === undefined) {
+      throw new InvalidArgumentError('delete', keys, 'needs writeBehind: delete the row in update, or use invalidate')
+    }
+    return this.#writeBehind.delete(Array.from(listOf(keys), (key) => this.#source.target(key)))
   }
 
   async clear(): Promise<void> {

@@ -115,6 +115,8 @@ export interface Namespace<Key, Value> {
   update<Result>(keys: Key | readonly Key[], write: (context: WriteContext) => PromiseLike<Result>): Promise<Result>
   /** Writes a value to the database through `save` or `writeBehind`, and then to the cache. */
   set(key: Key, value: NonNullable<Value>): Promise<void>
+  /** With `writeBehind`: discards the unsaved values of these keys, and deletes their rows through the journal. */
+  delete(keys: Key | readonly Key[]): Promise<void>
   /** Drops the whole namespace. With Redis it takes about a second, whatever the size. */
   clear(): Promise<void>
   /** Counters since the namespace was defined in this process. */

@@ -8,6 +8,8 @@ export interface CacheStore {
 }
 
 export interface Backend extends CacheStore {
+  /** The prefix of the keys in a shared store. */
+  readonly prefix?: string
   /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */
   read(names: readonly string[]): Promise<(string | undefined)[]>
   /** Reads these epochs. A missing epoch is created with a value that was never used before. */

@@ -1,19 +1,20 @@
-// Write-behind: `set` appends to a journal, loads read the journal first, and a background loop saves the entries in
-// batches.
+// Write-behind: `set` appends to a journal, loads read the journal first, and saver.ts saves the entries in the
+// background.
+import { InvalidArgumentError, StoreError } from '../../core/errors.js'
+import { sleep } from '../../core/sleep.js'
+import { withTimeLimit } from '../../core/time-limit.js'
 import { decode, encode } from '../backend/codec.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
-import { Loop } from '../loop.js'
 import type { Loader, Source, Target } from '../read/source.js'
 import type { CacheKey } from '../types.js'
-import type { JournalBackend, JournalEntry } from './journal.js'
+import type { JournalBackend, JournalEntry, JournalScope } from './journal.js'
+import { type EntryReader, Saver, saveTimedOut } from './saver.js'
 
 const APPEND_CHARACTERS = 4 * 2 ** 20
-/** An entry that `save` rejected is retried after this many intervals of `everyMs`. */
-const RETRY_ROUNDS = 10
-const REFUSALS_PER_ROUND = 100
-/** `close` starts no further batch after this time. Unsaved entries stay in the journal. */
+/** `close` stops saving after this time. Unsaved entries stay in the journal. */
 const CLOSE_MS = 5_000
+const DELETE_RETRY_MS = 100
 
 /** Runs a write and then invalidates its keys. */
 type Update<Key> = (keys: readonly Key[], write: () => Promise<void>) => Promise<void>
@@ -30,36 +31,41 @@ export class WriteBehind<Key extends CacheKey, Value> {
   readonly #source: Source<Key, Value>
   readonly #journal: JournalBackend<Key, Value>
   readonly #update: Update<Key>
-  /** When to try a refused entry again, by its name. */
-  readonly #refused = new Map<string, number>()
-  /** True after a full or a last batch. Refused entries are the oldest, so constant retries would starve the others. */
-  #mayRetry = true
+  readonly #scope: JournalScope
+  readonly #entries: EntryReader<Key, Value>
+  /** The running deletes, by entry name. A later `set` of the key waits for them. They never reject. */
+  readonly #deletes = new Map<string, Promise<void>>()
   #nextAppend: Append<Key> | undefined
   #appended: Promise<void> = Promise.resolve()
-  #stopAtMs = Number.POSITIVE_INFINITY
 
   constructor(context: Context, source: Source<Key, Value>, update: Update<Key>) {
     this.#context = context
     this.#source = source
     this.#journal = source.options.writeBehind as JournalBackend<Key, Value>
     this.#update = update
-    const loop = new Loop(context.time, () => this.#saveAll({ wait: false }).then(() => this.#journal.everyMs))
-    loop.startAfter(this.#journal.everyMs)
+    this.#scope = { namespace: source.namespace, prefix: context.storePrefix }
+    this.#entries = {
+      keyOf: ({ text }) => decode(JSON.parse(text)[0]) as Key,
+      valueOf: ({ text }) => source.decode(JSON.parse(text)[1]),
+    }
+    const saver = new Saver(context, this.#journal, this.#scope, this.#entries)
     context.tasks.set(this, async () => {
-      await this.#appended
-      this.#stopAtMs = context.time.now() + CLOSE_MS
-      await loop.stop()
-      await this.#saveAll({ wait: true })
+      const timeUp = new AbortController()
+      const timer = context.time.clock.setTimer(CLOSE_MS, () => timeUp.abort(closedTooSoon()))
+      const written = Promise.all(this.#deletes.values()).then(() => this.#appended)
+      await saver.close(written, timeUp.signal).finally(() => timer.cancel())
     })
   }
 
   /** Calls that arrive during an append are batched into the next append: one commit and one command to the store. */
   set({ key, name }: Target<Key>, value: Value): Promise<void> {
-    const { namespace, options } = this.#source
+    const deleting = this.#deletes.get(name)
+    if (deleting !== undefined) return deleting.then(() => this.set({ key, name }, value))
+    const { options } = this.#source
     const entry = { name, text: JSON.stringify([encode(key), this.#source.prepare(key, value).payload]) }
     // A lock or a transaction belongs to one caller, so such a write cannot be batched.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {
-      return this.#update([key], () => this.#journal.append(namespace, [entry]))
+      return this.#update([key], () => this.#journal.append(this.#scope, [entry]))
     }
     const append = this.#nextAppend ?? this.#newAppend()
     append.keys.add(key)
@@ -69,11 +75,40 @@ export class WriteBehind<Key extends CacheKey, Value> {
     return append.done
   }
 
+  /**
+   * Drops the unsaved values of these keys and deletes their rows, in one transaction. The journal gets no entry for a
+   * delete, because a process of version 0.2 would pass that entry to its `save`.
+   */
+  delete(targets: readonly Target<Key>[]): Promise<void> {
+    const deleteRows = this.#journal.delete
+    if (deleteRows === undefined) {
+      throw new InvalidArgumentError(
+        'delete',
+        undefined,
+        'is missing: give postgresJournal a function that deletes rows',
+      )
+    }
+    if (targets.length === 0) return Promise.resolve()
+    const keys = targets.map(({ key }) => key)
+    const names = targets.map(({ name }) => name)
+    const earlier = Promise.all(names.map((name) => this.#deletes.get(name))).then(() => this.#appended)
+    const done = earlier.then(() => this.#update(keys, () => this.#drop(names, async (tx) => deleteRows(tx, keys))))
+    const forget = (): void => {
+      for (const name of names) if (this.#deletes.get(name) === settled) this.#deletes.delete(name)
+    }
+    const settled = done.then(forget, forget)
+    for (const name of names) this.#deletes.set(name, settled)
+    return done
+  }
+
   /** The journal is read first. In the other order, an entry that is saved between the two queries would be missed. */
   withJournal(loader: Loader<Key, Value>): Loader<Key, Value> {
     const run = async (targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]> => {
-      const unsaved = await this.#journal.newest(targets.map(({ name }) => name))
-      const values = new Map(unsaved.map((entry) => [entry.name, this.#valueOf(entry)]))
+      const unsaved = await this.#journal.newest(
+        this.#scope,
+        targets.map(({ name }) => name),
+      )
+      const values = new Map(unsaved.map((entry) => [entry.name, this.#entries.valueOf(entry)]))
       const others = targets.filter(({ name }) => !values.has(name))
       const loaded = others.length === 0 ? [] : await loader.run(others, signal)
       for (const [i, { name }] of others.entries()) values.set(name, loaded[i] as Value)
@@ -85,61 +120,29 @@ export class WriteBehind<Key extends CacheKey, Value> {
   #newAppend(): Append<Key> {
     const done = this.#appended.then(() => {
       if (this.#nextAppend === append) this.#nextAppend = undefined
-      return this.#update([...append.keys], () => this.#journal.append(this.#source.namespace, append.entries))
+      return this.#update([...append.keys], () => this.#journal.append(this.#scope, append.entries))
     })
     const append: Append<Key> = { keys: new Set(), entries: [], done, characters: 0 }
     this.#appended = done.catch(() => {})
     return append
   }
 
-  /** A failing batch is halved until the refused entry is found. Only that entry's key waits for a retry. */
-  async #saveAll({ wait }: { readonly wait: boolean }): Promise<void> {
-    const { time, events, transactions } = this.#context
-    const { namespace } = this.#source
-    const { everyMs, maxEntries } = this.#journal
-    for (let limit = maxEntries, refusals = 0; refusals < REFUSALS_PER_ROUND && time.now() < this.#stopAtMs; ) {
-      for (const [name, atMs] of this.#refused) if (this.#mayRetry && time.now() >= atMs) this.#refused.delete(name)
-      this.#mayRetry = false
-      let taken: Target<Key>[] = []
+  /** The saver waits during an attempt. So an attempt yields to a row lock at once, and is repeated. */
+  async #drop(names: readonly string[], use: (tx: never) => Promise<unknown>): Promise<void> {
+    const { time } = this.#context
+    const ms = this.#journal.saveTimeoutMs
+    for (const endMs = time.now() + ms; ; await sleep(time.clock, DELETE_RETRY_MS)) {
       try {
-        const hasMore = await transactions.run(() =>
-          this.#journal.take({ namespace, limit, except: [...this.#refused.keys()], wait }, (tx, entries) => {
-            taken = entries.map((entry) => ({ name: entry.name, key: this.#keyOf(entry) }))
-            return this.#save(tx, entries)
-          }),
-        )
-        this.#mayRetry = !hasMore || limit === maxEntries
-        if (!hasMore) return
-        limit = Math.min(2 * limit, maxEntries)
-      } catch (cause) {
-        const [first] = taken
-        if (first === undefined) return events.emit({ type: 'save-failed', namespace, key: undefined, cause })
-        limit = Math.ceil(taken.length / 2)
-        if (taken.length > 1) continue
-        refusals++
-        this.#refused.set(first.name, time.now() + RETRY_ROUNDS * everyMs)
-        events.emit({ type: 'save-failed', namespace, key: first.key, cause })
+        const drop = (signal: AbortSignal) => this.#journal.drop({ ...this.#scope, names, signal }, use)
+        return await withTimeLimit(time.clock, { ms, timedOut: () => saveTimedOut(ms) }, drop)
+      } catch (error) {
+        if (!this.#journal.isLockConflict(error) || time.now() >= endMs) throw error
       }
     }
   }
-
-  /** No call of `save` gets a key twice, because `update … from unnest(…)` would write either of the two values. */
-  async #save(tx: never, entries: readonly JournalEntry[]): Promise<void> {
-    const pairs = new Map<string, readonly [Key, Value]>()
-    for (const [i, entry] of entries.entries()) {
-      pairs.set(entry.name, [this.#keyOf(entry), this.#valueOf(entry)])
-      const next = entries[i + 1]
-      if (next !== undefined && !pairs.has(next.name)) continue
-      await this.#journal.save(tx, [...pairs.values()])
-      pairs.clear()
-    }
-  }
-
-  #keyOf({ text }: JournalEntry): Key {
-    return decode(JSON.parse(text)[0]) as Key
-  }
-
-  #valueOf({ text }: JournalEntry): Value {
-    return this.#source.decode(JSON.parse(text)[1])
-  }
 }
+
+const closedTooSoon = (): StoreError =>
+  new StoreError(`close() stopped saving after ${CLOSE_MS} ms, and left the rest to the next process`, {
+    outcome: 'unknown',
+  })

@@ -11,7 +11,11 @@ import { LASTING, useServers, type World } from '../patterns/world.js'
 const newWorld = useServers()
 
 /** By default it saves only when the cache is closed. */
-function open(world: World, options: { everyMs?: number; coalesce?: boolean; maxEntries?: number } = {}, gate?: Gate) {
+function open(
+  world: World,
+  options: { everyMs?: number; coalesce?: boolean; maxEntries?: number; saveTimeoutMs?: number } = {},
+  gate?: Gate,
+) {
   const cache = world.newCache()
   const writeBehind = postgresJournal(world.pool, {
     everyMs: 3_600_000,
@@ -57,18 +61,22 @@ it('concurrent calls of set share commits, and close saves all of them in order'
 it('saving one batch of a long journal reads only that batch, even if the table has no statistics', async () => {
   const world = await newWorld()
   const journal = postgresJournal(world.pool, { save: async () => {} }) as JournalBackend<number, number>
-  await journal.newest(['creates the table'])
+  const scope = { namespace: 'items', prefix: '' }
+  await journal.newest(scope, ['creates the table'])
   await world.pool.query('alter table holdfast_journal set (autovacuum_enabled = false)')
   await journal.append(
-    'items',
-    range(20_000).map((n) => ({ name: `${n}`, text: '0' })),
+    scope,
+    range(20_000).map((n) => ({ name: `${n}`, text: '["0","0"]' })),
   )
   let read = 0
-  await journal.take({ namespace: 'items', limit: 500, except: [], wait: true }, async (tx: PoolClient) => {
-    const { rows } = await tx.query(`select (seq_tup_read + idx_tup_fetch)::int as read
+  await journal.take(
+    { ...scope, limit: 500, except: [], wait: true, signal: new AbortController().signal },
+    async (tx: PoolClient) => {
+      const { rows } = await tx.query(`select (seq_tup_read + idx_tup_fetch)::int as read
       from pg_stat_xact_user_tables where relname = 'holdfast_journal'`)
-    read = rows[0].read
-  })
+      read = rows[0].read
+    },
+  )
   expect(read).toBeGreaterThanOrEqual(500)
   expect(read).toBeLessThan(2_000)
 })
@@ -103,15 +111,14 @@ it('retries of many refused entries do not hold back the keys behind them', asyn
 
 it('close leaves the entries in the journal if another process is stuck in a batch', async () => {
   const world = await newWorld()
-  const blocker = await world.pool.connect()
-  const [first, second] = [open(world, { everyMs: 10 }), open(world)]
-  onTestFinished(() => blocker.release(true))
-  await blocker.query('begin; lock saved')
+  const gate = new Gate()
+  const [first, second] = [open(world, { everyMs: 10, saveTimeoutMs: 60_000 }, gate), open(world)]
+  onTestFinished(() => gate.open())
   await second.items.set(1, 1)
-  await waitUntil('the first is stuck', () => world.count("pg_locks where locktype = 'relation' and not granted"))
+  await gate.reached
   await second.cache.close()
   expect([second.cache.types(), await world.count('holdfast_journal')]).toEqual([['save-failed'], 1])
-  await blocker.query('commit')
+  gate.open()
   await first.cache.close()
   expect(await savedIn(world)).toEqual([1])
 })

@@ -66,7 +66,7 @@ const FEATURES: Record<string, (client: PostgresClient) => () => Promise<unknown
   },
   journal(client) {
     const journal = postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>
-    return () => journal.append('n', [{ name: 'k', text: 'v' }])
+    return () => journal.append({ namespace: 'n', prefix: '' }, [{ name: 'k', text: '["k","v"]' }])
   },
   changes(client) {
     let opening: ReturnType<ChangeDatabase['open']> | undefined

@@ -45,8 +45,8 @@ export class PostgresDriver implements Driver {
   }
 
   /** Runs `use` in a new transaction, and commits if it resolves. Errors of the client library pass through. */
-  transaction<T>(use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
-    return inTransaction(this.#client, use)
+  transaction<T>(use: (tx: PostgresTransaction) => Promise<T>, signal?: AbortSignal): Promise<T> {
+    return inTransaction(this.#client, use, signal)
   }
 
   /** Takes an error of `transaction`. If a standby caused it, ends old connections and returns whether that helped. */

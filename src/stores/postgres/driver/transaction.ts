@@ -23,9 +23,16 @@ export type PostgresTransactionOf<Client> = Client extends {
       ? Connection
       : PostgresTransaction
 
-/** Runs `use` in a new transaction, and commits if it resolves. */
-export function inTransaction<T>(client: PostgresClient, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
-  return typeof client === 'function' ? withPostgresJs(client, use) : withPg(client, use)
+/**
+ * Runs `use` in a new transaction, and commits if it resolves. A caller that abandons work inside `use` aborts the
+ * signal and rejects `use`. That work then cannot send further statements.
+ */
+export function inTransaction<T>(
+  client: PostgresClient,
+  use: (tx: PostgresTransaction) => Promise<T>,
+  signal?: AbortSignal,
+): Promise<T> {
+  return typeof client === 'function' ? withPostgresJs(client, use) : withPg(client, use, signal)
 }
 
 /**
@@ -111,8 +118,16 @@ function guardedSavepoint(savepoint: Method, signal: AbortSignal): Method {
     })
 }
 
-async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise<T>, signal?: AbortSignal): Promise<T> {
   const connection = await connected(pool)
+  let isReleased = false
+  const release = (destroy: boolean): void => {
+    if (!isReleased) connection.release(destroy)
+    isReleased = true
+  }
+  // Abandoned work still has the connection, so the pool must not lend it again.
+  const destroy = (): void => release(true)
+  signal?.addEventListener('abort', destroy)
   try {
     await connection.query('begin')
     await connection.query(IDLE_LIMIT)
@@ -123,13 +138,12 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
         outcome: 'none',
       })
     }
-    connection.release()
     return result
   } catch (error) {
-    await connection.query('rollback').then(
-      () => connection.release(),
-      () => connection.release(true),
-    )
+    await connection.query('rollback').catch(destroy)
     throw error
+  } finally {
+    signal?.removeEventListener('abort', destroy)
+    release(false)
   }
 }

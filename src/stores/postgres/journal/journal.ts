@@ -1,23 +1,47 @@
 // `postgresJournal`: the unsaved values of a write-behind cache, in a table of the database that they are saved to.
 // Entries are deleted in the transaction that saves them, so each is saved once even if a process dies.
 
-import type { Journal, JournalBackend, JournalEntry } from '../../../cache/write/journal.js'
+import type { Journal, JournalBackend, JournalEntry, JournalScope } from '../../../cache/write/journal.js'
+import { causesOf } from '../../../core/causes.js'
 import { checkBoolean, checkFunction, checkInteger } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
+import { checkKey } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
 import { Database } from '../../shared/sql/database.js'
+import type { Executor } from '../../shared/sql/driver.js'
 import type { Schema } from '../../shared/sql/schema.js'
 import { executorOf } from '../driver/application.js'
-import { CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
+import { CacheTables, textRows } from '../driver/cache-tables.js'
 import { inspectTables, markerOf, migrateOnce } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
+import { codeOf } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
+import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql } from './sql.js'
+
+/**
+ * A transaction of the journal waits this long for a lock of the application. That is far below Postgres's
+ * `deadlock_timeout` of 1 s, so the journal's transaction ends first. Postgres looks for a deadlock once per wait, and
+ * can still choose the application's statement if that moment falls into this time.
+ */
+const LOCK_TIMEOUT_MS = 50
+/** A lock timeout, and a deadlock. */
+const LOCK_CONFLICTS: readonly unknown[] = ['55P03', '40P01']
 
 /** The options of `postgresJournal`. */
 export interface PostgresJournalOptions<Key, Value, Transaction> {
   /** Writes values to their rows in the transaction `tx`. The entries are in order, and no key occurs twice. */
   readonly save: (tx: Transaction, entries: readonly (readonly [Key, Value])[]) => PromiseLike<unknown>
+  /** Deletes the rows of these keys in the transaction `tx`. The namespace's `delete` needs it. */
+  readonly delete?: (tx: Transaction, keys: readonly Key[]) => PromiseLike<unknown>
+  /** A transaction of `save` or `delete` is rolled back after this time. Default 10,000. */
+  readonly saveTimeoutMs?: number
+  /**
+   * Names the cache whose entries this journal reads and saves. Default: the prefix of the cache's store and the
+   * connection's current schema.
+   */
+  readonly owner?: string
   /** The pause of each process after it has saved all entries. Default 1,000. */
   readonly everyMs?: number
   /** The most entries that one transaction saves. Default 500. */
@@ -48,9 +72,22 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   client: Client,
   options: PostgresJournalOptions<Key, Value, PostgresTransactionOf<Client>>,
 ): Journal<Key, Value> {
-  checkOptions(options, ['save', 'everyMs', 'maxEntries', 'coalesce', 'schema', 'table'])
+  checkOptions(options, [
+    'save',
+    'delete',
+    'saveTimeoutMs',
+    'owner',
+    'everyMs',
+    'maxEntries',
+    'coalesce',
+    'schema',
+    'table',
+  ])
   const { save, everyMs = 1_000, maxEntries = 500, coalesce = false, schema = 'public' } = options
   checkFunction('save', save)
+  if (options.delete !== undefined) checkFunction('delete', options.delete)
+  if (options.owner !== undefined) checkKey('owner', options.owner)
+  const saveTimeoutMs = checkInteger('saveTimeoutMs', options.saveTimeoutMs ?? 10_000, { min: 1, max: 2 ** 31 - 1 })
   checkBoolean('coalesce', coalesce)
   const own = new CacheTables(client, schema, options.table ?? 'holdfast_journal', 'a statement of the journal')
   const table = own.name()
@@ -70,75 +107,80 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     return rows
   }
 
+  const ownerOf = ({ prefix }: JournalScope): string => ownerSql(options.owner, prefix)
+
+  /** Runs `use` in a transaction that has the lock of the scope. Returns undefined if it has not waited for the lock. */
+  function whileLocked<T>(
+    scope: JournalScope & { readonly wait: boolean; readonly signal: AbortSignal },
+    use: (tx: never, executor: Executor) => Promise<T>,
+  ): Promise<T | undefined> {
+    const { wait, signal } = scope
+    // Processes of version 0.2 take the first lock exclusively, and know no owners.
+    const namespaceKey = own.lockKey(`save ${scope.namespace}`)
+    const ownerKey = `hashtextextended(${ownerOf(scope)}, ${namespaceKey})`
+    const lock = wait
+      ? `select 1 from pg_advisory_xact_lock_shared(${namespaceKey}) shared, pg_advisory_xact_lock(${ownerKey}) own`
+      : `select 1 where pg_try_advisory_xact_lock_shared(${namespaceKey}) and pg_try_advisory_xact_lock(${ownerKey})`
+    const work = async (tx: never): Promise<T | undefined> => {
+      const executor = executorOf(tx)
+      // The server goes on with a statement after its client has gone.
+      await executor.query(`set local statement_timeout = ${saveTimeoutMs}`)
+      if ((await textRows(executor, lock)).length === 0) return undefined
+      await executor.query(`set local lock_timeout = ${LOCK_TIMEOUT_MS}`)
+      return use(tx, executor)
+    }
+    return own.driver.transaction((tx) => withTimeLimit(systemClock, { signal }, () => work(tx as never)), signal)
+  }
+
   const journal: JournalBackend<Key, Value> = {
     kind: 'journal',
     save,
+    delete: options.delete,
+    saveTimeoutMs,
     everyMs: checkInteger('everyMs', everyMs, { min: 1 }),
     maxEntries: checkInteger('maxEntries', maxEntries, { min: 1 }),
 
-    // The lock puts the ids in the order of the commits. Otherwise an older entry could appear after a newer one has
-    // been saved, and overwrite it.
-    async append(namespace, entries) {
+    async append(scope, entries) {
       await query(
-        `insert into ${table} (namespace, name, entry) select $1, name, entry
-        from pg_advisory_xact_lock(${own.lockKey(`append ${namespace}`)}),
-          unnest(${linesOf('$2')}, ${linesOf('$3')}) with ordinality as added (name, entry, place) order by place`,
-        namespace,
+        appendSql(table, ownerOf(scope), own.lockKey(`append ${scope.namespace}`)),
+        scope.namespace,
         entries.map(({ name }) => name).join('\n'),
         entries.map(({ text }) => text).join('\n'),
       )
     },
 
-    async newest(names) {
-      const sql = `select name, entry from unnest(${linesOf('$1')}) wanted,
-        lateral (select name, entry from ${table} where ${IS_WANTED} order by id desc limit 1) newest`
-      return (await query(sql, names.join('\n'))).map(entryOf)
+    newest: async (scope, names) => (await query(newestSql(table, ownerOf(scope)), names.join('\n'))).map(entryOf),
+
+    async backlog(scope) {
+      const rows = await query(backlogSql(table, ownerOf(scope)), scope.namespace)
+      const [mine, other] = ['own', 'foreign'].map((kind) => rows.find((row) => row[0] === kind))
+      return { ageMs: mine && Number(mine[1]), foreign: other && { ageMs: Number(other[1]), owner: other[2] ?? '' } }
     },
 
-    async take({ namespace, limit, except, wait }, use) {
-      if ((await query(`select 1 from ${table} where namespace = $1 limit 1`, namespace)).length === 0) return false
-      return own.driver.transaction(async (tx) => {
-        const executor = executorOf(tx)
-        if (wait) await textRows(executor, "set local lock_timeout = '5s'")
-        const lock = wait ? 'from pg_advisory_xact_lock' : 'where pg_try_advisory_xact_lock'
-        if ((await textRows(executor, `select 1 ${lock}(${own.lockKey(`save ${namespace}`)})`)).length === 0)
-          return false
-        const rows = await textRows(executor, takeSql(table, limit, coalesce), namespace, except.join('\n'))
-        await use(tx as never, rows.map(entryOf))
+    async take(request, use) {
+      const { namespace, limit, except } = request
+      const hasMore = await whileLocked(request, async (tx, executor) => {
+        const sql = takeSql(table, ownerOf(request), limit, coalesce)
+        const rows = await textRows(executor, sql, namespace, except.join('\n'))
+        await use(tx, rows.map(entryOf))
         return Number(rows[0]?.[2]) === limit
       })
+      return hasMore === true
     },
+
+    async drop(request, use) {
+      // Only a statement of the pool creates a missing table.
+      await query(`select 1 from ${table} where false`)
+      await whileLocked({ ...request, wait: true }, async (tx, executor) => {
+        await executor.query(dropSql(table, ownerOf(request)), [request.names.join('\n')])
+        await use(tx)
+      })
+    },
+
+    // An ORM inside `save` may wrap the error of the client library.
+    isLockConflict: (error) => causesOf(error).some((cause) => LOCK_CONFLICTS.includes(codeOf(cause))),
   }
   return journal
 }
 
 const entryOf = ([name = '', text = '']: readonly string[]): JournalEntry => ({ name, text })
-
-/** The index has the hash of a name, because a long name would not fit. */
-const IS_WANTED = 'hashtextextended(name, 0) = hashtextextended(wanted, 0) and name = wanted'
-
-const tableSql = (table: string): string => `create table ${table} (
-  namespace text collate "C" not null,
-  id bigint generated always as identity,
-  name text collate "C" not null,
-  entry text not null,
-  primary key (namespace, id)
-) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
-create index on ${table} (hashtextextended(name, 0), id);`
-
-/**
- * The statistics of a queue are often wrong. So rows are deleted by their address and not by a join, and the limit is
- * hidden in a subquery: a planner that expects fewer rows than the limit reads and sorts the whole journal.
- */
-function takeSql(table: string, limit: number, coalesce: boolean): string {
-  const ofSameNames = `(select distinct name as wanted from oldest) names,
-    lateral (select ctid as address from ${table} where ${IS_WANTED} offset 0) entries`
-  return `with oldest as (
-    select ctid as address, name from ${table}
-    where namespace = $1 and name <> all(${linesOf('$2')}) order by id limit (select ${limit})
-  ), taken as (
-    delete from ${table} where ctid = any(array(select address from ${coalesce ? ofSameNames : 'oldest'})) returning *
-  )
-  select name, entry, (select count(*) from oldest)
-  from ${coalesce ? '(select distinct on (name) * from taken order by name, id desc) newest' : 'taken'} order by id`
-}

@@ -80,6 +80,10 @@ class RedisCacheStore implements Backend {
     this.#prefix = prefix
   }
 
+  get prefix(): string {
+    return this.#prefix
+  }
+
   read(names: readonly string[]): Promise<(string | undefined)[]> {
     // A single name needs no splitting by slot, so it skips the cost of an async function.
     if (names.length === 1) return this.#mget(names)

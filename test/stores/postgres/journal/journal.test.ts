@@ -7,6 +7,9 @@ import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { pgPool } from '../clients.js'
 
+const SCOPE = { namespace: 'n', prefix: '' }
+const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]) })
+
 let primary: PostgresServer
 let standby: PostgresServer
 
@@ -25,7 +28,7 @@ beforeAll(async () => {
   const pool = pgPool(primary.url)
   await pool.query('create table items (id int)')
   await (postgresChanges(pool) as ChangeDatabase).open(['items'])
-  await journalOn(pool).append('n', [{ name: 'k', text: 'old' }])
+  await journalOn(pool).append(SCOPE, [entry('k', 'old')])
   await waitUntil('the entry on the standby', () =>
     standby.sql('select 1 from holdfast_journal').then(
       (rows) => rows.length > 0,
@@ -33,7 +36,7 @@ beforeAll(async () => {
     ),
   )
   await standby.sql('select pg_wal_replay_pause()')
-  await journalOn(pool).append('n', [{ name: 'k', text: 'new' }])
+  await journalOn(pool).append(SCOPE, [entry('k', 'new')])
   await pool.end()
 })
 afterAll(async () => {
@@ -53,7 +56,9 @@ async function poolAfterFailover() {
 }
 
 it('after a failover, the journal reads from the new primary', async () => {
-  expect(await journalOn(await poolAfterFailover()).newest(['k'])).toEqual([{ name: 'k', text: 'new' }])
+  expect(await journalOn(await poolAfterFailover()).newest(SCOPE, ['k'])).toEqual([
+    { name: 'k', text: expect.stringContaining('"new"') },
+  ])
 })
 
 it('after a failover, the change log is opened on the new primary', async () => {
@@ -67,7 +72,7 @@ it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads f
   const pgpool = await PgpoolII.start(primary, standby)
   onTestFinished(() => pgpool.stop())
   const journal = journalOn(poolAt(pgpool.url))
-  expect(await journal.newest(['cached'])).toEqual([])
-  await journalOn(poolAt(primary.url)).append('n', [{ name: 'cached', text: 'new' }])
-  expect(await journal.newest(['cached'])).toEqual([{ name: 'cached', text: 'new' }])
+  expect(await journal.newest(SCOPE, ['cached'])).toEqual([])
+  await journalOn(poolAt(primary.url)).append(SCOPE, [entry('cached', 'new')])
+  expect(await journal.newest(SCOPE, ['cached'])).toEqual([{ name: 'cached', text: expect.stringContaining('"new"') }])
 })

@@ -1,0 +1,244 @@
+// Saves the entries of a journal in batches. A key whose save fails, hangs or meets a lock is set aside and retried
+// later, so that it holds up no other key.
+import { StoreError } from '../../core/errors.js'
+import type { Events } from '../../core/events.js'
+import { sleep } from '../../core/sleep.js'
+import { withTimeLimit } from '../../core/time-limit.js'
+import { warn } from '../../core/warnings.js'
+import { Loop } from '../loop.js'
+import type { Target } from '../read/source.js'
+import type { Time } from '../time.js'
+import type { CacheEvent, CacheKey } from '../types.js'
+import type { Backlog, JournalBackend, JournalEntry, JournalScope } from './journal.js'
+import type { Transactions } from './transactions.js'
+
+/** An entry that `save` rejected is retried after this many intervals of `everyMs`. */
+const RETRY_ROUNDS = 10
+/** A slow failure is retried after this many times its duration, because other keys wait during the attempt. */
+const RETRY_FACTOR = 5
+const FAILURES_PER_ROUND = 100
+/** Shorter lock conflicts are normal on a busy database, and are not reported. */
+const LOCKED_MS = 2_000
+const LOCKED_RETRY_MS = 100
+/** Entries of another cache that are this old are probably left over from a changed prefix or schema. */
+const STRANDED_MS = 600_000
+
+interface SaverContext {
+  readonly time: Time
+  readonly events: Events<CacheEvent>
+  readonly transactions: Transactions
+}
+
+/** Reads the text of journal entries. */
+export interface EntryReader<Key, Value> {
+  keyOf(entry: JournalEntry): Key
+  valueOf(entry: JournalEntry): Value
+}
+
+/** A key whose last save failed. */
+interface Failure<Key> extends Target<Key> {
+  readonly cause: unknown
+  /** When the first of its consecutive failures happened. */
+  readonly sinceMs: number
+  /** Undefined once the retry is due. */
+  retryAtMs: number | undefined
+}
+
+export class Saver<Key extends CacheKey, Value> {
+  readonly #context: SaverContext
+  readonly #journal: JournalBackend<Key, Value>
+  readonly #scope: JournalScope
+  readonly #entries: EntryReader<Key, Value>
+  readonly #loop: Loop
+  /** Aborts when the time for closing is over. */
+  readonly #closed = new AbortController()
+  readonly #failures = new Map<string, Failure<Key>>()
+  #limit: number
+  /** How many entries are still to be saved one at a time, to find the entry that made a batch time out. */
+  #singles = 0
+  /** True after a full or a last batch. Failed entries are the oldest, so constant retries would starve the others. */
+  #mayRetry = true
+
+  constructor(
+    context: SaverContext,
+    journal: JournalBackend<Key, Value>,
+    scope: JournalScope,
+    entries: EntryReader<Key, Value>,
+  ) {
+    this.#context = context
+    this.#journal = journal
+    this.#scope = scope
+    this.#entries = entries
+    this.#limit = journal.maxEntries
+    this.#loop = new Loop(context.time, () => this.#saveAll({ wait: false }).then(() => journal.everyMs))
+    this.#loop.startAfter(journal.everyMs)
+  }
+
+  /** Saves what it can after `appended` resolves, until `timeUp` aborts. Unsaved entries stay in the journal. */
+  async close(appended: Promise<void>, timeUp: AbortSignal): Promise<void> {
+    timeUp.addEventListener('abort', () => this.#closed.abort(timeUp.reason))
+    const locked = (): Failure<Key>[] => [...this.#failures.values()].filter(({ cause }) => this.#isLocked(cause))
+    await this.#unlessClosed(() => appended).catch(() => {})
+    await this.#loop.stop()
+    await this.#saveAll({ wait: true })
+    while (!timeUp.aborted && locked().length > 0) {
+      await sleep(this.#context.time.clock, LOCKED_RETRY_MS, { signal: timeUp })
+      if (!timeUp.aborted) await this.#saveAll({ wait: true })
+    }
+    for (const { key, cause } of locked()) this.#report(key, cause)
+  }
+
+  async #saveAll({ wait }: { readonly wait: boolean }): Promise<void> {
+    try {
+      const backlog = await this.#unlessClosed(() => this.#journal.backlog(this.#scope))
+      this.#warnOfStranded(backlog)
+      if (backlog.ageMs === undefined) return await this.#forgetFailures()
+      for (let failures = 0; failures < FAILURES_PER_ROUND; ) {
+        const result = await this.#saveBatch(wait)
+        if (result === 'done') return
+        if (result === 'set-aside') failures++
+      }
+    } catch (cause) {
+      this.#report(undefined, cause)
+    }
+  }
+
+  /** A failing batch is narrowed down until the failing entry is found. Rejects if no entry is to blame. */
+  async #saveBatch(wait: boolean): Promise<'more' | 'done' | 'set-aside'> {
+    const { time, transactions } = this.#context
+    const { maxEntries, saveTimeoutMs } = this.#journal
+    const except = await this.#namesToSkip()
+    const limit = this.#singles > 0 ? 1 : this.#limit
+    const startMs = time.now()
+    const timedOut = (): StoreError => saveTimedOut(saveTimeoutMs)
+    let taken: Target<Key>[] = []
+    let hadLock = false
+    const take = (signal: AbortSignal): Promise<boolean> =>
+      this.#journal.take({ ...this.#scope, limit, except, wait, signal }, async (tx, entries) => {
+        hadLock = true
+        taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.keyOf(entry) }))
+        await this.#save(tx, entries)
+        // The row can differ from the value, for example if the application has deleted it.
+        await this.#invalidate(taken)
+      })
+    try {
+      const hasMore = await transactions.run(() =>
+        withTimeLimit(time.clock, { ms: saveTimeoutMs, timedOut, signal: this.#closed.signal }, take),
+      )
+      for (const { name } of taken) this.#failures.delete(name)
+      // A key that was due and has not appeared was saved by another process, or deleted.
+      if (hadLock && !hasMore) this.#forgetDue()
+      this.#singles = Math.max(0, this.#singles - taken.length)
+      this.#mayRetry = !hasMore || limit === maxEntries
+      if (this.#singles === 0) this.#limit = Math.min(2 * limit, maxEntries)
+      return hasMore ? 'more' : 'done'
+    } catch (cause) {
+      const [first] = taken
+      if (first === undefined || this.#closed.signal.aborted) throw cause
+      const tookMs = time.now() - startMs
+      this.#limit = Math.ceil(taken.length / 2)
+      // Halving would wait for the timeout again at each step.
+      this.#singles = taken.length > 1 && tookMs >= saveTimeoutMs / 2 ? taken.length : 0
+      if (taken.length > 1) return 'more'
+      this.#setAside(first, cause, tookMs)
+      return 'set-aside'
+    }
+  }
+
+  /** Returns the names of the keys whose retry is not due. */
+  async #namesToSkip(): Promise<string[]> {
+    const nowMs = this.#context.time.now()
+    const failures = [...this.#failures.values()]
+    const due = failures.filter(({ retryAtMs }) => this.#mayRetry && retryAtMs !== undefined && retryAtMs <= nowMs)
+    this.#mayRetry = false
+    for (const failure of due) failure.retryAtMs = undefined
+    // Failed entries are the oldest. Alone in their batch, they cannot fail a batch of other keys again.
+    if (due.length > 0) this.#singles = Math.max(this.#singles, 1)
+    // An operator may have deleted a failed entry from the journal, and its value must not stay cached.
+    await this.#invalidate(due)
+    return failures.filter(({ retryAtMs }) => retryAtMs !== undefined).map(({ name }) => name)
+  }
+
+  /** The journal is empty: another process has saved the failed entries, or an operator has deleted them. */
+  #forgetFailures(): Promise<void> {
+    const failures = [...this.#failures.values()]
+    this.#failures.clear()
+    this.#singles = 0
+    return this.#invalidate(failures)
+  }
+
+  #forgetDue(): void {
+    for (const [name, { retryAtMs }] of this.#failures) if (retryAtMs === undefined) this.#failures.delete(name)
+  }
+
+  #setAside(target: Target<Key>, cause: unknown, tookMs: number): void {
+    const nowMs = this.#context.time.now()
+    const sinceMs = this.#failures.get(target.name)?.sinceMs ?? nowMs
+    const isLocked = this.#isLocked(cause)
+    const pauseMs = Math.max(isLocked ? LOCKED_RETRY_MS : RETRY_ROUNDS * this.#journal.everyMs, RETRY_FACTOR * tookMs)
+    this.#failures.set(target.name, { ...target, cause, sinceMs, retryAtMs: nowMs + pauseMs })
+    if (!isLocked || nowMs - sinceMs >= LOCKED_MS) this.#report(target.key, cause)
+  }
+
+  /** No call of `save` gets a key twice, because `update … from unnest(…)` would write either of the two values. */
+  async #save(tx: never, entries: readonly JournalEntry[]): Promise<void> {
+    const pairs = new Map<string, readonly [Key, Value]>()
+    for (const [i, entry] of entries.entries()) {
+      pairs.set(entry.name, [this.#entries.keyOf(entry), this.#entries.valueOf(entry)])
+      const next = entries[i + 1]
+      if (next !== undefined && !pairs.has(next.name)) continue
+      await this.#journal.save(tx, [...pairs.values()])
+      pairs.clear()
+    }
+  }
+
+  /** Inside `transactions.run`, the invalidations are sent when the transaction has ended. */
+  async #invalidate(targets: readonly Target<Key>[]): Promise<void> {
+    const { namespace } = this.#scope
+    if (targets.length === 0) return
+    await this.#context.transactions.submit(
+      targets.map(({ key, name }) => ({ invalidation: { kind: 'entry', name }, namespace, key })),
+    )
+  }
+
+  #isLocked(cause: unknown): boolean {
+    return this.#journal.isLockConflict(cause)
+  }
+
+  #unlessClosed<T>(work: () => Promise<T>): Promise<T> {
+    return withTimeLimit(this.#context.time.clock, { signal: this.#closed.signal }, work)
+  }
+
+  #report(key: Key | undefined, cause: unknown): void {
+    const { namespace } = this.#scope
+    const what = key === undefined ? 'the values' : `the key ${inspectKey(key)}`
+    const subject = `${what} of ${JSON.stringify(namespace)}`
+    this.#context.events.report(
+      { type: 'save-failed', namespace, key, cause },
+      {
+        code: 'HOLDFAST_SAVE_FAILED',
+        key: subject,
+        summary: `write-behind cannot save ${subject}`,
+        cause,
+        nextStep: 'Unsaved values stay in the journal and are retried. Fix the cause, or replace or delete the value',
+      },
+    )
+  }
+
+  #warnOfStranded({ foreign }: Backlog): void {
+    if (foreign === undefined || foreign.ageMs < STRANDED_MS) return
+    const [namespace, owner] = [JSON.stringify(this.#scope.namespace), JSON.stringify(foreign.owner)]
+    warn(this.#context.time.clock, {
+      code: 'HOLDFAST_JOURNAL_STRANDED',
+      key: namespace,
+      summary: `values of ${namespace} that belong to the cache ${owner} have been unsaved for ten minutes or more`,
+      nextStep: `Start that cache. If this cache has replaced it, give postgresJournal the option owner: ${owner}`,
+    })
+  }
+}
+
+const inspectKey = (key: CacheKey): string =>
+  JSON.stringify(key, (_, value: unknown) => (typeof value === 'bigint' ? String(value) : value))
+
+export const saveTimedOut = (ms: number): StoreError =>
+  new StoreError(`the transaction did not end within saveTimeoutMs (${ms} ms)`, { outcome: 'unknown' })

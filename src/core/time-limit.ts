@@ -1,0 +1,33 @@
+// Stops waiting for work that may never settle, such as a function of the application.
+import type { Clock } from './clock.js'
+
+export interface TimeLimit {
+  /** Default: no limit but `signal`. */
+  readonly ms?: number
+  /** Returns the error with which the call rejects after `ms`. */
+  readonly timedOut?: () => unknown
+  /** Ends the wait early, with the signal's reason. */
+  readonly signal?: AbortSignal
+}
+
+/** Settles like `work`, or rejects when the limit is reached. The signal that `work` gets aborts then. */
+export async function withTimeLimit<T>(
+  clock: Pick<Clock, 'setTimer'>,
+  { ms, timedOut, signal }: TimeLimit,
+  work: (signal: AbortSignal) => PromiseLike<T>,
+): Promise<T> {
+  signal?.throwIfAborted()
+  const limit = new AbortController()
+  const onAbort = (): void => limit.abort(signal?.reason)
+  const timer = ms === undefined ? undefined : clock.setTimer(ms, () => limit.abort(timedOut?.()))
+  signal?.addEventListener('abort', onAbort)
+  try {
+    return await new Promise<T>((resolve, reject) => {
+      limit.signal.addEventListener('abort', () => reject(limit.signal.reason))
+      work(limit.signal).then(resolve, reject)
+    })
+  } finally {
+    timer?.cancel()
+    signal?.removeEventListener('abort', onAbort)
+  }
+}

@@ -1,0 +1,74 @@
+// The table of the journal and its statements. An entry is the JSON array `[key, value, addedAtMs, [owner]]`, with the
+// owner in hex digits. Version 0.2 reads and writes only the first two elements, and its entries belong to any owner.
+// The owner is no column because adding one needs a lock and rights that the application's role may lack.
+import { linesOf } from '../driver/cache-tables.js'
+import { literal } from '../driver/names.js'
+
+const NOW_MS = '(extract(epoch from clock_timestamp()) * 1000)::bigint'
+
+/** The index has the hash of a name, because a long name would not fit. */
+const IS_WANTED = 'hashtextextended(name, 0) = hashtextextended(wanted, 0) and name = wanted'
+
+/** SQL for the end of an owner's entries. The other functions take it as `owner`. */
+export function ownerSql(given: string | undefined, prefix: string): string {
+  const name = given === undefined ? `${literal(`${prefix}@`)} || coalesce(current_schema(), '')` : literal(given)
+  return `(select ',["' || encode(convert_to(${name}, 'UTF8'), 'hex') || '"]]')`
+}
+
+const belongsTo = (owner: string): string => `(right(entry, length(${owner})) = ${owner} or right(entry, 2) <> ']]')`
+
+export const tableSql = (table: string): string => `create table ${table} (
+  namespace text collate "C" not null,
+  id bigint generated always as identity,
+  name text collate "C" not null,
+  entry text not null,
+  primary key (namespace, id)
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
+create index on ${table} (hashtextextended(name, 0), id);`
+
+/**
+ * The lock puts the ids in the order of the commits. Otherwise an older entry could appear after a newer one has been
+ * saved, and overwrite it.
+ */
+export const appendSql = (table: string, owner: string, lockKey: string): string =>
+  `insert into ${table} (namespace, name, entry) select $1, name, left(entry, -1) || ',' || (select ${NOW_MS}) || ${owner}
+  from pg_advisory_xact_lock(${lockKey}),
+    unnest(${linesOf('$2')}, ${linesOf('$3')}) with ordinality as added (name, entry, place) order by place`
+
+export const newestSql = (table: string, owner: string): string =>
+  `select name, entry from unnest(${linesOf('$1')}) wanted,
+  lateral (select name, entry from ${table} where ${IS_WANTED} and ${belongsTo(owner)} order by id desc limit 1) newest`
+
+/** Returns the owner's oldest entry as `own`, and the namespace's oldest entry as `foreign` if it has another owner. */
+export function backlogSql(table: string, owner: string): string {
+  const oldest = (condition: string): string =>
+    `select entry from ${table} where namespace = $1 and ${condition} order by id limit 1`
+  return `select kind, coalesce(${NOW_MS} - found[1]::bigint, 0), convert_from(decode(found[2], 'hex'), 'UTF8')
+  from (
+    select 'own' as kind, entry from (${oldest(belongsTo(owner))}) own
+    union all select 'foreign', entry from (${oldest('true')}) other where not ${belongsTo(owner)}
+  ) entries, regexp_match(right(entry, 2000), ',([0-9]+),[[]"([0-9a-f]*)"]]$') found`
+}
+
+/**
+ * The statistics of a queue are often wrong. So rows are deleted by their address and not by a join, and the limit is
+ * hidden in a subquery: a planner that expects fewer rows than the limit reads and sorts the whole journal.
+ */
+export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
+  const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`
+  return `with oldest as (
+    select ctid as address, name from ${table}
+    where namespace = $1 and name <> all(${linesOf('$2')}) and ${belongsTo(owner)} order by id limit (select ${limit})
+  ), taken as (
+    delete from ${table} where ctid = any(array(select address from ${coalesce ? ofSameNames : 'oldest'})) returning *
+  )
+  select name, entry, (select count(*) from oldest)
+  from ${coalesce ? '(select distinct on (name) * from taken order by name, id desc) newest' : 'taken'} order by id`
+}
+
+export const dropSql = (table: string, owner: string): string =>
+  `delete from ${table}
+  where ctid = any(array(select address from unnest(${linesOf('$1')}) wanted, ${entriesOfWanted(table, owner)}))`
+
+const entriesOfWanted = (table: string, owner: string): string =>
+  `lateral (select ctid as address from ${table} where ${IS_WANTED} and ${belongsTo(owner)} offset 0) entries`

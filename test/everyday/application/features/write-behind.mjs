@@ -1,0 +1,55 @@
+// Each process counts under a key of its own, through write-behind. `save` records every value in a table.
+import { createCache } from 'holdfast/cache'
+import { postgresJournal } from 'holdfast/postgres'
+import { hang, repeat } from '../repeat.mjs'
+
+function open({ settings, pool, log }) {
+  const { tenant, hangs, release } = settings
+  const writeBehind = postgresJournal(pool, {
+    owner: tenant,
+    everyMs: 200 * release,
+    saveTimeoutMs: hangs ? 1_000 : 30_000,
+    async save(tx, entries) {
+      if (hangs) await hang()
+      const columns = [entries.map(([key]) => key), entries.map(([, n]) => n)]
+      await tx.query('insert into counts (tenant, key, n) select $1, * from unnest($2::text[], $3::int[])', [
+        tenant,
+        ...columns,
+      ])
+    },
+  })
+  const cache = createCache()
+  const counts = cache.namespace('counts', { writeBehind })
+  let n = 0
+  const count = async (key) => {
+    const value = ++n
+    await counts.set(key, value)
+    log('confirmed', { job: 'save', key, n: value })
+  }
+  return { cache, count, key: `${tenant}/${settings.name}` }
+}
+
+/** The work is done when a value has reached the table. */
+async function logSaved({ pool, log }, key, after) {
+  const { rows } = await pool.query('select max(n) as n from counts where key = $1', [key])
+  for (let n = after; n < rows[0].n; n++) log('done', { job: 'save' })
+  return rows[0].n ?? after
+}
+
+export async function run(app) {
+  const { cache, count, key } = open(app)
+  let saved = 0
+  const step = async () => {
+    await count(key)
+    saved = await logSaved(app, key, saved)
+  }
+  await repeat(app, 'save', step, 200 / app.settings.scale)
+  await cache.close()
+}
+
+export async function runOnce(app) {
+  const { cache, count, key } = open(app)
+  await count(key)
+  await cache.close()
+  await logSaved(app, key, 0)
+}

@@ -1,0 +1,41 @@
+// A confirmed value is saved once, in order, and by its own tenant.
+import { expect } from 'vitest'
+import type { Feature } from '../feature.js'
+
+const FAILED = 'HOLDFAST_SAVE_FAILED'
+
+export default {
+  // The journal is in the application's Postgres, which an event strikes only if it is the lease store too.
+  runsIn: ({ store }) => store === 'postgres',
+  prepare: (pool) => pool.query('create table counts (place serial, tenant text, key text, n int)'),
+  jobs: ['save'],
+
+  async assertSafe({ lines, tenant, pool, event }) {
+    const { rows } = await pool.query('select key, n from counts where tenant = $1 order by place', [tenant])
+    const saved = new Map<string, number[]>()
+    for (const { key, n } of rows) saved.set(key, [...(saved.get(key) ?? []), n])
+    for (const [key, values] of saved) {
+      expect(key.split('/')[0]).toBe(tenant)
+      expect(values).toEqual([...new Set(values)].sort((a, b) => a - b))
+    }
+    // A dropped journal and an abandoned primary lose their unsaved values.
+    if (event === 'migration' || event === 'planned-failover') return
+    expect(lines.filter(({ type, key, n }) => type === 'confirmed' && !saved.get(key)?.includes(n))).toEqual([])
+  },
+
+  warnings({ event }) {
+    switch (event) {
+      case 'hung-work':
+      case 'server-restart':
+      case 'changed-credentials':
+        return { must: [FAILED] }
+      case 'migration':
+        return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [FAILED] }
+      case 'planned-failover':
+      case 'slow-server':
+        return { may: [FAILED] }
+      default:
+        return {}
+    }
+  },
+} satisfies Feature
