@@ -1,6 +1,7 @@
 // The steps of `npm test`, and which of them run together.
+import { existsSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { ROOT } from '../../test/runner/projects.js'
 import { installPrograms } from './install.js'
 import { isInstalled, NPM_CI } from './installed.mjs'
@@ -103,6 +104,13 @@ async function installClients(job: Job): Promise<void> {
     const cwd = join(ROOT, folder)
     if (isInstalled(cwd)) continue
     job.print(`installing the packages of ${folder} with npm ci\n`)
-    await job.check(['npm', ...NPM_CI], { cwd })
+    await job.check(['npm', ...NPM_CI], { cwd, env: compileForThisNode() })
   }
+}
+
+/** test/clients installs a newer Node, which install scripts find first. Addons have to be built for this Node. */
+function compileForThisNode(): NodeJS.ProcessEnv {
+  const prefix = dirname(dirname(process.execPath))
+  const hasHeaders = existsSync(join(prefix, 'include/node/node.h'))
+  return { npm_config_target: process.versions.node, ...(hasHeaders && { npm_config_nodedir: prefix }) }
 }
