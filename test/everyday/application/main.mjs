@@ -1,5 +1,6 @@
 // The application of the everyday tests. It runs the named features, and prints a line of JSON for each thing it does.
 // It has no listener, so its stderr shows the warnings that a user would see.
+import { setMaxListeners } from 'node:events'
 import { createLeases } from 'holdfast'
 import { Redis } from 'ioredis'
 import pg from 'pg'
@@ -14,6 +15,7 @@ Date.now = () => realNow() + clockOffsetMs
 /** In ms, on a clock that all processes of the machine share. */
 const now = () => Number(process.hrtime.bigint()) / 1e6
 const stopping = new AbortController()
+setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})
 const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', () => {})
 const { store, end } = await openStore(settings, redis)
