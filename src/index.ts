@@ -1,7 +1,15 @@
 // The main entry of the package: everything that can be imported from `holdfast`.
 
 export type { Leases, TryHeld, Work } from './client/create-leases.js'
-export type { Holder, LeaseInfo, ListLeasesOptions, RevokeOptions } from './client/inspect.js'
+export type {
+  Holder,
+  LastRun,
+  LeaseInfo,
+  ListLeasesOptions,
+  RevokeOptions,
+  RunOutcome,
+  ScheduleInfo,
+} from './client/inspect.js'
 export type { Lease, LeaseSet, Released } from './client/lease.js'
 export type { AcquireOptions, ClientOptions, LeaseOptions, Limit, TryOptions, WaitOptions } from './client/options.js'
 export { type AttemptLimit, exponential, fixed, noRetry, type RetryPolicy, type Situation } from './client/retry.js'
@@ -21,7 +29,7 @@ export {
   StoreError,
   TooManyWaitersError,
 } from './core/errors.js'
-export type { EventListener, LeaseEvent, SkipReason } from './core/events.js'
+export type { EventListener, InterruptReason, LeaseEvent, SkipReason } from './core/events.js'
 export { type Random, systemRandom } from './core/random.js'
 export { createLeases, type LeaseClient } from './leases.js'
 export type {
@@ -48,6 +56,6 @@ export type {
 export type { Held, Hints, Turn } from './protocol/deprecated.js'
 export type { LeaderWork } from './tasks/election/elect.js'
 export { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from './tasks/partitions/types.js'
-export type { ScheduledRun, ScheduleOptions } from './tasks/schedule/schedule.js'
-export type { Schedule } from './tasks/schedule/times.js'
+export type { CronSchedule, Schedule } from './tasks/schedule/times.js'
+export type { CurrentRun, ScheduledRun, ScheduleOptions } from './tasks/schedule/types.js'
 export type { Task } from './tasks/task.js'

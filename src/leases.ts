@@ -1,12 +1,16 @@
 // The public client: the lock client of `client/`, extended by the tasks that are built on it.
 import { Client, type LockClient } from './client/create-leases.js'
+import { infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
+import { ClosedError } from './core/errors.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
+import { inspectWithSchedule, withoutRegisters } from './tasks/inspect.js'
 import { groupOf } from './tasks/partitions/group.js'
 import { LocalPartitions } from './tasks/partitions/partitions.js'
 import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
-import { type ScheduledRun, type ScheduleOptions, schedule } from './tasks/schedule/schedule.js'
+import { Schedules } from './tasks/schedule/schedule.js'
 import type { Schedule } from './tasks/schedule/times.js'
+import type { CurrentRun, ScheduleOptions } from './tasks/schedule/types.js'
 import type { Task, TaskHost } from './tasks/task.js'
 
 /** The client that `createLeases` returns. Code that only takes locks can ask for the smaller type `Leases`. */
@@ -21,8 +25,8 @@ export interface LeaseClient extends LockClient {
    * Runs `work` once for each scheduled time, in one of the processes that have this schedule. Errors are reported as
    * the event `work-failed`.
    */
-  schedule(name: string, when: Schedule, work: (run: ScheduledRun) => unknown): Task
-  schedule(name: string, when: Schedule, options: ScheduleOptions, work: (run: ScheduledRun) => unknown): Task
+  schedule(name: string, when: Schedule, work: (run: CurrentRun) => unknown): Task
+  schedule(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task
   /**
    * Shares out the partitions 0 to `count - 1` over all processes that call this, and runs `work` for each partition
    * that this process owns. Needs a store that supports `limit`.
@@ -49,28 +53,41 @@ export function createLeases(options: ClientOptions): LeaseClient {
 type OptionsAndWork<Options, Work> = [Work] | [Options, Work]
 
 class ClientWithTasks extends Client implements LeaseClient {
-  readonly #host: TaskHost = { ...this.internals, client: this, tasks: new Set() }
+  readonly #host: TaskHost = { ...this.internals, client: this, tasks: new Set(), inspect: (key) => super.inspect(key) }
+  readonly #schedules = new Schedules(this.#host)
 
   elect(name: string, ...rest: OptionsAndWork<LeaseOptions, LeaderWork>): Task {
     return elect(this.#host, name, ...withOptions(rest))
   }
 
-  schedule(
-    name: string,
-    when: Schedule,
-    ...rest: OptionsAndWork<ScheduleOptions, (run: ScheduledRun) => unknown>
-  ): Task {
-    return schedule(this.#host, name, when, ...withOptions(rest))
+  schedule(name: string, when: Schedule, ...rest: OptionsAndWork<ScheduleOptions, (run: CurrentRun) => unknown>): Task {
+    return this.#schedules.add(name, when, ...withOptions(rest))
   }
 
   partition(name: string, options: PartitionOptions, work?: LeaderWork<PartitionLease>): Partitions {
     return new LocalPartitions(groupOf(this.#host, name, options, work))
   }
 
+  override async inspect(key: string): Promise<LeaseInfo> {
+    const { context, checkKey, settings } = this.#host
+    checkKey(key)
+    if (context.closed) throw new ClosedError()
+    return inspectWithSchedule(context, key, settings(undefined).callTimeoutMs)
+  }
+
+  override async *list(options: ListLeasesOptions = {}): AsyncIterable<LeaseInfo> {
+    const { context, settings } = this.#host
+    if (context.closed) throw new ClosedError()
+    const records = listRecords(context, options, settings(undefined).callTimeoutMs)
+    for await (const { key, record, schedule } of withoutRegisters(records, options?.prefix ?? '')) {
+      yield { ...infoOf(context, key, record), ...(schedule && { schedule }) }
+    }
+  }
+
   /** The base class aborts the leases of the tasks and waits for their release, so this only ends their loops. */
   override close(options?: { drainMs?: number | undefined }): Promise<void> {
     const closed = super.close(options)
-    if (this.#host.context.closing) for (const task of this.#host.tasks) task.abort()
+    if (this.#host.context.closing) for (const task of this.#host.tasks) task.abort(options?.drainMs)
     return closed
   }
 }

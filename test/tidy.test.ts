@@ -121,11 +121,12 @@ describe('layers', () => {
     expect(cycles).toEqual([])
   })
 
-  it('the library imports no package', () => {
+  it('the library imports no package, except croner at the first use of a cron pattern', () => {
     const wrong = inLibrary.flatMap((path) =>
       importsOf(path).filter((to) => !to.startsWith('src/') && !to.startsWith('node:')),
     )
-    expect(wrong).toEqual([])
+    expect(wrong).toEqual(['croner'])
+    expect(read('src/tasks/schedule/cron.ts')).toContain("await import('croner')")
   })
 
   it('only clock.ts reads time or sets timers, only random.ts is random', () => {

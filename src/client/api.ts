@@ -77,7 +77,7 @@ export interface LockClient extends Leases {
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /** Asks the store which processes hold a key, and which wait for it. */
   inspect(key: string): Promise<LeaseInfo>
-  /** Lists every key that is held or waited for, in alphabetical order. */
+  /** Lists every key that is held or waited for, and every schedule, in alphabetical order. */
   list(options?: ListLeasesOptions): AsyncIterable<LeaseInfo>
   /** Asks the holders of a key to stop, and returns them. They learn of it at their next renewal. */
   revoke(key: string, options?: RevokeOptions): Promise<readonly Holder[]>

@@ -36,6 +36,8 @@ export class Context {
   readonly acquires: RequestLimit
   /** A separate limit for requests about existing leases, so that they never wait behind acquires. */
   readonly releases: RequestLimit
+  /** A limit for inspections, of which many schedules send one each at the same moment. */
+  readonly reads: RequestLimit
   readonly aborts = new AbortHub()
   readonly held = new HeldLeases()
   readonly renewals: Renewals = new Renewals(this)
@@ -70,5 +72,6 @@ export class Context {
     this.caller = new Caller(this.alarms, this.timeline, new StoreHealth(store.name, this.events, this.timeline))
     this.acquires = new RequestLimit(this.timeline)
     this.releases = new RequestLimit(this.timeline)
+    this.reads = new RequestLimit(this.timeline)
   }
 }

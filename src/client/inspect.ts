@@ -17,6 +17,31 @@ export interface LeaseInfo {
   readonly waiting: readonly { readonly holder: string; readonly waitedMs: number }[] | undefined
   /** True if `revoke` has asked a holder to stop. */
   readonly stopping: boolean
+  /** The last and the next run, if the key is the name of a schedule. */
+  readonly schedule?: ScheduleInfo
+}
+
+/** The record of a schedule. A process of an earlier version writes a record without these fields. */
+export interface ScheduleInfo {
+  /** The run that was started last. */
+  readonly lastRun: LastRun | undefined
+  /** The first scheduled time after that run. It lies in the past if it was missed, or while the run overruns it. */
+  readonly nextRun: Date | undefined
+}
+
+/** How a scheduled run ended. */
+export type RunOutcome = 'ok' | 'failed' | 'interrupted' | 'given-up'
+
+/** The latest start of a scheduled job. */
+export interface LastRun {
+  readonly scheduledFor: Date
+  readonly startedAt: Date
+  /** Undefined while the run is going, and if its process died. */
+  readonly durationMs: number | undefined
+  /** The name of the process. */
+  readonly holder: string
+  /** Undefined while the run is going. */
+  readonly outcome: RunOutcome | undefined
 }
 
 /** A process that holds a key. */
@@ -46,22 +71,34 @@ export interface RevokeOptions {
 }
 
 export async function inspect(context: Context, key: string, timeoutMs: number): Promise<LeaseInfo> {
-  const { caller, store, prefix } = context
-  return infoOf(context, key, await caller.run('an inspect', timeoutMs, (call) => store.inspect(prefix + key, call)))
+  return infoOf(context, key, await inspectRecord(context, context.prefix + key, timeoutMs))
+}
+
+export function inspectRecord(context: Context, fullKey: string, timeoutMs: number): Promise<LeaseRecord | null> {
+  const { caller, store, reads } = context
+  return caller.run('an inspect', timeoutMs, (call) => store.inspect(fullKey, call), { limit: reads })
 }
 
 /** A store may have to read all of its keys before it yields the first one, which takes longer than other calls. */
 const LIST_TIMEOUT_MS_MIN = 60_000
 
 export async function* list(context: Context, options: ListLeasesOptions, timeoutMs: number): AsyncIterable<LeaseInfo> {
+  for await (const record of listRecords(context, options, timeoutMs)) yield infoOf(context, record.key, record)
+}
+
+/** Yields the records of the keys that are held or waited for. Their keys lack the client's prefix. */
+export async function* listRecords(
+  context: Context,
+  options: ListLeasesOptions,
+  timeoutMs: number,
+): AsyncIterable<LeaseRecord> {
   checkOptions(options, ['prefix'])
   const { prefix = '' } = options
   if (prefix !== '') checkKey('prefix', prefix)
-  // Free keys are listed too, because a key can have waiters in the gap between two holders.
-  const records = context.store.list({ prefix: context.prefix + prefix, free: context.store.capabilities.fair })
+  const records = context.store.list({ prefix: context.prefix + prefix })
   for await (const record of withTimeout(context, records, Math.max(timeoutMs, LIST_TIMEOUT_MS_MIN))) {
     const key = record.key.slice(context.prefix.length)
-    if (key !== '' && (record.state === 'held' || record.waiters.length > 0)) yield infoOf(context, key, record)
+    if (key !== '') yield { ...record, key }
   }
 }
 
@@ -89,7 +126,7 @@ export async function revoke(
   return holdersOf(await caller.run('a revoke', timeoutMs, (call) => store.revoke(prefix + key, { force }, call)))
 }
 
-function infoOf({ store }: Context, key: string, record: LeaseRecord | null): LeaseInfo {
+export function infoOf({ store }: Context, key: string, record: LeaseRecord | null): LeaseInfo {
   const waiting = store.capabilities.fair ? (record?.waiters ?? []) : undefined
   return { key, holders: holdersOf(record), waiting, stopping: record?.revoked === true }
 }

@@ -35,6 +35,8 @@ export class LeaseHandle implements Lease {
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
+  /** If set, `close()` leaves the signal alone. The holder then aborts it through the option `signal`. */
+  ignoresClose = false
   readonly #context: Context
   readonly #queue: LeaseQueue | undefined
   readonly #maxHoldEndsMs: number
@@ -169,7 +171,7 @@ export class LeaseHandle implements Lease {
 
   /** Asks the work to stop because the client is closing. The lease stays held until it is released (G12). */
   close(): void {
-    this.#abort(new LeaseLostError(this.key, this.token, 'closing'))
+    if (!this.ignoresClose) this.#abort(new LeaseLostError(this.key, this.token, 'closing'))
   }
 
   lose(reason: LostReason): void {

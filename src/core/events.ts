@@ -42,6 +42,25 @@ export type LeaseEvent =
   | { readonly type: 'work-overdue'; readonly key: string; readonly token: number; readonly overdueMs: number }
   /** A scheduled time passed without a run. */
   | { readonly type: 'run-skipped'; readonly key: string; readonly scheduledFor: Date; readonly because: SkipReason }
+  /** A scheduled run was cut off in the process `holder`. */
+  | {
+      readonly type: 'run-interrupted'
+      readonly key: string
+      readonly scheduledFor: Date
+      readonly holder: string
+      readonly because: InterruptReason
+    }
+  /** An interrupted run is not started again, despite `restartInterrupted`. */
+  | { readonly type: 'run-given-up'; readonly key: string; readonly scheduledFor: Date; readonly starts: number }
+  /** A schedule runs, but probably not as it was meant to. */
+  | { readonly type: 'schedule-misconfigured'; readonly key: string; readonly problem: string }
+  /** This machine's clock is `skewMs` ahead of the store's clock, or of the time in the schedule's record. */
+  | { readonly type: 'clock-skew'; readonly key: string; readonly skewMs: number }
+  /** Running calls have kept a partition from moving for `blockedMs`. Its owner goes on serving it. */
+  | { readonly type: 'move-blocked'; readonly key: string; readonly blockedMs: number }
+
+/** Why a scheduled run was cut off. */
+export type InterruptReason = 'shutdown' | 'lease-ended' | 'crash'
 
 /** Why a scheduled time passed without a run. */
 export type SkipReason = 'still-running' | 'too-late' | 'store-failed'

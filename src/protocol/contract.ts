@@ -194,7 +194,7 @@ export interface HolderRecord {
 export interface ListOptions {
   /** Only keys that start with this. */
   readonly prefix?: string
-  /** Also lists free keys whose record still exists. Default false. */
+  /** Also lists free keys without waiters, as long as their record exists. Default false. */
   readonly free?: boolean
 }
 
@@ -284,6 +284,11 @@ export interface LeaseStore {
    * A quorum checks it after a grant.
    */
   keptForMs?(call?: CallOptions): Promise<number>
+  /**
+   * The time of day of the server that keeps `key`, in ms since 1970. Schedules follow it on a machine whose own clock
+   * is far off.
+   */
+  timeMs?(key: string, call?: CallOptions): Promise<number>
   /** Closes the connections that the store opened itself, never a client that was passed to it. */
   close(): Promise<void>
 }

@@ -4,6 +4,7 @@
 // between. This works only while the lease is held. The register therefore calls the store directly: the client would
 // withdraw its claim after a lost reply, and that would free the lease.
 
+import { inspectRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'
 import { sleep } from '../core/sleep.js'
 import type { AcquireRequest, Json } from '../protocol/contract.js'
@@ -32,8 +33,7 @@ export class CasRegister {
 
   /** If an operator has freed the lease, the value stays readable for as long as the store keeps the record. */
   async read(): Promise<RegisterVersion> {
-    const { caller, store } = this.#host.context
-    const record = await caller.run('an inspection', this.#timeoutMs, (call) => store.inspect(this.#key, call))
+    const record = await inspectRecord(this.#host.context, this.#key, this.#timeoutMs)
     return { value: record?.meta ?? null, claim: record?.claim ?? '' }
   }
 

@@ -1,7 +1,10 @@
 // The base of elections, schedules and partitions: a background loop that can be stopped. It runs the application's
 // function under a lease. Failures are reported as events, because no caller awaits the loop.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
+import type { LeaseInfo } from '../client/inspect.js'
 import type { Lease } from '../client/lease.js'
+import type { LeaseHandle } from '../client/lease-handle.js'
+import { describeDuration } from '../core/durations.js'
 import { ClosedError, DrainTimeoutError, LeaseLostError } from '../core/errors.js'
 import type { Alarm } from '../core/timers.js'
 
@@ -23,6 +26,8 @@ export interface TaskHost extends ClientInternals {
   readonly client: LockClient
   /** The tasks that `close` has to stop. */
   readonly tasks: Set<BackgroundTask>
+  /** Like the client's `inspect`, but without the request for the record of a schedule. */
+  inspect(key: string): Promise<LeaseInfo>
 }
 
 /** The lease options that tasks accept. The wait options are missing, because each task controls its own waiting. */
@@ -37,10 +42,17 @@ export const TASK_OPTIONS = [
   'minHoldMs',
 ] as const
 
+/** The error of the application's function. It is wrapped, because `undefined` can be thrown too. */
+export interface Failure {
+  readonly cause: unknown
+}
+
 export class BackgroundTask implements Task {
   readonly key: string
   /** Resolves when the loop has ended. Never rejects. */
   readonly done: Promise<void>
+  /** How long the `stop` or `close` that aborted the task waits for it. */
+  drainMs: number
   readonly #host: TaskHost
   readonly #controller = new AbortController()
   #lease: Lease | undefined
@@ -50,6 +62,7 @@ export class BackgroundTask implements Task {
     if (host.context.closing) throw new ClosedError()
     this.#host = host
     this.key = key
+    this.drainMs = host.drainMs
     host.tasks.add(this)
     this.done = Promise.resolve(this)
       .then(loop)
@@ -71,7 +84,8 @@ export class BackgroundTask implements Task {
   }
 
   /** Tells the loop and the running work to stop, without waiting for them. */
-  abort(): void {
+  abort(drainMs = this.drainMs): void {
+    this.drainMs = drainMs
     this.#controller.abort(new ClosedError(`"${this.key}" was stopped in this process`))
   }
 
@@ -93,30 +107,62 @@ export class BackgroundTask implements Task {
     return this.stop()
   }
 
-  /** Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error. */
-  async runWork(lease: Lease, work: () => unknown): Promise<{ readonly cause: unknown } | undefined> {
+  /**
+   * Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error.
+   * A function that ignores its signal for `drainMs` is reported. It is abandoned once `maxHoldMs` is over too, or at
+   * once with `abandonsOverdue`. This method then returns, so that the task goes on.
+   */
+  async runWork(lease: Lease, work: () => unknown, abandonsOverdue = false): Promise<Failure | undefined> {
     const { context, drainMs } = this.#host
-    const { signal, key, token } = lease
-    let overdue: Alarm | undefined
-    const onAbort = () => {
-      const abortedMs = context.timeline.now()
-      const report = () =>
-        context.events.emit({ type: 'work-overdue', key, token, overdueMs: context.timeline.now() - abortedMs })
-      overdue = context.alarms.set(abortedMs + drainMs, report, false)
+    const { alarms, timeline } = context
+    const { signal, receivedMs, settings } = lease as LeaseHandle
+    let alarm: Alarm | undefined
+    let onAbort = (): void => {}
+    const abandoned = new Promise<void>((abandon) => {
+      onAbort = () => {
+        const abortedMs = timeline.now()
+        const onOverdue = (): void => {
+          this.#reportOverdue(lease, timeline.now() - abortedMs)
+          if (abandonsOverdue) abandon()
+          else if (Number.isFinite(settings.maxHoldMs)) alarm = setAlarm(receivedMs + settings.maxHoldMs, abandon)
+        }
+        alarm = setAlarm(abortedMs + drainMs, onOverdue)
+      }
+    })
+    // Hung work may not keep the process alive. The alarm does, until the task is stopped.
+    const setAlarm = (atMs: number, fire: () => void): Alarm => alarms.set(atMs, fire, !this.stopped)
+    const onStop = (): void => {
+      if (alarm === undefined || alarm.atMs <= timeline.now()) return
+      alarms.cancel(alarm)
+      alarm = setAlarm(alarm.atMs, alarm.fire)
     }
+    this.signal.addEventListener('abort', onStop)
     if (signal.aborted) onAbort()
     else signal.addEventListener('abort', onAbort)
     this.#lease = lease
     try {
-      await work()
+      await Promise.race([work(), abandoned])
       return undefined
     } catch (cause) {
       return isCausedByAbort(cause, signal) ? undefined : { cause }
     } finally {
       this.#lease = undefined
       signal.removeEventListener('abort', onAbort)
-      if (overdue !== undefined) context.alarms.cancel(overdue)
+      this.signal.removeEventListener('abort', onStop)
+      alarms.cancel(alarm)
     }
+  }
+
+  #reportOverdue({ key, token }: Lease, overdueMs: number): void {
+    this.#host.context.events.report(
+      { type: 'work-overdue', key, token, overdueMs },
+      {
+        code: 'HOLDFAST_WORK_OVERDUE',
+        key,
+        summary: `the work for ${JSON.stringify(key)} still runs ${describeDuration(overdueMs)} after its signal aborted`,
+        nextStep: 'Let it end when its signal aborts. Without maxHoldMs, this process waits for it without a limit',
+      },
+    )
   }
 
   /** Emits `work-failed`. Without a listener it prints a warning, so that a failure is never silent. */

@@ -96,7 +96,7 @@ export interface FaultyStore extends LeaseStore {
 /**
  * Puts a faulty network in front of a store. The inner store is called without the caller's timeout and signal, because
  * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown` at its timeout
- * or signal. Without both, the call never ends. `serverId` and `keptForMs` pass through without faults.
+ * or signal. Without both, the call never ends. `serverId`, `keptForMs` and `timeMs` pass through without faults.
  *
  * @example
  * ```ts
@@ -245,6 +245,7 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
 
     ...(store.serverId === undefined ? {} : { serverId: (call) => store.serverId?.(call) as Promise<string> }),
     ...(store.keptForMs === undefined ? {} : { keptForMs: (call) => store.keptForMs?.(call) as Promise<number> }),
+    ...(store.timeMs === undefined ? {} : { timeMs: (key, call) => store.timeMs?.(key, call) as Promise<number> }),
 
     close: () => store.close(),
 

@@ -16,6 +16,7 @@ class World {
   readonly cluster: Cluster
   readonly draws: Draws
   readonly active = new Set<{ name: string; node: Node; lease: Lease }>()
+  readonly closed = new Set<Node>()
   readonly #tokens = new Map<string, number>()
 
   constructor(seed: number, create?: typeof createLeases) {
@@ -59,6 +60,7 @@ class World {
       if (fault === 'freeze') node.process.pause()
       else if (fault === 'crash') node.process.crash()
       else {
+        this.closed.add(node)
         void node.leases.close().catch(() => this.check(false, 'close fails'))
         cluster.time.after(20_000, () => this.check(!node.process.keepsAlive, 'a closed process stays alive'))
       }
@@ -141,6 +143,7 @@ async function schedule(world: World, restartInterrupted: boolean): Promise<void
       if (workMs > TTL_MS && draws.chance(0.7)) void store.revoke('report')
       await world.work('report', node, run, workMs)
       if (!run.signal.aborted) settled.add(time)
+      if (restartInterrupted && run.held && world.closed.has(node)) starts.set(time, count - 1)
     }),
   )
   const endMs = MIDNIGHT + END_MS

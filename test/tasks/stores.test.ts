@@ -94,14 +94,17 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
       )
   },
 }
+const WITH_TIME = ['redis', 'postgres', 'mysql']
 const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql']
 
 describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   let clients: LeaseClient[]
+  let firstStore: LeaseStore
   beforeAll(async () => {
     const open = await start()
     clients = ['a', 'b', 'c'].map((holder) => {
       const store = kept(open(), (store) => store.close())
+      firstStore ??= store
       const leases = createLeases({
         store,
         holder,
@@ -153,6 +156,24 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     expect(times[1]).toEqual(times[0])
     await Promise.all(tasks.map(stop))
   })
+
+  it('inspect and list show the last run of a schedule, and not its register', async () => {
+    const [a, b] = clients as [LeaseClient, LeaseClient]
+    const task = a.schedule('shown', 200, (run) => run.markDone())
+    await waitUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
+    await task.stop()
+    const listed = []
+    for await (const info of b.list({ prefix: 'shown' })) listed.push(info)
+    expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
+  })
+
+  if (WITH_TIME.includes(name))
+    it("the store tells its server's time", async () => {
+      const beforeMs = Date.now()
+      const timeMs = await firstStore.timeMs?.('key')
+      expect(timeMs).toBeGreaterThan(beforeMs - 100)
+      expect(timeMs).toBeLessThan(Date.now() + 100)
+    })
 
   const RENEW_OFTEN = { ttlMs: 120_000, renewEveryMs: 200 }
 

@@ -2,12 +2,15 @@
 
 import { type Command, Option } from 'commander'
 import { messageOf } from '../../core/causes.js'
-import type { Schedule, ScheduledRun } from '../../index.js'
+import type { ScheduledRun } from '../../index.js'
+import type { Timetable } from '../../tasks/schedule/times.js'
 import { EXIT, usageError } from '../exit.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { type RunCommand, serve } from '../run/service.js'
 import { log, parseDuration, quote } from '../text.js'
 import { checkKey } from './key.js'
+
+type Schedule = number | Timetable
 
 const USAGE = 'holdfast schedule KEY "0 3 * * *" -- COMMAND…'
 

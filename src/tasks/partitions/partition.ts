@@ -77,7 +77,7 @@ export class Partition {
     if (this.#election?.lease?.held === true) return undefined
     const nowMs = host.context.timeline.now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
-      const owner = host.client.inspect(keyOf(this.number)).then(
+      const owner = host.inspect(keyOf(this.number)).then(
         ({ holders }) => {
           const other = holders.find(({ token }) => token !== this.#ownToken)
           if (other === undefined) this.#lookup = undefined
@@ -112,7 +112,7 @@ export class Partition {
     const { timeline } = host.context
     const untilMs = timeline.now() + waitMs
     while (this.lease !== undefined && timeline.now() < untilMs) {
-      const info = await host.client.inspect(election.key).catch(() => undefined)
+      const info = await host.inspect(election.key).catch(() => undefined)
       if (info?.waiting?.length !== 0) break
       await sleep(host.context.alarms, Math.min(pollMs / 2, untilMs - timeline.now()), { signal: election.signal })
     }

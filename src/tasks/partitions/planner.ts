@@ -26,7 +26,7 @@ export class Planner {
     const { host, planRegister, membersKey, count } = this.#group
     // Read the plan first, so that the member list is never older than the list that the plan was made from.
     const version = await planRegister.read()
-    const { holders } = await host.client.inspect(membersKey)
+    const { holders } = await host.inspect(membersKey)
     const stored = decodePlan(version.value)
     const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
     if (members.join() !== this.members.join()) this.#changedMs = host.context.timeline.now()
@@ -62,7 +62,7 @@ export class Planner {
       throw new InvalidArgumentError('count', count, `must be ${running}, as in the running processes of "${name}"`)
     }
     for (let partition = 0; partition < storedCount; partition++) {
-      if ((await host.client.inspect(keyOf(partition))).holders.length > 0) return false
+      if ((await host.inspect(keyOf(partition))).holders.length > 0) return false
     }
     return true
   }

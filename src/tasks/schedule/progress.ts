@@ -1,16 +1,32 @@
-// The stored progress of a job, in the register `<name>#last`, and the pure function that decides the next step.
+// The stored progress of a job, in the register `<name>#last`, and the pure functions that decide the next step.
+import type { RunOutcome } from '../../client/inspect.js'
 import type { Json } from '../../protocol/contract.js'
 import { latestTime, type NextTime } from './times.js'
 
-/** A run: its scheduled time, and how often it has been started. */
+export const PROGRESS_SUFFIX = '#last'
+
+/** A run: its scheduled time, and how many of its starts count towards `STARTS_MAX`. */
 export type Run = { readonly time: number; readonly starts: number }
 
-/** The stored format. Times are milliseconds since 1970. */
+/** The latest start of the job. It has no `outcome` while it runs, and after its process has died. */
+export type RunRecord = {
+  readonly time: number
+  readonly startedAt: number
+  readonly holder: string
+  readonly token: number
+  readonly durationMs?: number
+  readonly outcome?: RunOutcome
+}
+
+/** The stored format. Times are milliseconds since 1970. Earlier versions drop `next` and `run` when they write. */
 export type Progress = {
   /** Every scheduled time up to this one was started or skipped. */
   readonly last: number
   /** With `restartInterrupted`: the run that was started and has not ended. */
   readonly unfinished?: Run
+  /** The next time in the writer's schedule. No time between `last` and this one was scheduled when it passed. */
+  readonly next?: number
+  readonly run?: RunRecord
 }
 
 export interface Rules {
@@ -24,27 +40,59 @@ export interface Rules {
 export type Decision =
   | { readonly is: 'wait' }
   | { readonly is: 'too-late'; readonly time: number }
-  | { readonly is: 'start'; readonly run: Run }
+  | { readonly is: 'record-crash'; readonly run: RunRecord }
+  | { readonly is: 'give-up'; readonly run: Run }
+  | { readonly is: 'start' | 'restart'; readonly run: Run }
 
-const STARTS_MAX = 3
+export const STARTS_MAX = 3
 /** A process that was up at the scheduled time has this long to start the run, however small `maxLateMs` is. */
-const ON_TIME_MS = 5_000
+export const ON_TIME_MS = 5_000
+/** The record does not tell when a process died, and runs can be long. So a restart is allowed at least this late. */
+const RESTART_LATE_MS_MIN = 86_400_000
 /** Progress that is further in the future is ignored. Otherwise one fast clock could stop the job for years. */
 export const AHEAD_MS_MAX = 3_600_000
 
-/** Returns undefined if the register is missing or cannot be trusted. */
-export function parseProgress(value: Json, nowMs: number): Progress | undefined {
-  const { last, unfinished } = Object(value) as Partial<Progress>
-  if (typeof last !== 'number' || last > nowMs + AHEAD_MS_MAX) return undefined
-  return typeof unfinished?.time === 'number' ? { last, unfinished } : { last }
+/** Returns undefined unless `value` is the progress of a job. */
+export function parseProgress(value: Json): Progress | undefined {
+  const { last, unfinished, next, run } = Object(value) as Partial<Progress>
+  if (typeof last !== 'number') return undefined
+  return {
+    last,
+    ...(typeof unfinished?.time === 'number' && { unfinished }),
+    ...(typeof next === 'number' && { next }),
+    ...(typeof run?.time === 'number' && { run }),
+  }
 }
 
-/** Treats an unfinished run as interrupted. That is only certain if the caller holds the job's lease. */
-export function decide({ last, unfinished }: Progress, nowMs: number, rules: Rules): Decision {
-  if (rules.restartInterrupted && unfinished !== undefined && unfinished.starts < STARTS_MAX) {
-    return { is: 'start', run: { time: unfinished.time, starts: unfinished.starts + 1 } }
+/** Whether `next` of the record is a time of another schedule, and not of this one. */
+export function isForeign({ last, next }: Progress, rules: Rules): boolean {
+  return next !== undefined && rules.next(last) !== next && rules.next(next - 1) !== next
+}
+
+/** Only later times can be due. This leaves out the times of a changed schedule that passed before the change. */
+export function dueAfter(progress: Progress, rules: Rules): number {
+  const { last, next } = progress
+  if (next === undefined || rules.next(last) === next) return last
+  return Math.max(last, isForeign(progress, rules) ? rules.upSinceMs : Math.min(next - 1, rules.upSinceMs))
+}
+
+/** Sets `next` to the first time of this process's schedule after `afterMs`, or removes it if there is none. */
+export function withNext({ next: _, ...progress }: Progress, afterMs: number, rules: Rules): Progress {
+  const next = rules.next(afterMs)
+  return next === Number.POSITIVE_INFINITY ? progress : { ...progress, next }
+}
+
+/** Treats a run without a recorded end as interrupted. That is only certain if the caller holds the job's lease. */
+export function decide(progress: Progress, nowMs: number, rules: Rules): Decision {
+  const { unfinished, run } = progress
+  if (run !== undefined && run.outcome === undefined) return { is: 'record-crash', run }
+  if (rules.restartInterrupted && unfinished !== undefined) {
+    const lastSeenMs = run === undefined ? unfinished.time : run.startedAt + (run.durationMs ?? 0)
+    const isTooOld = nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN)
+    if (isTooOld || unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished }
+    return { is: 'restart', run: { time: unfinished.time, starts: unfinished.starts + 1 } }
   }
-  const time = latestTime(rules.next, last, nowMs)
+  const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs
   return nowMs - time > allowedMs ? { is: 'too-late', time } : { is: 'start', run: { time, starts: 1 } }

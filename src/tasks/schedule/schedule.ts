@@ -1,57 +1,71 @@
-// `leases.schedule`: its options, their checks and their defaults.
-
-import type { Lease } from '../../client/lease.js'
-import type { LeaseOptions } from '../../client/options.js'
+// `leases.schedule`: the checks and defaults of its arguments.
 import { checkBoolean, checkDuration, checkFunction } from '../../core/checks.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
 import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
-import { type Job, Scheduler, timeOfDay } from './scheduler.js'
-import { nextTimeOf, type Schedule } from './times.js'
+import { Calendar } from './calendar.js'
+import { isCron, loadCron, parseCron, problemsOfCronObject } from './cron.js'
+import { PROGRESS_SUFFIX } from './progress.js'
+import { Reports } from './reports.js'
+import { Scheduler } from './scheduler.js'
+import { type NextTime, nextTimeOf, type Schedule } from './times.js'
+import type { CurrentRun, ScheduleOptions } from './types.js'
 
-/** Options of `schedule`. */
-export interface ScheduleOptions extends LeaseOptions {
-  /**
-   * How late a run may start. With 0, a time at which no process was up is skipped. If a process was up, at least 5
-   * seconds are allowed. Default 3,600,000 (an hour).
-   */
-  maxLateMs?: number | undefined
-  /**
-   * Whether a run starts again if its process died, or if its signal aborted before it returned. A run is started
-   * three times at most. Default false.
-   */
-  restartInterrupted?: boolean | undefined
-}
+const SAME_NAME = 'this client has another schedule of that name, and each time runs only one of the two functions'
 
-/** The lease that a scheduled function receives. */
-export interface ScheduledRun extends Lease {
-  /** The time for which this run was scheduled. A restarted run has the same time. */
-  readonly scheduledFor: Date
-}
+/** The schedules of one client. */
+export class Schedules {
+  readonly #host: TaskHost
+  readonly #calendar: Calendar
+  /** The latest task of each name, until it ends. */
+  readonly #tasks = new Map<string, BackgroundTask>()
 
-export function schedule(
-  host: TaskHost,
-  name: string,
-  when: Schedule,
-  options: ScheduleOptions,
-  work: (run: ScheduledRun) => unknown,
-): Task {
-  host.checkKey(name)
-  const next = nextTimeOf(when)
-  checkOptions(options, ['maxLateMs', 'restartInterrupted', ...TASK_OPTIONS])
-  checkFunction('work', work)
-  const { maxLateMs = 3_600_000, restartInterrupted = false, ...leaseOptions } = options
-  const { callTimeoutMs, ttlMs } = host.settings(leaseOptions)
-  const job: Job = {
-    next,
-    maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
-    restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
-    upSinceMs: timeOfDay(host),
-    leaseOptions,
-    ttlMs,
-    register: new CasRegister(host, `${name}#last`, callTimeoutMs),
-    work: (lease, scheduledFor) => work(Object.assign(lease, { scheduledFor })),
+  constructor(host: TaskHost) {
+    this.#host = host
+    this.#calendar = new Calendar(host.context)
   }
-  next(job.upSinceMs) // A broken schedule, such as one with an unknown time zone, throws to the caller.
-  return new BackgroundTask(host, name, (task) => new Scheduler(host, task, job).run())
+
+  add(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task {
+    const host = this.#host
+    const calendar = this.#calendar
+    host.checkKey(name)
+    const loadTimes = timesOf(when, calendar.now())
+    checkOptions(options, ['maxLateMs', 'restartInterrupted', 'finishOnShutdown', ...TASK_OPTIONS])
+    checkFunction('work', work)
+    const { maxLateMs = 3_600_000, restartInterrupted = false, finishOnShutdown = false, ...leaseOptions } = options
+    const { callTimeoutMs, ttlMs } = host.settings(leaseOptions)
+    const reports = new Reports(host.context.events, name)
+    const job = {
+      maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
+      restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
+      finishOnShutdown: checkBoolean('finishOnShutdown', finishOnShutdown),
+      addedMs: host.context.timeline.now(),
+      register: new CasRegister(host, name + PROGRESS_SUFFIX, callTimeoutMs),
+      leaseOptions,
+      callTimeoutMs,
+      ttlMs,
+      calendar,
+      reports,
+      work,
+    }
+    const task = new BackgroundTask(host, name, async (own) => {
+      await new Scheduler(host, own, { ...job, next: await loadTimes() }).run()
+    })
+    for (const problem of problemsOfCronObject(when)) reports.misconfigured(problem)
+    if (this.#tasks.get(name)?.stopped === false) reports.misconfigured(SAME_NAME)
+    this.#tasks.set(name, task)
+    void task.done.then(() => this.#tasks.get(name) === task && this.#tasks.delete(name))
+    return task
+  }
+}
+
+/** Checks `when` at once, so that a broken schedule throws to the caller. Only a cron pattern has to load anything. */
+function timesOf(when: Schedule, nowMs: number): () => NextTime | Promise<NextTime> {
+  if (isCron(when)) {
+    const cron = parseCron(when)
+    return async () => nextTimeOf(await loadCron(cron))
+  }
+  const next = nextTimeOf(when)
+  next(nowMs)
+  return () => next
 }

@@ -1,70 +1,111 @@
 // The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's register
 // records each scheduled time before its run starts, so that no process starts that time again.
 
+import type { RunOutcome } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
 import type { LeaseOptions } from '../../client/options.js'
 import { backoffMs } from '../../core/backoff.js'
-import { StoreError } from '../../core/errors.js'
+import { LeaseLostError, StoreError } from '../../core/errors.js'
 import type { SkipReason } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
 import { Backoff } from '../backoff.js'
 import type { CasRegister, RegisterVersion } from '../cas-register.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
-import { AHEAD_MS_MAX, decide, type Progress, parseProgress, type Rules, type Run } from './progress.js'
-import { latestTime, timesBetween } from './times.js'
+import type { Calendar } from './calendar.js'
+import {
+  AHEAD_MS_MAX,
+  decide,
+  dueAfter,
+  isForeign,
+  ON_TIME_MS,
+  type Progress,
+  parseProgress,
+  type Rules,
+  type Run,
+  type RunRecord,
+  withNext,
+} from './progress.js'
+import type { Reports } from './reports.js'
+import { latestTime } from './times.js'
+import type { CurrentRun } from './types.js'
 
-export interface Job extends Rules {
+export interface Job extends Omit<Rules, 'upSinceMs'> {
+  readonly finishOnShutdown: boolean
+  /** When `schedule` was called, on the client's timeline. */
+  readonly addedMs: number
   readonly leaseOptions: LeaseOptions
   readonly ttlMs: number
+  readonly callTimeoutMs: number
   readonly register: CasRegister
-  work(lease: Lease, scheduledFor: Date): unknown
+  readonly calendar: Calendar
+  readonly reports: Reports
+  work(run: CurrentRun): unknown
 }
 
-/** The pause between checks while a run is due and another process holds the lease. */
+/** The job's progress, and the version of the register that a write replaces. */
+interface Stored {
+  readonly progress: Progress
+  readonly version: RegisterVersion
+}
+
+/** The pause between checks while a run is due or running, and another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 /** Timers stop during a suspension and ignore clock changes, so the wall clock is read at this interval. */
 const CLOCK_CHECK_MS = 30_000
-const SKIP_EVENTS_MAX = 100
-
-export function timeOfDay({ context: { timeline } }: TaskHost): number {
-  timeline.now() // updates wallMs
-  return Math.floor(timeline.wallMs)
-}
+/** A record that is further in the future is reported. */
+const AHEAD_MS_NORMAL = 60_000
+/** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
+const DRAIN_SHARE = 0.9
 
 export class Scheduler {
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
+  /** Its signal is passed to the job's leases. It aborts with the task's, or later with `finishOnShutdown`. */
+  readonly #shutdown = new AbortController()
+  /** Set before each check, since `upSinceMs` moves when a clock is corrected. */
+  #rules!: Rules
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
-  #knownLast: number
-  /** Skipped times up to this one have been reported. */
-  #reportedUntil = Number.NEGATIVE_INFINITY
+  #knownLast: number | undefined
+  /** Whether the register has had the next time of this process's schedule. Later it may get that of another process. */
+  #isAnnounced = false
   /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
   /** Counts the calls of the job's function. `minHoldMs` applies only to a lease under which the function ran. */
   #runs = 0
+  #failuresInARow = 0
+  /** True from the write that records a start until the lease is released. */
+  #isRunning = false
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
     this.#host = host
     this.#task = task
     this.#job = job
-    this.#knownLast = job.upSinceMs
+    task.signal.addEventListener('abort', () => {
+      const { alarms, timeline } = host.context
+      const abort = () => this.#shutdown.abort(task.signal.reason)
+      if (job.finishOnShutdown && this.#isRunning) alarms.set(timeline.now() + DRAIN_SHARE * task.drainMs, abort, false)
+      else abort()
+    })
   }
 
   async run(): Promise<void> {
     const task = this.#task
+    const { next, ttlMs } = this.#job
     const backoff = new Backoff()
     let rechecks = 0
     while (!task.stopped) {
-      const nextTime = this.#job.next(this.#now())
+      let nextTime = next(this.#now())
       let pauseMs = Number.POSITIVE_INFINITY
       try {
+        await this.#checkClock()
+        nextTime = next(this.#now())
         if (await this.#check()) {
           if (nextTime === Number.POSITIVE_INFINITY) return
           rechecks = 0
           this.#missedBecause = 'too-late'
-        } else pauseMs = Math.min(backoffMs(++rechecks, RECHECK_BACKOFF), this.#job.ttlMs / 4)
+        } else pauseMs = Math.min(backoffMs(++rechecks, RECHECK_BACKOFF), ttlMs / 4)
         backoff.reset()
       } catch (cause) {
         if (task.stopped) return
@@ -72,50 +113,124 @@ export class Scheduler {
         this.#missedBecause = 'store-failed'
         task.reportFailure(cause, pauseMs)
       }
-      await this.#sleepUntil(Math.min(nextTime, this.#now() + pauseMs))
+      await this.#sleepUntil(Math.min(nextTime + this.#stepBackMs(nextTime), this.#now() + pauseMs), task.signal)
     }
+  }
+
+  /** After a failed run this process comes late, so that another one wins. It is still in time if there is none. */
+  #stepBackMs(time: number): number {
+    if (this.#failuresInARow === 0 || time === Number.POSITIVE_INFINITY) return 0
+    const { next, maxLateMs } = this.#job
+    const maxMs = Math.min(next(time) - time, Math.max(maxLateMs, ON_TIME_MS), 120_000) / 2
+    return backoffMs(this.#failuresInARow, { minMs: 1_000, maxMs })
+  }
+
+  async #checkClock(): Promise<void> {
+    const { calendar, reports, callTimeoutMs, addedMs } = this.#job
+    const { prefix, timeline } = this.#host.context
+    await calendar.measure(prefix + this.#task.key, callTimeoutMs)
+    const skewMs = calendar.skewMs()
+    if (skewMs !== 0) reports.clockSkew(skewMs)
+    this.#rules = { ...this.#job, upSinceMs: this.#now() - Math.floor(timeline.now() - addedMs) }
   }
 
   /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
   async #check(): Promise<boolean> {
+    const { reports, next, leaseOptions } = this.#job
     // Read before acquiring. Otherwise a process with a slow clock could hold the lease when the next run is due.
-    const before = await this.#read()
-    if (before.exists && before.run === undefined) return true
-    const { key, signal } = this.#task
-    const lease = await this.#host.client.tryAcquire(key, { ...this.#job.leaseOptions, signal })
-    if (lease === null) return false // The holder may die before it starts the run.
+    const { stored, exists } = await this.#read()
+    const { progress } = stored
+    const afterMs = dueAfter(progress, this.#rules)
+    const decision = decide(progress, this.#now(), this.#rules)
+    if (decision.is === 'too-late') reports.skippedBetween(next, afterMs, decision.time, this.#missedBecause)
+    // A new or changed job records its next time, so that this time is made up for if it passes during downtime.
+    this.#isAnnounced ||= exists && (progress.next === undefined || progress.next === next(afterMs))
+    if (exists && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
+
+    const signal = this.#shutdown.signal
+    const lease = (await this.#host.client.tryAcquire(this.#task.key, {
+      ...leaseOptions,
+      signal,
+    })) as LeaseHandle | null
+    if (lease === null) return false // The holder may die before it starts the run, or before it ends it.
     const runsBefore = this.#runs
     try {
-      const { version, progress, exists, run } = await this.#read()
-      if (lease.signal.aborted) return false
-      if (run !== undefined) return await this.#start(lease, run, progress, version)
-      // A new job records its start time, so that a first run that is missed during downtime is caught up.
-      return exists || (await this.#write(lease, progress, version)) !== undefined
+      return !lease.signal.aborted && (await this.#advance(lease, stored, !exists || !this.#isAnnounced))
     } finally {
-      await (this.#runs > runsBefore ? lease.release() : (lease as LeaseHandle).releaseUnused())
+      await (this.#runs > runsBefore ? lease.release() : lease.releaseUnused())
+      this.#isRunning = false
     }
   }
 
-  /** Reads the register, and finds the run that is due. */
-  async #read(): Promise<{ version: RegisterVersion; progress: Progress; exists: boolean; run: Run | undefined }> {
+  async #read(): Promise<{ stored: Stored; exists: boolean }> {
     const version = await this.#job.register.read()
     const nowMs = this.#now()
-    const stored = parseProgress(version.value, nowMs)
-    const progress = stored ?? { last: Math.min(this.#knownLast, nowMs) }
+    const found = parseProgress(version.value)
+    const aheadMs = (found?.last ?? nowMs) - nowMs
+    if (aheadMs > AHEAD_MS_NORMAL) this.#job.reports.recordFromFuture(aheadMs)
+    const exists = found !== undefined && aheadMs <= AHEAD_MS_MAX
+    const progress = exists ? found : { last: Math.min(this.#knownLast ?? this.#rules.upSinceMs, nowMs) }
     this.#knownLast = progress.last
-    const decision = decide(progress, nowMs, this.#job)
-    if (decision.is === 'too-late') this.#reportSkipped(progress.last, decision.time, this.#missedBecause)
-    return { version, progress, exists: stored !== undefined, run: decision.is === 'start' ? decision.run : undefined }
+    return { stored: { progress, version }, exists }
   }
 
-  /** Records the run, runs it, and records its end. Returns true if nothing else is due, as `#check` does. */
-  async #start(lease: Lease, run: Run, progress: Progress, version: RegisterVersion): Promise<boolean> {
-    const { restartInterrupted, next, work } = this.#job
-    const last = Math.max(progress.last, run.time)
-    const reportLostRun = () => restartInterrupted || this.#reportSkipped(progress.last, run.time, 'store-failed')
-    let started: RegisterVersion | undefined
+  /**
+   * Takes the next steps under the lease, and returns what `#check` returns. `stored` was read before the lease was
+   * granted. If it is out of date, the write fails, so each step takes effect only after its write.
+   */
+  async #advance(lease: LeaseHandle, stored: Stored, mustAnnounce: boolean): Promise<boolean> {
+    const { reports } = this.#job
+    const { progress } = stored
+    const decision = decide(progress, this.#now(), this.#rules)
+    let written: Stored | undefined
+    switch (decision.is) {
+      case 'start':
+      case 'restart':
+        return this.#start(lease, decision.run, stored, decision.is === 'restart')
+      case 'record-crash':
+        written = await this.#write(lease, { ...progress, run: { ...decision.run, outcome: 'interrupted' } }, stored)
+        if (written !== undefined) reports.interrupted(decision.run.time, decision.run.holder, 'crash')
+        break
+      case 'give-up': {
+        const { unfinished: _, run, ...rest } = progress
+        written = await this.#write(lease, run ? { ...rest, run: { ...run, outcome: 'given-up' } } : rest, stored)
+        if (written !== undefined) reports.givenUp(decision.run.time, decision.run.starts)
+        break
+      }
+      default:
+        return !mustAnnounce || this.#announce(lease, stored)
+    }
+    return written !== undefined && !lease.signal.aborted && this.#advance(lease, written, mustAnnounce)
+  }
+
+  /** Records the next time of this process's schedule. Reports it if the earlier schedule has missed its own. */
+  async #announce(lease: Lease, stored: Stored): Promise<boolean> {
+    const { progress } = stored
+    const rules = this.#rules
+    if ((await this.#write(lease, withNext(progress, dueAfter(progress, rules), rules), stored)) === undefined)
+      return false
+    this.#isAnnounced = true
+    const { next } = progress
+    if (next !== undefined && next < rules.upSinceMs && isForeign(progress, rules))
+      this.#job.reports.skipped(next, 'too-late')
+    return true
+  }
+
+  /** Records the start, runs the job, and records the end. Returns true if nothing else is due. */
+  async #start(lease: LeaseHandle, run: Run, before: Stored, isRestart: boolean): Promise<boolean> {
+    const { restartInterrupted, finishOnShutdown, next, reports } = this.#job
+    const { holder } = this.#host.context
+    const afterMs = dueAfter(before.progress, this.#rules)
+    const last = Math.max(before.progress.last, run.time)
+    const record: RunRecord = { time: run.time, startedAt: this.#now(), holder, token: lease.token }
+    const unfinished = restartInterrupted && { unfinished: run }
+    const progress = withNext({ last, run: record, ...unfinished }, Math.max(last, afterMs), this.#rules)
+    const reportLostRun = () => restartInterrupted || reports.skippedBetween(next, afterMs, run.time, 'store-failed')
+    this.#isRunning = true
+    lease.ignoresClose = finishOnShutdown
+    let started: Stored | undefined
     try {
-      started = await this.#write(lease, restartInterrupted ? { last, unfinished: run } : { last }, version)
+      started = await this.#write(lease, progress, before)
     } catch (error) {
       if (error instanceof StoreError && error.outcome === 'unknown') reportLostRun()
       throw error
@@ -125,57 +240,85 @@ export class Scheduler {
       reportLostRun()
       return false
     }
-    this.#reportSkipped(progress.last, run.time - 1, this.#missedBecause)
+    if (!isRestart) reports.skippedBetween(next, afterMs, run.time - 1, this.#missedBecause)
+
+    const { outcome, durationMs, passed = last } = await this.#work(lease, run.time, Math.max(last, afterMs))
+    const isShutdown = this.#task.stopped && lease.held
+    if (outcome === 'interrupted') reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended')
+    const toRestart = restartInterrupted &&
+      outcome === 'interrupted' && { unfinished: { time: run.time, starts: run.starts - Number(isShutdown) } }
+    const ended = { last: passed, run: { ...record, durationMs, outcome }, ...toRestart }
+    // This write needs no lease: it fails if another process has gone on in the meantime.
+    const written = await this.#write(lease, withNext(ended, Math.max(passed, afterMs), this.#rules), started)
+    // After a restarted run, a time that passed before the restart may be due.
+    return written !== undefined && !toRestart && !isRestart && lease.signal.aborted === false
+  }
+
+  /** Calls the job's function. `passed` is the latest scheduled time that was skipped because the run was going. */
+  async #work(
+    lease: LeaseHandle,
+    time: number,
+    afterMs: number,
+  ): Promise<{ outcome: RunOutcome; durationMs: number; passed: number | undefined }> {
+    const { next, reports, restartInterrupted, work } = this.#job
+    const { timeline } = this.#host.context
+    const fromMs = Math.max(afterMs, this.#now())
+    const startedMs = timeline.now()
+    let passed: number | undefined
+    const skipPassedTimes = (): void => {
+      if (!lease.held) return
+      passed = latestTime(next, passed ?? fromMs, this.#now()) ?? passed
+      if (passed !== undefined) reports.skippedBetween(next, afterMs, passed, 'still-running')
+    }
+    const ended = new AbortController()
+    const watchTimes = async (): Promise<void> => {
+      while (!ended.signal.aborted && lease.held) {
+        await this.#sleepUntil(next(passed ?? fromMs), ended.signal)
+        if (!ended.signal.aborted) skipPassedTimes()
+      }
+    }
+    // An error of the schedule's `nextRun` is thrown again, and reported, when the run has ended.
+    watchTimes().catch(() => {})
 
     this.#runs++
-    const startedMs = this.#now()
-    const failure = await this.#task.runWork(lease, () => work(lease, new Date(run.time)))
-    const mustRestart = restartInterrupted && lease.signal.aborted
+    let isDone = false
+    const markDone = (): void => {
+      isDone = true
+    }
+    const run = Object.assign(lease, { scheduledFor: new Date(time), markDone })
+    const failure = await this.#task.runWork(lease, () => work(run))
+    ended.abort()
+    skipPassedTimes()
+    const { aborted, reason } = lease.signal
+    const hasReleased = reason instanceof LeaseLostError && reason.reason === 'released'
+    const isCutOff = aborted && !isDone && (restartInterrupted || (failure === undefined && !hasReleased))
+    const hasFailed = failure !== undefined || (isCutOff && !lease.held)
+    this.#failuresInARow = hasFailed ? this.#failuresInARow + 1 : 0
     if (failure !== undefined) this.#task.reportFailure(failure.cause)
-    if (mustRestart || !lease.held) return false
-
-    const passed = latestTime(next, Math.max(last, startedMs), this.#now())
-    if (passed === undefined && !restartInterrupted) return true
-    if ((await this.#write(lease, { last: passed ?? last }, started)) === undefined) return false
-    if (passed !== undefined) this.#reportSkipped(last, passed, 'still-running')
-    return run.starts === 1 // After a restarted run, an earlier scheduled time may be due.
+    const outcome = isCutOff ? 'interrupted' : failure === undefined ? 'ok' : 'failed'
+    return { outcome, durationMs: Math.round(timeline.now() - startedMs), passed }
   }
 
-  /** Writes the register. Failed requests are repeated for one ttl at most, and only while the lease is held. */
-  async #write(lease: Lease, progress: Progress, previous: RegisterVersion): Promise<RegisterVersion | undefined> {
+  /** Writes the register. Failed requests are repeated for one ttl at most, and only until the signal aborts. */
+  async #write(lease: Lease, progress: Progress, previous: Stored): Promise<Stored | undefined> {
     const { timeline } = this.#host.context
     const untilMs = timeline.now() + this.#job.ttlMs
-    const written = await this.#job.register.write(
-      progress,
-      previous,
-      () => !lease.signal.aborted && timeline.now() < untilMs,
-    )
-    if (written !== undefined) this.#knownLast = progress.last
-    return written
-  }
-
-  #reportSkipped(afterMs: number, untilMs: number, because: SkipReason): void {
-    const times = timesBetween(this.#job.next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
-    this.#reportedUntil = untilMs
-    for (const time of times) {
-      this.#host.context.events.emit({
-        type: 'run-skipped',
-        key: this.#task.key,
-        scheduledFor: new Date(time),
-        because,
-      })
-    }
+    const mayRetry = () => !lease.signal.aborted && !this.#task.stopped && timeline.now() < untilMs
+    const version = await this.#job.register.write(progress, previous.version, mayRetry)
+    if (version === undefined) return undefined
+    this.#knownLast = progress.last
+    return { progress, version }
   }
 
   /** Sleeps until a time of day. Returns early if the clock is set far back, because the next time then changes. */
-  async #sleepUntil(time: number): Promise<void> {
+  async #sleepUntil(time: number, signal: AbortSignal): Promise<void> {
     const earliestMs = this.#now() - AHEAD_MS_MAX
-    for (let nowMs = this.#now(); nowMs < time && nowMs > earliestMs && !this.#task.stopped; nowMs = this.#now()) {
-      await sleep(this.#host.context.alarms, Math.min(time - nowMs, CLOCK_CHECK_MS), { signal: this.#task.signal })
+    for (let nowMs = this.#now(); nowMs < time && nowMs > earliestMs && !signal.aborted; nowMs = this.#now()) {
+      await sleep(this.#host.context.alarms, Math.min(time - nowMs, CLOCK_CHECK_MS), { signal })
     }
   }
 
   #now(): number {
-    return timeOfDay(this.#host)
+    return this.#job.calendar.now()
   }
 }

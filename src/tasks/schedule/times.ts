@@ -1,11 +1,22 @@
 // The times of a schedule, as pure functions. All times are milliseconds since 1970.
 import { InvalidArgumentError } from '../../core/errors.js'
 
+/** A cron pattern and its time zone. */
+export interface CronSchedule {
+  /** Five fields as in crontab, six with the seconds first, or a name such as `@daily`. */
+  cron: string
+  /** A name such as `Europe/Berlin`. Default: the pattern's prefix `CRON_TZ=`, or else UTC. */
+  timezone?: string | undefined
+}
+
+/** An object that tells the next time, such as croner's `Cron`. */
+export type Timetable = { nextRun(after: Date): Date | null }
+
 /**
- * Milliseconds between runs, counted from 1970 so that all processes agree, or an object that tells the next time,
- * such as croner's `Cron`.
+ * A cron pattern, the milliseconds between runs, or an object that tells the next time. Intervals count from 1970, so
+ * that all processes agree.
  */
-export type Schedule = number | { nextRun(after: Date): Date | null }
+export type Schedule = string | CronSchedule | number | Timetable
 
 /** Returns the first scheduled time after `afterMs`, or Infinity if the schedule has ended. */
 export type NextTime = (afterMs: number) => number
@@ -13,13 +24,12 @@ export type NextTime = (afterMs: number) => number
 /** When daylight saving ends, a cron library can return a past time. It is then asked again with these offsets. */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
-export function nextTimeOf(when: Schedule): NextTime {
+export function nextTimeOf(when: number | Timetable): NextTime {
   if (typeof when === 'number' && Number.isSafeInteger(when) && when > 0) {
     return (afterMs) => (Math.floor(afterMs / when) + 1) * when
   }
   if (typeof when === 'number' || typeof when?.nextRun !== 'function') {
-    const expected =
-      "must be a whole number of ms above 0, or an object with nextRun, such as new Cron('0 3 * * *') of croner"
+    const expected = 'must be a cron pattern, { cron, timezone }, a whole number of ms above 0, or have nextRun'
     throw new InvalidArgumentError('when', when, expected)
   }
   return (afterMs) => {

@@ -139,11 +139,18 @@ it.each([
   [3, [1, 2], []],
   [100, [2], ['1 store-failed']],
 ])('when up to %i replies to the write of the note are lost, the runs are %j', async (lost, expected, reports) => {
-  const { network } = worker()
+  let toLose = 0
+  const node = cluster.start({
+    faults: ({ operation, request }) => ({
+      delayBeforeMs: 1,
+      dropAfter: operation === 'acquire' && Object(request).key === 'report#last' && toLose-- > 0,
+    }),
+  })
+  const { network } = worker({}, node)
   await advanceTo(0.5)
-  network.next('acquire', {}, ...Array(lost).fill({ dropAfter: true }))
+  toLose = lost
   await advanceTo(1.9)
-  network.heal()
+  toLose = 0
   await advanceTo(2.5)
   expect([minutes(), skipped()]).toEqual([expected, reports])
   expect(network.callsOf('withdraw')).toEqual([])
@@ -203,7 +210,7 @@ it('a schedule that has ended lets the process exit', async () => {
 })
 
 it.each([
-  ['when', { when: '0 3 * * *' }],
+  ['cron', { when: '5m' }],
   ['when', { when: 0 }],
   ['when', { when: null }],
   ['when.nextRun', { when: { nextRun: () => 5 } }],

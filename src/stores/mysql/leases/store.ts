@@ -342,6 +342,13 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
       return `mysql ${textOf(rows[0]?.[0])}`
     },
 
+    async timeMs(_key, call) {
+      check()
+      const reading = { label: 'a reading of the clock', timeoutMs: call?.timeoutMs }
+      const { rows } = await driver.run({ text: `SELECT ${NOW}`, values: [] }, reading)
+      return Number(String(rows[0]?.[0])) / 1_000
+    },
+
     async install() {
       check()
       await database.install()

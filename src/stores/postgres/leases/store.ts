@@ -29,6 +29,7 @@ import { denyApiRolesSql } from '../driver/http-api.js'
 import { type Names, NOW, namesOf, type PostgresNames, STORE_OPTIONS } from '../driver/names.js'
 import { batchesOf, callSingle } from './batches.js'
 import { LeaseDatabase } from './database.js'
+import { batchedInspect } from './inspect.js'
 import { list } from './list.js'
 import { pruningOf } from './prune.js'
 import { readAcquire, readRecord, readRelease, readRenew } from './reply.js'
@@ -140,6 +141,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
   const acquires = batchesOf(operation('acquire', 'an acquire'), encodeAcquires)
   const renewals = batchesOf(operation('renew', 'a renewal'), encodeRenewals)
   const releases = batchesOf(operation('release', 'a release'), encodeReleases)
+  const inspect = batchedInspect(database, clock)
 
   function acquire(request: AcquireRequest, call: CallOptions | undefined) {
     const { generation } = watches
@@ -194,13 +196,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     async inspect(key, call) {
       check()
       await schema.refresh(call)
-      const statement = (version: number) => ({
-        text: `select ${names.fn('record', version)}(l, ${NOW}) as record from ${names.leases} l
-        where key = $1`,
-        values: [key],
-      })
-      const [row] = await database.select(statement, { label: 'an inspection', timeoutMs: call?.timeoutMs })
-      return readRecord(row?.[0])
+      return inspect(key, call)
     },
 
     async *list(listOptions) {
@@ -222,6 +218,13 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
       const text = `select (select system_identifier from pg_control_system())::text || ' ' || current_database() as id`
       const { rows } = await driver.run({ text, values: [] }, { label: 'a check of the server' })
       return `postgres ${rows[0]?.[0]}`
+    },
+
+    async timeMs(_key, call) {
+      check()
+      const reading = { label: 'a reading of the clock', timeoutMs: call?.timeoutMs }
+      const { rows } = await driver.run({ text: `select (${NOW})::text as now`, values: [] }, reading)
+      return Number(rows[0]?.[0]) / 1_000
     },
 
     async install() {

@@ -15,6 +15,7 @@ import { Batcher } from './batches.js'
 import { LeaseCalls, rareOfAcquire, rareOfRenewal } from './calls.js'
 import { list, prune } from './list.js'
 import { checkNotForeign, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
+import { timeMsOf } from './time.js'
 import { watchesOf } from './watch.js'
 
 /** Options of `redisStore`. */
@@ -185,6 +186,11 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     async serverId() {
       check()
       return await serverIdOf(server, fallbackId)
+    },
+
+    async timeMs(key) {
+      check()
+      return await timeMsOf(server, prefix + key)
     },
 
     async keptForMs() {

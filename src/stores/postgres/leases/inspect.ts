@@ -1,0 +1,30 @@
+// Reads the records of keys. Concurrent calls share a statement, since many schedules read at the same moment.
+import type { Clock } from '../../../core/clock.js'
+import type { CallOptions, LeaseRecord } from '../../../protocol/contract.js'
+import { Batcher } from '../../shared/batcher.js'
+import { NOW } from '../driver/names.js'
+import type { LeaseDatabase } from './database.js'
+import { readRecord } from './reply.js'
+
+type Inspect = (key: string, call: CallOptions | undefined) => Promise<LeaseRecord | null>
+
+export function batchedInspect(database: LeaseDatabase, clock: Clock): Inspect {
+  const { leases, fn } = database.names
+  let calls = 0
+  const batcher = new Batcher<{ key: string; id: string }, LeaseRecord | null>({
+    clock,
+    // Reads lock nothing, so calls for the same key may share a statement.
+    keyOf: ({ id }) => id,
+    isPerKeyError: () => false,
+    async send(ops, timeoutMs) {
+      const values = [JSON.stringify(ops.map(({ key }) => key))]
+      const text = (version: number) => `select (select ${fn('record', version)}(l, ${NOW}) from ${leases} l
+        where l.key = wanted.key) as record
+        from json_array_elements_text($1::text::json) with ordinality wanted (key, place) order by place`
+      const call = { label: 'an inspection', timeoutMs }
+      const rows = await database.select((version) => ({ text: text(version), values }), call)
+      return ops.map((_, i) => readRecord(rows[i]?.[0]))
+    },
+  })
+  return (key, call) => batcher.run({ key, id: String(calls++) }, call)
+}

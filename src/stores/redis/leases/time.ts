@@ -1,0 +1,11 @@
+// Reads the clock of the server that keeps a key. A script does this, since Holdfast's rights cover only scripts.
+import { createHash } from 'node:crypto'
+import type { Server } from '../driver/server.js'
+
+const TEXT = "return redis.call('TIME')"
+const SCRIPT = { text: TEXT, sha: createHash('sha1').update(TEXT).digest('hex') }
+
+export async function timeMsOf(server: Server, redisKey: string): Promise<number> {
+  const [seconds, microseconds] = (await server.run('a reading of the clock', SCRIPT, [redisKey], [])) as unknown[]
+  return Number(String(seconds)) * 1_000 + Number(String(microseconds)) / 1_000
+}

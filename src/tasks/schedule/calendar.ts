@@ -1,0 +1,53 @@
+// The time of day by which the schedules of a client run. It is the machine's, unless that is far from the store's.
+// A machine with a wrong clock would otherwise start runs early, or take a correct record for one from the future.
+import type { Context } from '../../client/context.js'
+
+/** Smaller differences are left alone, so that runs normally follow the clock that the application reads. */
+const TOLERANCE_MS = 10_000
+/** One measurement serves all schedules for this long. */
+const MEASURED_FOR_MS = 10_000
+
+export class Calendar {
+  readonly #context: Context
+  /** The store's time of day at `atMs` of the client's timeline. */
+  #measured: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
+  #measuring: Promise<void> | undefined
+
+  constructor(context: Context) {
+    this.#context = context
+  }
+
+  now(): number {
+    const skewMs = this.skewMs()
+    return Math.floor(this.#context.timeline.wallMs - skewMs)
+  }
+
+  /** How far this machine is ahead of the store. It is 0 within the tolerance, and if the store tells no time. */
+  skewMs(): number {
+    const { timeline } = this.#context
+    const nowMs = timeline.now()
+    if (this.#measured === undefined) return 0
+    const { storeMs, atMs, errorMs } = this.#measured
+    const skewMs = timeline.wallMs - (storeMs + nowMs - atMs)
+    return Math.abs(skewMs) > TOLERANCE_MS + errorMs ? skewMs : 0
+  }
+
+  /** Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. */
+  async measure(key: string, timeoutMs: number): Promise<void> {
+    const { store, timeline } = this.#context
+    if (store.timeMs === undefined) return
+    if (this.#measured !== undefined && timeline.now() - this.#measured.atMs < MEASURED_FOR_MS) return
+    this.#measuring ??= this.#read(key, timeoutMs).finally(() => {
+      this.#measuring = undefined
+    })
+    await this.#measuring
+  }
+
+  async #read(key: string, timeoutMs: number): Promise<void> {
+    const { caller, store, timeline } = this.#context
+    const sentMs = timeline.now()
+    const storeMs = await caller.run('a reading of the clock', timeoutMs, async (call) => store.timeMs?.(key, call))
+    const errorMs = (timeline.now() - sentMs) / 2
+    if (storeMs !== undefined && Number.isFinite(storeMs)) this.#measured = { storeMs, atMs: sentMs + errorMs, errorMs }
+  }
+}

@@ -1,0 +1,86 @@
+// Cron patterns. croner computes their times, and is loaded at the first use. Since that is asynchronous, this file
+// checks a pattern itself, so that `schedule` can throw for a mistake.
+import { messageOf } from '../../core/causes.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { checkOptions } from '../../core/options.js'
+import { dialectProblem, syntaxProblem } from './cron-pattern.js'
+import type { CronSchedule, Schedule, Timetable } from './times.js'
+
+/** A checked pattern without its `CRON_TZ=` prefix. */
+export interface ParsedCron {
+  readonly pattern: string
+  readonly timezone: string
+}
+
+export const isCron = (when: Schedule): when is string | CronSchedule =>
+  typeof when === 'string' || ('cron' in Object(when) && !('nextRun' in Object(when)))
+
+/** Throws unless the pattern is valid, has times, and means the same in all dialects of cron. */
+export function parseCron(when: string | CronSchedule): ParsedCron {
+  const parsed = parseCronSyntax(when)
+  const problem = dialectProblem(parsed.pattern)
+  if (problem !== undefined) throw new InvalidArgumentError('cron', parsed.pattern, `is ambiguous: ${problem}`)
+  return parsed
+}
+
+/** Like `parseCron`, but accepts a pattern that other dialects read differently. */
+export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
+  const given: CronSchedule = typeof when === 'string' ? { cron: when } : when
+  checkOptions(given, ['cron', 'timezone'])
+  if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
+  const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
+  const { timezone = prefixed ?? 'UTC' } = given
+  if (prefixed !== undefined && prefixed !== timezone)
+    throw new InvalidArgumentError('timezone', timezone, `must not differ from the pattern's CRON_TZ=${prefixed}`)
+  if (!isTimezone(timezone))
+    throw new InvalidArgumentError('timezone', timezone, 'must be a name such as Europe/Berlin or UTC')
+  const problem = syntaxProblem(pattern.trim())
+  if (problem !== undefined) throw new InvalidArgumentError('cron', given.cron, problem)
+  return { pattern: pattern.trim(), timezone }
+}
+
+/** As in crontab, a list of fixed hours runs once each in the nights of daylight saving. */
+export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timetable> {
+  const { Cron } = await import('croner')
+  try {
+    const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
+    if (cron.nextRun() === null) throw new Error('no date matches it')
+    return { nextRun: (after) => cron.nextRun(after) }
+  } catch (error) {
+    throw new InvalidArgumentError('cron', pattern, `is invalid: ${messageOf(error).replace(/^CronPattern: /, '')}`)
+  }
+}
+
+/** The members of croner's `Cron` that tell how it was made. */
+interface CronObject {
+  getPattern?(): string | undefined
+  readonly options?: Readonly<Record<string, unknown>>
+}
+
+/** Finds the surprises in a `Cron` that the application has made itself. */
+export function problemsOfCronObject(when: Schedule): string[] {
+  const cron: CronObject = Object(when)
+  const pattern = cron.getPattern?.()
+  if (typeof pattern !== 'string' || cron.options === undefined) return []
+  const { paused, maxRuns, timezone, fixedTimeRule, alternativeWeekdays, domAndDow } = cron.options
+  const [minute = '', hour = ''] = pattern.trim().split(/\s+/).slice(0, 6).slice(-5)
+  const listsNightHour = /^[\d,-]+$/.test(minute + hour) && /[,-]/.test(minute + hour) && /\b0?[0-3]\b/.test(hour)
+  const hasDaylightSaving = timezone !== 'UTC' && cron.options.utcOffset === undefined
+  return [
+    (paused === true || Number.isFinite(maxRuns)) && "croner's options paused and maxRuns have no effect here",
+    syntaxProblem(pattern)?.includes('no date matches') === true && `no date matches "${pattern}"`,
+    alternativeWeekdays !== true && domAndDow !== true && dialectProblem(pattern),
+    listsNightHour &&
+      hasDaylightSaving &&
+      fixedTimeRule !== 'no-wildcard' &&
+      'daylight saving can repeat or skip one of its times: give { cron, timezone } instead of a Cron',
+  ].filter((problem) => typeof problem === 'string')
+}
+
+function isTimezone(timeZone: string): boolean {
+  try {
+    return typeof timeZone === 'string' && new Intl.DateTimeFormat('en', { timeZone }) !== undefined
+  } catch {
+    return false
+  }
+}

@@ -1,0 +1,110 @@
+// The events and warnings of one scheduled job.
+import { describeDuration } from '../../core/durations.js'
+import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
+import { STARTS_MAX } from './progress.js'
+import { type NextTime, timesBetween } from './times.js'
+
+const SKIP_EVENTS_MAX = 100
+
+type Explanation = readonly [why: string, nextStep: string]
+
+export const SKIP_REASONS: Record<SkipReason, Explanation> = {
+  'still-running': ['the previous run was still going', 'If that run hangs, limit it with maxHoldMs'],
+  'too-late': ['no process could start it in time', 'Keep a process running, or raise maxLateMs'],
+  'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
+}
+
+export const INTERRUPT_REASONS: Record<InterruptReason, Explanation> = {
+  shutdown: ['its process shut down', 'To let runs finish, set finishOnShutdown, or call markDone() at their end'],
+  'lease-ended': ['its lease ended', 'Look for a revocation, a lost lease or maxHoldMs'],
+  crash: ['its process died, or could not record the end', 'Look at the log of that process'],
+}
+
+export class Reports {
+  readonly #events: Events
+  readonly #key: string
+  readonly #name: string
+  /** Skipped times up to this one have been reported. */
+  #reportedUntil = Number.NEGATIVE_INFINITY
+
+  constructor(events: Events, key: string) {
+    this.#events = events
+    this.#key = key
+    this.#name = JSON.stringify(key)
+  }
+
+  /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */
+  skippedBetween(next: NextTime, afterMs: number, untilMs: number, because: SkipReason): void {
+    const times = timesBetween(next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
+    this.#reportedUntil = untilMs
+    for (const time of times) this.skipped(time, because)
+  }
+
+  skipped(time: number, because: SkipReason): void {
+    const key = this.#key
+    const [why, nextStep] = SKIP_REASONS[because]
+    this.#events.report(
+      { type: 'run-skipped', key, scheduledFor: new Date(time), because },
+      { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#run(time)} was skipped: ${why}`, nextStep },
+    )
+  }
+
+  interrupted(time: number, holder: string, because: InterruptReason): void {
+    const key = this.#key
+    const [why, nextStep] = INTERRUPT_REASONS[because]
+    const summary = `${this.#run(time)} was cut off in ${holder}: ${why}`
+    this.#events.report(
+      { type: 'run-interrupted', key, scheduledFor: new Date(time), holder, because },
+      { code: 'HOLDFAST_RUN_INTERRUPTED', key, summary, nextStep },
+    )
+  }
+
+  givenUp(time: number, starts: number): void {
+    const key = this.#key
+    const why = starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to be started again'
+    this.#events.report(
+      { type: 'run-given-up', key, scheduledFor: new Date(time), starts },
+      {
+        code: 'HOLDFAST_RUN_GIVEN_UP',
+        key,
+        summary: `${this.#run(time)} was given up: ${why}`,
+        nextStep: 'Do its work by hand if the next run does not make up for it',
+      },
+    )
+  }
+
+  /** This machine is ahead of the store by `skewMs`. */
+  clockSkew(skewMs: number): void {
+    const side = `${describeDuration(Math.abs(skewMs))} ${skewMs > 0 ? 'ahead of' : 'behind'}`
+    this.#skew(skewMs, `this machine's clock is ${side} the store's, so ${this.#name} runs by the store's clock`)
+  }
+
+  recordFromFuture(aheadMs: number): void {
+    this.#skew(-aheadMs, `the last run of ${this.#name} is recorded ${describeDuration(aheadMs)} in the future`)
+  }
+
+  misconfigured(problem: string): void {
+    const key = this.#key
+    this.#events.report(
+      { type: 'schedule-misconfigured', key, problem },
+      {
+        code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
+        key,
+        summary: `the schedule ${this.#name} may not run as intended: ${problem}`,
+        nextStep: 'Correct the schedule',
+      },
+    )
+  }
+
+  #skew(skewMs: number, summary: string): void {
+    const key = this.#key
+    this.#events.report(
+      { type: 'clock-skew', key, skewMs },
+      { code: 'HOLDFAST_CLOCK_SKEW', key, summary, nextStep: 'Synchronize the clocks of all machines and the store' },
+    )
+  }
+
+  #run(time: number): string {
+    return `the run of ${this.#name} for ${new Date(time).toISOString()}`
+  }
+}
