@@ -68,7 +68,7 @@ describe('no overlap', () => {
     run.kill('SIGKILL')
     await waitUntil('the command has died', () => !lives(command))
     await waitUntil('the watchdog has ended', () => !lives(watchdog))
-    expect(run.stderr()).toContain('the process that held "k" is gone')
+    await waitUntil('its message', () => run.stderr().includes('the process that held "k" is gone'))
     expect((await next(at).ended).code).toBe(0)
     expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
   })

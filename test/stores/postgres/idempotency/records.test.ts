@@ -159,8 +159,11 @@ describe('postgres records', () => {
 
   it('a row that another transaction has locked delays its own run only, and a grant after the wait has its whole ttl', async () => {
     const records = postgresRecords(pool, { table: 'locked' })
-    const request = asks({ key: 'a', ttlMs: 1, retentionMs: 1 })
-    await ran(records, request)
+    // The record expires only after the pruning pass of its first write, which would delete it.
+    const earlier = postgresRecords(pool, { table: 'locked' })
+    await ran(earlier, asks({ key: 'a' }))
+    await earlier.close()
+    await server.sql('update locked set term_us = 0, keep_us = 0')
     const locker = await pool.connect()
     await locker.query('begin')
     await locker.query(`select * from locked where key = 'a' for update`)
@@ -181,7 +184,8 @@ describe('postgres records', () => {
       await records.finish(request, { is: 'returned', text: '1' }, 1)
     }
     await pass(20)
-    const used = Array.from({ length: 500 }, (_, i) => records.begin(asks({ key: `new-${i}` })))
+    // A first pass that finds little doubles the interval of 500 calls.
+    const used = Array.from({ length: 1_000 }, (_, i) => records.begin(asks({ key: `new-${i}` })))
     await Promise.all(used)
     const left = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
     await vi.waitUntil(async () => (await left()) === 0, { timeout: 20_000 })
