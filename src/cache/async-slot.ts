@@ -13,3 +13,20 @@ export class AsyncSlot<Value> {
     return storage.run(new Map(storage.getStore()).set(this, value), work)
   }
 }
+
+const loaderStorage = new AsyncLocalStorage<{ isRunning: boolean }>()
+let runningLoaders = 0
+
+export const isInsideLoader = (): boolean => runningLoaders > 0 && loaderStorage.getStore()?.isRunning === true
+
+/** Makes `isInsideLoader` true for `work`. Its storage is turned off between loads, so that it slows down no hit. */
+export async function runAsLoader<Result>(work: () => Promise<Result>): Promise<Result> {
+  const state = { isRunning: true }
+  runningLoaders++
+  try {
+    return await loaderStorage.run(state, work)
+  } finally {
+    state.isRunning = false
+    if (--runningLoaders === 0) loaderStorage.disable()
+  }
+}

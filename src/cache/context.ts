@@ -12,9 +12,10 @@ import { MemoryBudget } from './local/memory-budget.js'
 import { epochName } from './names.js'
 import { Epoch } from './read/epoch.js'
 import { LoadLimit } from './read/load-limit.js'
-import type { Outcome } from './read/outcome.js'
+import type { SharedLoad } from './read/outcome.js'
 import { Time } from './time.js'
-import type { CacheEvent, CacheOptions } from './types.js'
+import { report } from './trouble.js'
+import type { CacheEvent, CacheOptions, CacheTypes } from './types.js'
 import { Invalidator } from './write/invalidator.js'
 import { Transactions } from './write/transactions.js'
 import { WriteLocks } from './write/write-locks.js'
@@ -27,6 +28,9 @@ export class Context {
   readonly isShared: boolean
   /** Tells this cache's entries in a journal from those of other caches. */
   readonly storePrefix: string
+  readonly types: CacheTypes
+  /** Whether a namespace is 'eventual'. */
+  hasEventual = false
   readonly connection: Connection
   readonly loadLimit: LoadLimit
   readonly copies: Copies
@@ -35,7 +39,7 @@ export class Context {
   readonly writeLocks: WriteLocks = new WriteLocks(this)
   readonly transactions: Transactions = new Transactions(this)
   /** The running flights (loads that concurrent misses share), by entry name. */
-  readonly flights = new Map<string, Promise<Outcome>>()
+  readonly flights = new Map<string, SharedLoad>()
   /** Counts the reads that have begun. A read's number shows whether it began before a given load or command. */
   reads = 0
   /** The functions that stop followers and write-behind. */
@@ -49,18 +53,17 @@ export class Context {
     const store: Backend = (options.store as Backend | undefined) ?? new MemoryCacheStore(clock, budget)
     this.time = new Time(clock)
     this.random = options.random ?? systemRandom
-    this.events = new Events(options.onEvent)
+    this.events = new Events(options.onEvent, clock)
+    this.types = { ...options.types }
     this.isShared = options.store !== undefined
     this.storePrefix = store.prefix ?? ''
     this.loadLimit = new LoadLimit(maxFallbackLoads, this.time)
     this.copies = new Copies(budget)
     this.subscriber = new InvalidationSubscriber(store, this.copies)
     this.connection = new Connection(store, this.time, storeTimeoutMs, (event) => {
-      if (event.type === 'store-up') {
-        this.forgetEpochs()
-        this.loadLimit.warmUp()
-      }
-      this.events.emit(event)
+      if (event.type === 'store-up') this.forgetEpochs()
+      if (event.type === 'store-up' || event.type === 'store-full') this.loadLimit.warmUp()
+      report(this.events, event)
     })
   }
 

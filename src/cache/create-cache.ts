@@ -12,7 +12,7 @@ import type { Change } from './write/invalidator.js'
 
 /**
  * Makes a cache that does not return the old value after an invalidation, even if a slow load was still running. One
- * per process is enough. Without a store it keeps its entries in memory.
+ * per process is enough. Without a store it keeps its entries in memory, which is right for one process only.
  *
  * @example
  * ```ts
@@ -34,7 +34,8 @@ export function createCache(options: CacheOptions = {}): Cache {
       context.checkOpen()
       checkKey('name', name)
       checkNamespaceOptions(settings)
-      return new CacheNamespace(context, name, settings)
+      // The overloads differ only in the type of the values.
+      return new CacheNamespace(context, name, settings) as never
     },
 
     async invalidateTag(tags) {

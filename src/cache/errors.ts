@@ -3,13 +3,21 @@ import { HoldfastError, registerError } from '../core/errors.js'
 import { keyText } from './names.js'
 import type { CacheKey } from './types.js'
 
+const ADVICE = {
+  loader: 'raise loadTimeoutMs, and check that the loader does not read its own key from the cache',
+  transaction:
+    'it ran inside a transaction, so it probably waited for a connection of a pool that transactions have used up. ' +
+    "Pass get a loader that uses the transaction's client, or give the namespace hitsInTransactions: true",
+  queue: 'it waited behind other loads (maxFallbackLoads), because the cache is down or cold',
+}
+
 /** A load took longer than `loadTimeoutMs`. With `loadMany`, `key` is the first of its keys. */
 export class LoadTimeoutError extends HoldfastError {
   readonly namespace: string
   readonly key: CacheKey
 
-  constructor(namespace: string, key: CacheKey, timeoutMs: number) {
-    const advice = 'raise loadTimeoutMs, and check that the loader does not read its own key from the cache'
+  constructor(namespace: string, key: CacheKey, timeoutMs: number, where: keyof typeof ADVICE = 'loader') {
+    const advice = ADVICE[where]
     super('LOAD_TIMEOUT', `loading ${keyText(key)} of "${namespace}" took longer than ${timeoutMs} ms: ${advice}`)
     this.namespace = namespace
     this.key = key

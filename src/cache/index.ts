@@ -9,6 +9,7 @@ export type {
   CacheEvent,
   CacheKey,
   CacheOptions,
+  CacheType,
   Load,
   Namespace,
   NamespaceOptions,

@@ -1,16 +1,22 @@
 // Turns keys, tags and namespaces into names in the store. Different keys get different names, whatever characters they
 // contain. The braces are hash tags: they put all names that one script uses into the same slot of a Redis Cluster.
+import { Buffer } from 'node:buffer'
+import { createHash } from 'node:crypto'
+import { isDate, isUint8Array } from 'node:util/types'
 import { InvalidArgumentError } from '../core/errors.js'
 import { isPlainObject } from '../core/options.js'
+import { CACHE_EPOCH } from './backend/contract.js'
+import type { CacheCodec } from './types.js'
 
 /** The longest key, part of a key, or tag, in characters. */
 const LENGTH_MAX = 8_192
+const DEPTH_MAX = 32
+const KINDS = 'a string, a finite number, a bigint, a boolean, null, a valid date or a buffer'
 
 /** Separators of names, headers and messages; control characters; and lone surrogates, which UTF-8 cannot carry. */
 const RESERVED = /[%{},&=\s\p{Cc}\p{Cs}]/gu
 
-/** The epoch of the whole cache. */
-export const CACHE_EPOCH = '{meta}:epoch'
+export { CACHE_EPOCH }
 
 export const epochName = (namespace: string): string => `${CACHE_EPOCH}:${escaped('name', namespace)}`
 
@@ -29,16 +35,50 @@ export function tagText(tag: unknown): string {
 }
 
 export function keyText(key: unknown): string {
-  if (typeof key !== 'object' || key === null || !isPlainObject(key)) return partText('key', key)
-  const parts = Object.entries(key).map(([name, part]) => `${escaped('key', name)}=${partText(`key.${name}`, part)}`)
+  if (key === undefined || Array.isArray(key)) {
+    throw new InvalidArgumentError('key', key, `must be ${KINDS}, or a plain object, which can also contain lists`)
+  }
+  return isRecord(key) ? membersText('key', key, 0) : partText('key', key, 0)
+}
+
+/** Copies a key that `keyText` has accepted. */
+export function copyOfKey<Key>(key: Key): Key {
+  if (typeof key !== 'object' || key === null) return key
+  if (Array.isArray(key)) return key.map(copyOfKey) as Key
+  if (isDate(key)) return new Date(key) as Key
+  if (isUint8Array(key)) return Uint8Array.prototype.slice.call(key) as Key
+  return Object.fromEntries(Object.entries(key).map(([name, part]) => [name, copyOfKey(part)])) as Key
+}
+
+/** Stands for a `shapeVersion` and a codec in an entry. Without a version, the source code identifies a codec. */
+export function shapeOf(version: number | string | undefined, codec: CacheCodec | undefined): string {
+  if (version !== undefined) return (codec === undefined ? 'v' : 'c') + escaped('shapeVersion', String(version))
+  if (codec === undefined) return ''
+  return `h${createHash('sha256').update(`${codec.encode} ${codec.decode}`).digest('hex').slice(0, 8)}`
+}
+
+const isRecord = (value: unknown): value is object =>
+  typeof value === 'object' && value !== null && isPlainObject(value)
+
+function membersText(option: string, members: object, depth: number): string {
+  const given = Object.entries(members).filter(([, part]) => part !== undefined)
+  const parts = given.map(([name, part]) => `${escaped('key', name)}=${partText(`${option}.${name}`, part, depth)}`)
   return parts.sort().join('&') || '&'
 }
 
-function partText(option: string, part: unknown): string {
+/** In an escaped string, a hex digit follows each `%`. The other kinds begin with `%` and another character. */
+function partText(option: string, part: unknown, depth: number): string {
   if (typeof part === 'string') return escaped(option, part)
   if (Number.isFinite(part) || typeof part === 'bigint') return String(part)
-  const orObject = option === 'key' ? ', or a plain object of these' : ''
-  throw new InvalidArgumentError(option, part, `must be a string, a finite number or a bigint${orObject}`)
+  if (typeof part === 'boolean' || part === null || part === undefined) return `%:${part}`
+  if (isDate(part) && !Number.isNaN(part.getTime())) return `%:${part.toISOString()}`
+  if (isUint8Array(part)) return `%x${Buffer.from(part).toString('hex')}`
+  if (depth === DEPTH_MAX)
+    throw new InvalidArgumentError('key', part, `must not be nested deeper than ${DEPTH_MAX} levels`)
+  if (isRecord(part)) return `%(${membersText(option, part, depth + 1)}%)`
+  if (!Array.isArray(part))
+    throw new InvalidArgumentError(option, part, `must be ${KINDS}, or plain data made of these`)
+  return `%[${Array.from(part, (item, i) => `${partText(`${option}[${i}]`, item, depth + 1)},`).join('')}%]`
 }
 
 function escaped(option: string, text: string): string {

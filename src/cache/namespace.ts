@@ -10,7 +10,7 @@ import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'
 import { type Answer, Reader } from './read/reader.js'
 import { type Loader, Source, type Target } from './read/source.js'
-import type { CacheKey, Load, Namespace, NamespaceOptions, NamespaceStats, WriteContext } from './types.js'
+import type { CacheKey, GetOptions, Load, Namespace, NamespaceOptions, NamespaceStats, WriteContext } from './types.js'
 import type { Change } from './write/invalidator.js'
 import { WriteBehind } from './write/write-behind.js'
 import type { Hold } from './write/write-locks.js'
@@ -35,6 +35,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#owned = options.owners && new OwnedKeys(context, this.#source, options.owners)
     this.#writeBehind = options.writeBehind && new WriteBehind(context, this.#source, this.#update.bind(this))
     this.#isStrong = options.consistency === 'strong'
+    context.hasEventual ||= this.#local !== undefined
   }
 
   get stats(): NamespaceStats {
@@ -42,7 +43,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   }
 
   // This method is not async, so that a hit in memory allocates no promise.
-  get(key: Key, load?: Load<Key, Value>): Promise<Value> {
+  get(key: Key, load?: Load<Key, Value>, options?: GetOptions): Promise<Value> {
+    if (options !== undefined) return this.#getUntilAborted(key, load, options)
     try {
       this.#context.checkOpen()
       const local = this.#context.transactions.isInside ? undefined : this.#local?.get(key)
@@ -112,9 +114,9 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     await this.update(ownKey, async () => {
       const saved = await save(ownKey, value)
       if (!mayCache || saved === undefined || saved === null) return
-      const row = this.#source.prepare(ownKey, saved)
-      if (row.ttlMs === 0) return
-      await transactions.submit([{ invalidation: { kind: 'replace', name, ...row }, namespace, key: ownKey }])
+      const { payload, ...row } = this.#source.prepareLoaded(ownKey, saved)
+      if (row.ttlMs === 0 || typeof payload !== 'string') return
+      await transactions.submit([{ invalidation: { kind: 'replace', name, payload, ...row }, namespace, key: ownKey }])
     })
   }
 
@@ -131,6 +133,20 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#context.checkOpen()
     const change: Change = { invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace }
     await this.#context.transactions.submit([change])
+  }
+
+  #getUntilAborted(key: Key, load: Load<Key, Value> | undefined, options: GetOptions): Promise<Value> {
+    return new Promise((resolve, reject) => {
+      checkOptions(options, ['signal'])
+      const { signal } = options
+      if (signal !== undefined) checkFunction('signal.throwIfAborted', signal?.throwIfAborted)
+      signal?.throwIfAborted()
+      const abort = () => reject(signal?.reason)
+      signal?.addEventListener('abort', abort)
+      void this.get(key, load)
+        .then(resolve, reject)
+        .then(() => signal?.removeEventListener('abort', abort))
+    })
   }
 
   async #update<Result>(
@@ -152,9 +168,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
     if (!this.#context.transactions.isInside) return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
-    // A transaction sees uncommitted rows, which must stay out of the cache and away from other callers.
-    this.#source.stats.misses += targets.length
-    return this.#reader.loadUncached(targets, loader)
+    return this.#reader.readInTransaction(targets, loader)
   }
 
   #changesOf(keys: Key | readonly Key[], reloads = false): Change[] {

@@ -1,8 +1,8 @@
 // Checks the options of a cache and of a namespace.
-import { checkDuration, checkFunction, checkInteger, type Range } from '../core/checks.js'
+import { checkBoolean, checkDuration, checkFunction, checkInteger, type Range } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
-import type { CacheOptions, NamespaceOptions } from './types.js'
+import type { CacheOptions, CacheTypes, NamespaceOptions } from './types.js'
 
 /** Every entry must expire, because only the ttl limits a stale value whose invalidation was lost. */
 export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
@@ -10,15 +10,39 @@ const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
 
 export function checkCacheOptions(options: CacheOptions): void {
-  checkOptions(options, ['store', 'onEvent', 'storeTimeoutMs', 'maxFallbackLoads', 'maxMemoryBytes', 'clock', 'random'])
+  checkOptions(options, [
+    'store',
+    'onEvent',
+    'storeTimeoutMs',
+    'maxFallbackLoads',
+    'maxMemoryBytes',
+    'types',
+    'clock',
+    'random',
+  ])
   const { store, onEvent, storeTimeoutMs } = options
   if (store !== undefined && store?.kind !== 'cache-store') {
     throw new InvalidArgumentError('store', store, "must be made by redisCacheStore(client) of 'holdfast/redis'")
   }
+  if (options.types !== undefined) checkTypes(options.types)
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
   if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {
     if (options[name] !== undefined) checkInteger(name, options[name], { endless: true })
+  }
+}
+
+function checkTypes(types: CacheTypes): void {
+  if (typeof types !== 'object' || types === null || Array.isArray(types)) {
+    throw new InvalidArgumentError(
+      'types',
+      types,
+      'must be an object such as { Money: { class: Money, encode, decode } }',
+    )
+  }
+  for (const [name, type] of Object.entries(types)) {
+    for (const member of ['class', 'encode', 'decode'] as const)
+      checkFunction(`types.${name}.${member}`, type?.[member])
   }
 }
 
@@ -33,6 +57,8 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
     'ttlMs',
     'consistency',
     'codec',
+    'shapeVersion',
+    'hitsInTransactions',
     'writeBehind',
     'owners',
   ])
@@ -46,6 +72,11 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   if (codec !== undefined) {
     checkFunction('codec.encode', codec?.encode)
     checkFunction('codec.decode', codec.decode)
+  }
+  if (isGiven('hitsInTransactions')) checkBoolean('hitsInTransactions', options.hitsInTransactions)
+  const { shapeVersion: shape } = options
+  if (shape !== undefined && !Number.isFinite(shape) && !(typeof shape === 'string' && /^.{1,40}$/s.test(shape))) {
+    throw new InvalidArgumentError('shapeVersion', shape, 'must be a number, or a string of 1 to 40 characters')
   }
   if (!LEVELS.includes(consistency)) {
     throw new InvalidArgumentError('consistency', consistency, "must be 'eventual', 'read-after-write' or 'strong'")

@@ -16,23 +16,35 @@ declare global {
 export interface CacheOptions {
   /** Where entries are kept. Default: the memory of this process, for tests and single processes. */
   readonly store?: CacheStore
-  /** Receives events from background work. Default: none. */
+  /** Receives events from background work. Default: trouble is printed as a process warning. */
   readonly onEvent?: (event: CacheEvent) => void
   /** How long the store may take to answer before it counts as down. Default 500. */
   readonly storeTimeoutMs?: number
   /** How many loads this process runs at once while the store is down. 0: reads fail instead. Default 20. */
   readonly maxFallbackLoads?: number
-  /** Memory for entries kept in this process, estimated from the length of their text. Default 64 MiB. */
+  /** Memory for entries kept in this process, as an estimate. Default 64 MiB. */
   readonly maxMemoryBytes?: number
+  /** The classes whose instances can be cached, at any depth of a value. Their names are stored. Default: none. */
+  readonly types?: CacheTypes
   /** For tests: a `VirtualClock`. Default: the clocks of this machine. */
   readonly clock?: Clock
   /** For tests: a `seededRandom`. Default: the generator of the platform. */
   readonly random?: Random
 }
 
+/** How the instances of one class are cached. `encode` returns any value that can be cached, and `decode` gets it back. */
+// biome-ignore lint/suspicious/noExplicitAny: one option lists many classes, each with its own data
+export interface CacheType<Instance = any, Data = any> {
+  readonly class: { readonly prototype: unknown }
+  encode(instance: Instance): Data
+  decode(data: Data): Instance
+}
+
+export type CacheTypes = Readonly<Record<string, CacheType>>
+
 /** A cache, as `createCache` returns it. */
 export interface Cache {
-  /** Defines one kind of thing to cache. Choose a new name when the shape of the values changes. */
+  /** Defines one kind of thing to cache. Change `shapeVersion` when the shape of the values changes. */
   namespace<Key extends CacheKey, Value>(
     name: string,
     options: NamespaceOptions<Key, Value> & { readonly load: Load<Key, Value> },
@@ -40,20 +52,33 @@ export interface Cache {
   namespace<Key extends CacheKey, Value>(
     name: string,
     options?: NamespaceOptions<Key, Value>,
-  ): Namespace<Key, Value | undefined>
+  ): TypedByLoader<Key, Value> & Namespace<Key, Value | undefined>
   /** Invalidates all entries with one of these tags, in every namespace. */
   invalidateTag(tags: string | readonly string[]): Promise<void>
   /** Wraps a database transaction. Invalidations inside it take effect when it has ended or failed. Can be nested. */
   transaction<Result>(run: () => PromiseLike<Result>): Promise<Result>
   /** Invalidates the rows that change in the database, whichever program changes them. Resolves when it has started. */
   follow(changes: ChangeSource | AsyncIterable<ChangeMessage>, handlers: ChangeHandlers): Promise<Follower>
-  /** Sends pending invalidations and ends the work in the background. Your own clients stay open. */
+  /** Delivers pending invalidations, or rejects after 10 seconds. Ends the work in the background. Your clients stay open. */
   close(): Promise<void>
   [Symbol.asyncDispose](): Promise<void>
 }
 
 /** 42 and '42' are the same key. Use an object for keys of several parts: `{ org: 7, id: 42 }`. */
-export type CacheKey = string | number | bigint | { readonly [part: string]: string | number | bigint }
+// biome-ignore lint/suspicious/noExplicitAny: only an index signature of `any` accepts an interface
+export type CacheKey = string | number | bigint | boolean | null | { readonly [part: string]: any }
+
+/** If a namespace has no type for its values, `get` has the type of its loader. */
+type TypedByLoader<Key, Value> = 0 extends 1 & Value
+  ? unknown
+  : unknown extends Value
+    ? { get<Own extends Key, Loaded>(key: Own, load: Load<Own, Loaded>, options?: GetOptions): Promise<Loaded> }
+    : unknown
+
+export interface GetOptions {
+  /** Ends this caller's wait. The load goes on for the other callers. */
+  readonly signal?: AbortSignal
+}
 
 /** Gets a value from the database. The signal aborts when `loadTimeoutMs` is over. */
 export type Load<Key, Value> = (key: Key, context: { readonly signal: AbortSignal }) => PromiseLike<Value> | Value
@@ -75,7 +100,7 @@ export interface NamespaceOptions<Key, Value> {
   readonly staleIfErrorMs?: number
   /** How fresh reads are. Default 'read-after-write'. */
   readonly consistency?: 'eventual' | 'read-after-write' | 'strong'
-  /** The tags of an entry. Default: none. */
+  /** The tags of an entry. For null and undefined it gets an empty object, so that tags from the key apply. */
   readonly tags?: (value: NonNullable<Value>, key: Key) => readonly string[]
   /** Writes a value to the database for `set`. Return the stored row if you use `version`. */
   // biome-ignore lint/suspicious/noConfusingVoidType: a function without a return statement has to fit
@@ -91,6 +116,10 @@ export interface NamespaceOptions<Key, Value> {
   readonly owners?: Partitions
   /** How values become text. Default: JSON that also keeps Date, BigInt, Map, Set, buffers and undefined. */
   readonly codec?: CacheCodec
+  /** Change it with the shape of the values. Entries of another version are misses, and invalidations remove both. */
+  readonly shapeVersion?: number | string
+  /** Serves hits inside `transaction` and `update`, unless the transaction has invalidated them. Default false. */
+  readonly hitsInTransactions?: boolean
   /** How long a load may take. If a process dies while loading, others wait this long. Default 5,000. */
   readonly loadTimeoutMs?: number
   /** How long a 'strong' write may take. If its process dies, the next write waits this long. Default 30,000. */
@@ -106,7 +135,7 @@ export interface CacheCodec {
 /** One kind of cached thing, such as users by their id. */
 export interface Namespace<Key, Value> {
   /** The cached value, or a newly loaded one. `load` is used instead of the loader in the options. */
-  get(key: Key, load?: Load<Key, Value>): Promise<Value>
+  get(key: Key, load?: Load<Key, Value>, options?: GetOptions): Promise<Value>
   /** Like `get` for many keys. Returns the values in the order of the keys. */
   getMany(keys: readonly Key[]): Promise<Value[]>
   /** Drops cached values. Call it after you have changed the rows. `reload` loads the dropped values again. */
@@ -154,6 +183,8 @@ export interface NamespaceStats {
 export type CacheEvent =
   /** The store does not answer or refuses commands. Reads go to the database. */
   | { readonly type: 'store-down'; readonly cause: unknown }
+  /** The store is out of memory. Hits and invalidations go on, and new entries are not stored. */
+  | { readonly type: 'store-full'; readonly cause: unknown }
   /** The store works again, and has received all delayed invalidations. */
   | { readonly type: 'store-up'; readonly downMs: number }
   /** An invalidation is sent later. For tags, `namespace` is empty and `keys` has the tags. `clear` has no keys. */
@@ -178,5 +209,7 @@ export type CacheEvent =
   | { readonly type: 'follow-failed'; readonly cause: unknown }
   /** A follower clears the cache, because changes are missing or a handler has thrown. */
   | { readonly type: 'changes-lost'; readonly cause: unknown }
+  /** A value was returned without being cached. `cause` is a `NotCacheableError`. */
+  | { readonly type: 'not-cacheable'; readonly namespace: string; readonly key: CacheKey; readonly cause: unknown }
   /** A value of more than 1 MiB was loaded or saved: it blocks the event loop whenever it is read. */
   | { readonly type: 'large-value'; readonly namespace: string; readonly key: CacheKey; readonly bytes: number }

@@ -52,7 +52,12 @@ export type TestCache = Cache & { readonly events: CacheEvent[]; types(): string
 export function openCache(options: CacheOptions = {}): TestCache {
   const events: CacheEvent[] = []
   const cache = createCache({ storeTimeoutMs: LONG_MS, onEvent: (event) => events.push(event), ...options })
-  onTestFinished(() => cache.close())
+  onTestFinished(async () => {
+    const last = events.findLast(({ type }) => type === 'invalidation-delayed' || type === 'store-up')
+    // With a delayed invalidation, `close` waits for a store that may be gone, on a clock that may stand still.
+    if (last?.type === 'invalidation-delayed') cache.close().catch(() => {})
+    else await cache.close()
+  })
   return { ...cache, events, types: () => events.map(({ type }) => type) }
 }
 

@@ -149,13 +149,13 @@ describe('reads', () => {
     await rows.getMany([1, 2])
     table.error = new Error('no database')
     await clock.advance(2_000)
-    expect([await versionOf(rows.get(1)), rows.stats.staleHits, cache.types()]).toEqual([1, 1, ['load-failed']])
     const gate = table.holdNextLoad()
     const reading = rows.get(1)
     await gate.reached
     await rows.invalidate(1)
     gate.open()
     await expect(reading).rejects.toBe(table.error)
+    expect([await versionOf(rows.get(2)), rows.stats.staleHits, cache.types()]).toEqual([1, 1, ['load-failed']])
     await clock.advance(4_000)
     await expect(rows.get(2)).rejects.toBe(table.error)
   })
@@ -297,7 +297,13 @@ describe('arguments', () => {
     ['save is missing', () => define({}).set(1, {})],
     ['key must be a string', () => define({ load }).get(undefined as never)],
     ['key must be a string', () => define({ load }).get(Number.NaN)],
-    ['key.at must be a string', () => define({ load }).invalidate({ at: new Date() as never })],
+    ['key.at must be a string', () => define({ load }).invalidate({ at: new Date(Number.NaN) })],
+    ['key.ids[0] must be a string', () => define({ load }).get({ ids: [new Map()] })],
+    ['key must be a string', () => define({ load }).get([1, 2])],
+    ['shapeVersion must be a number, or a string', () => define({ shapeVersion: '' })],
+    ['hitsInTransactions must be', () => define({ hitsInTransactions: 1 })],
+    ['types must be an object', () => createCache({ types: [] as never })],
+    ['types.Url.encode must be a function', () => createCache({ types: { Url: { class: URL } as never } })],
     ['at most 8192 characters', () => define({ load }).get('x'.repeat(8_193))],
     ['keys must be an array', () => define({ load }).getMany('ab' as never)],
     ['tag must be a non-empty string', () => createCache().invalidateTag(7 as never)],

@@ -256,6 +256,46 @@ describe.each(setups)('$name', ({ connect }) => {
     expect(table.loads).toBe(4)
   })
 
+  it.each([
+    [1, 2],
+    ['2026 a', '2026 b'],
+    [undefined, 2],
+  ])('releases with the shapes %s and %s read their own shape, and invalidate for each other', async (...shapes) => {
+    const store = newStore()
+    let version = 1
+    const [one, other] = shapes.map((shapeVersion, release) => {
+      const cache = openCache({ store })
+      const load = async () => ({ release, version })
+      const options = { load, save: load, version: (row: { version: number }) => row.version, tags: () => ['all'] }
+      const rows = cache.namespace('rows', {
+        ...options,
+        loadTimeoutMs: LONG_MS,
+        ...(shapeVersion && { shapeVersion }),
+      })
+      return { cache, rows, release }
+    })
+    for (const [writer, reader] of [
+      [one, other],
+      [other, one],
+    ]) {
+      if (writer === undefined || reader === undefined) throw new Error('two releases are needed')
+      const writes = [
+        () => writer.rows.invalidate(1),
+        () => writer.cache.invalidateTag('all'),
+        () => writer.rows.set(1, { release: writer.release, version }),
+      ]
+      for (const write of writes) {
+        for (const { rows, release } of [writer, reader]) expect(await rows.get(1)).toEqual({ release, version })
+        version++
+        await write()
+        expect(await reader.rows.get(1)).toEqual({ release: reader.release, version })
+      }
+      const { loads } = reader.rows.stats
+      await reader.rows.set(1, { release: reader.release, version: ++version })
+      expect([await reader.rows.get(1), reader.rows.stats.loads]).toEqual([{ release: reader.release, version }, loads])
+    }
+  })
+
   describe('the store', () => {
     const name = '{rows:1}'
     const claim = async (store: Backend, token: string, timeoutMs = LONG_MS) => {
@@ -276,7 +316,11 @@ describe.each(setups)('$name', ({ connect }) => {
     })
 
     it.each<[string, (store: Backend) => Promise<unknown>]>([
-      ['set', (store) => store.invalidate([{ kind: 'replace', name, version: '2', tags: [], ttlMs: 1, payload: '' }])],
+      [
+        'set',
+        (store) =>
+          store.invalidate([{ kind: 'replace', name, shape: '', version: '2', tags: [], ttlMs: 1, payload: '' }]),
+      ],
       ['the start of a write', (store) => store.beginWrite({ name, token: 'w', timeoutMs: LONG_MS, lock: false })],
       ['the end of a write', (store) => store.invalidate([{ kind: 'end-write', name, token: 'w', keepMarker: false }])],
     ])('revokes a ticket at %s', async (_, revoke) => {

@@ -4,15 +4,19 @@
 import { Buffer } from 'node:buffer'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
-import type { CacheCodec } from '../types.js'
+import type { CacheCodec, CacheTypes } from '../types.js'
 
 type Path = (string | number)[]
-type Conversion = [type: keyof typeof RESTORE, ...path: Path]
+/** The type is a member of `RESTORE`, or `CLASS` and a name from the option `types`. */
+type Conversion = [type: string, ...path: Path]
 
 /** Prefixes that mark a text with conversions, and a text from the user's codec. JSON starts with neither. */
 const CONVERTED = '!'
 const CUSTOM = '~'
+const CLASS = 'class '
 const DEPTH_MAX = 200
+/** The classes of the rows of MySQL drivers. They have no methods, so a plain object is an exact copy. */
+const ROW_CLASSES: readonly unknown[] = ['TextRow', 'BinaryRow', 'RowDataPacket']
 
 const bytesOf = (base64: string): Uint8Array => new Uint8Array(Buffer.from(base64, 'base64'))
 
@@ -29,15 +33,15 @@ const RESTORE = {
   dictionary: (members: object): unknown => Object.setPrototypeOf(members, null),
 }
 
-export function encode(value: unknown, codec?: CacheCodec): string {
+export function encode(value: unknown, codec?: CacheCodec, types: CacheTypes = {}): string {
   if (codec !== undefined && value !== null && value !== undefined) return CUSTOM + encodeWith(codec, value)
-  const encoder = new Encoder()
+  const encoder = new Encoder(types)
   const json = encoder.toJson(value)
   return encoder.conversions.length === 0 ? json : `${CONVERTED}[${json},${JSON.stringify(encoder.conversions)}]`
 }
 
-/** Throws if the text is damaged, or needs a codec that is missing. */
-export function decode(text: string, codec?: CacheCodec): unknown {
+/** Throws if the text is damaged, or needs a codec or a type that is missing. */
+export function decode(text: string, codec?: CacheCodec, types?: CacheTypes): unknown {
   if (text[0] === CUSTOM && codec !== undefined) return codec.decode(text.slice(1))
   if (text[0] !== CONVERTED) return JSON.parse(text)
   const root = JSON.parse(text.slice(1)) as [unknown, Conversion[]]
@@ -49,10 +53,21 @@ export function decode(text: string, codec?: CacheCodec): unknown {
       member = step
       if (!Object.hasOwn(parent, member)) throw new SyntaxError(`the cached value has no member ${member}`)
     }
-    parent[member] = RESTORE[type](parent[member] as never)
+    parent[member] = restore(type, parent[member], types)
   }
   return root[0]
 }
+
+function restore(type: string, data: unknown, types: CacheTypes | undefined): unknown {
+  if (!type.startsWith(CLASS)) return RESTORE[type as keyof typeof RESTORE](data as never)
+  const known = types?.[type.slice(CLASS.length)]
+  if (known === undefined) throw new SyntaxError(`the cached value has the ${type}, which the option types lacks`)
+  return known.decode(data)
+}
+
+/** The result list of postgres.js. Its other properties describe the query, and are not enumerable. */
+const isResultList = (value: object): value is unknown[] =>
+  Array.isArray(value) && ['command', 'columns', 'statement'].every((name) => Object.hasOwn(value, name))
 
 function encodeWith(codec: CacheCodec, value: unknown): string {
   let text: unknown
@@ -70,6 +85,11 @@ class Encoder {
   readonly conversions: Conversion[] = []
   readonly #path: Path = []
   readonly #parents: object[] = []
+  readonly #types: CacheTypes
+
+  constructor(types: CacheTypes) {
+    this.#types = types
+  }
 
   toJson(value: unknown): string {
     if (value === null || typeof value === 'string' || typeof value === 'boolean') return JSON.stringify(value)
@@ -77,13 +97,29 @@ class Encoder {
     if (typeof value === 'bigint') return this.#converted('bigint', `"${value}"`)
     if (Object.is(value, -0)) return '-0'
     if (typeof value === 'number') return Number.isFinite(value) ? `${value}` : this.#converted('number', `"${value}"`)
-    if (typeof value !== 'object') this.#refuse(`it is a ${typeof value}`)
-    if (this.#parents.includes(value)) this.#refuse('it contains itself')
+    if (typeof value !== 'object') this.#refuse(`it is a ${typeof value}; leave it out, or pass a codec`)
+    if (this.#parents.includes(value)) this.#refuse('it contains itself; pass a codec')
     if (this.#parents.length === DEPTH_MAX) this.#refuse(`it is nested deeper than ${DEPTH_MAX} levels`)
     this.#parents.push(value)
-    const json = isPlainObject(value) ? this.#object(value) : this.#instance(value)
+    const json = this.#ofTypes(value) ?? (isPlainObject(value) ? this.#object(value) : this.#instance(value))
     this.#parents.pop()
     return json
+  }
+
+  /** An instance of a subclass does not match, because it would come back as its parent class. */
+  #ofTypes(value: object): string | undefined {
+    for (const name in this.#types) {
+      const type = this.#types[name]
+      if (type === undefined || Object.getPrototypeOf(value) !== type.class.prototype) continue
+      let data: unknown
+      try {
+        data = type.encode(value)
+      } catch (cause) {
+        this.#refuse(`types.${name}.encode threw ${String(cause)}`)
+      }
+      return this.#converted(CLASS + name, this.toJson(data))
+    }
+    return undefined
   }
 
   #object(value: object): string {
@@ -98,6 +134,8 @@ class Encoder {
   #instance(value: object): string {
     if (Buffer.isBuffer(value)) return this.#converted('Buffer', `"${value.toString('base64')}"`)
     const type = value.constructor?.name
+    if (isResultList(value)) return this.#array(Array.from(value))
+    if (ROW_CLASSES.includes(type)) return this.#object(value)
     if (Object.prototype.toString.call(value) === `[object ${type}]`) {
       if (type === 'Array') return this.#array(value as unknown[])
       if (type === 'Date') return this.#converted(type, JSON.stringify((value as Date).getTime()))
@@ -107,7 +145,8 @@ class Encoder {
       }
     }
     const advice = Array.isArray(value) ? 'copy it with [...rows]' : 'convert it to plain data'
-    return this.#refuse(`it is an instance of ${type || 'a class'}; ${advice} in the loader, or pass a codec`)
+    const option = 'add its class to createCache({ types })'
+    return this.#refuse(`it is an instance of ${type || 'a class'}; ${option}, or ${advice} in the loader`)
   }
 
   #array(items: readonly unknown[]): string {

@@ -3,15 +3,19 @@
 // therefore never reads a value that it has invalidated itself.
 import { messageOf } from '../../core/causes.js'
 import type { Timer } from '../../core/clock.js'
-import { StoreError } from '../../core/errors.js'
+import { isPermanent, StoreError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
+import { sleep } from '../../core/sleep.js'
 import { CACHE_EPOCH } from '../names.js'
 import type { Time } from '../time.js'
 import type { CacheEvent } from '../types.js'
-import type { Backend, Invalidation } from './contract.js'
+import { type Backend, type Invalidation, type Link, StoreFullError, type StoreStatus } from './contract.js'
+import { History } from './history.js'
 import { Watchdog } from './watchdog.js'
 
 const RETRY_MS = 100
+/** How long `close` tries to deliver the queued invalidations. */
+const CLOSE_MS = 10_000
 /** The maximum number of names in one call, so that one timeout suits all calls. */
 export const BATCH_MAX = 1_000
 /** At this size, the queued invalidations are replaced by a single one that clears the whole cache. */
@@ -19,18 +23,29 @@ const DELAYED_MAX = 100_000
 
 type Texts = Map<string, string | undefined>
 
+interface Outage {
+  readonly sinceMs: number
+  readonly error: StoreError
+  /** Whether the error has the reason that the server or the client gave. A timeout alone has none. */
+  readonly isExplained: boolean
+}
+
 export class Connection {
+  readonly link: Link
+  readonly #history: History
   readonly #store: Backend
   readonly #time: Time
   readonly #watchdog: Watchdog
   readonly #emit: (event: CacheEvent) => void
   readonly #delayed = new Map<string, Invalidation>()
-  #outage: { readonly sinceMs: number; readonly error: StoreError } | undefined
+  #outage: Outage | undefined
   #nextRead: { readonly texts: Texts; readonly answer: Promise<Texts> } | undefined
   #retry: Timer | undefined
   #closed = false
 
   constructor(store: Backend, time: Time, timeoutMs: number, emit: (event: CacheEvent) => void) {
+    this.link = store.link
+    this.#history = new History(store, time, timeoutMs)
     this.#store = store
     this.#time = time
     this.#watchdog = new Watchdog(time.clock, timeoutMs)
@@ -44,6 +59,10 @@ export class Connection {
 
   call<Answer>(operation: (store: Backend) => Promise<Answer>): Promise<Answer> {
     return new Promise((resolve, reject) => this.#send(operation, resolve, reject))
+  }
+
+  status(epochNames: readonly string[]): Promise<StoreStatus> {
+    return this.call(() => this.#history.status(epochNames))
   }
 
   /** Batches the reads of one tick. A read never joins a command that was sent, whose answer could be too old. */
@@ -63,11 +82,13 @@ export class Connection {
 
   /** Sends invalidations. If that fails, queues them for later and throws the cause. */
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
+    this.#history.watch()
     try {
       // Other processes may still read from the store, so invalidations are sent during an outage too.
       if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
       for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
-    } catch (cause) {
+    } catch (error) {
+      const cause = this.#explain(error)
       for (const invalidation of invalidations) this.#delay(invalidation)
       this.#markDown(cause)
       if (this.#closed) this.#emit({ type: 'invalidations-lost', count: invalidations.length, cause })
@@ -75,12 +96,31 @@ export class Connection {
     }
   }
 
+  /** Rejects if queued invalidations cannot be delivered. */
   async close(): Promise<void> {
     this.#closed = true
     this.#retry?.cancel()
-    await this.#sendDelayed().catch((cause) => {
-      this.#emit({ type: 'invalidations-lost', count: this.#delayed.size, cause })
-    })
+    this.#history.close()
+    const { clock } = this.#time
+    const endMs = this.#time.now() + CLOSE_MS
+    while (this.#delayed.size > 0) {
+      try {
+        // A first connection or a slow server can take longer than `storeTimeoutMs`.
+        await this.#sendDelayed(
+          new Watchdog(clock, Math.max(RETRY_MS, Math.ceil(endMs - this.#time.now())), 'the limit of close'),
+        )
+      } catch (error) {
+        if (isPermanent(error) || this.#time.now() + 2 * RETRY_MS >= endMs) throw this.#lose(this.#explain(error))
+        await sleep(clock, RETRY_MS)
+      }
+    }
+  }
+
+  #lose(cause: unknown): StoreError {
+    const count = this.#delayed.size
+    this.#emit({ type: 'invalidations-lost', count, cause })
+    const message = `the cache was closed with ${count} of its invalidations undelivered: ${messageOf(cause)}`
+    return new StoreError(message, { outcome: 'unknown', cause })
   }
 
   /** Whether the first retry has timed out too. More commands would only pile up in the store's client. */
@@ -97,7 +137,8 @@ export class Connection {
     if (this.#outage !== undefined) reject(this.#outage.error)
     else {
       this.#watchdog.forward(operation(this.#store), resolve, (error) => {
-        this.#markDown(error)
+        if (error instanceof StoreFullError) this.#emit({ type: 'store-full', cause: error })
+        else this.#markDown(this.#explain(error))
         reject(error)
       })
     }
@@ -127,29 +168,46 @@ export class Connection {
     else this.#delayed.set(name, { kind: kind === 'replace' ? 'entry' : kind, name })
   }
 
-  async #sendDelayed(): Promise<void> {
+  async #sendDelayed(watchdog = this.#watchdog): Promise<void> {
     for (const part of chunks([...this.#delayed], BATCH_MAX)) {
-      await this.#watchdog.watch(this.#store.invalidate(part.map(([, invalidation]) => invalidation)))
+      this.#history.watch()
+      await watchdog.watch(this.#store.invalidate(part.map(([, invalidation]) => invalidation)))
       // If a name was invalidated again during the call, it stays queued.
       for (const [id, sent] of part) if (this.#delayed.get(id) === sent) this.#delayed.delete(id)
     }
   }
 
+  /** A client that cannot connect keeps its commands waiting. Their timeout would hide the reason. */
+  #explain(error: unknown): unknown {
+    const cause = this.link.error
+    if (cause === undefined || messageOf(error).includes(messageOf(cause))) return error
+    return new StoreError(`the client cannot connect: ${messageOf(cause)}`, { outcome: 'unknown', cause })
+  }
+
   #markDown(cause: unknown): void {
     if (this.#outage !== undefined) return
+    const sinceMs = this.#time.now()
+    this.#retryLater(sinceMs)
+    this.#reportDown(sinceMs, cause)
+  }
+
+  #reportDown(sinceMs: number, cause: unknown): void {
     const error = new StoreError(`the cache's store is down: ${messageOf(cause)}`, { outcome: 'none', cause })
-    this.#outage = { sinceMs: this.#time.now(), error }
-    this.#retryLater(this.#outage.sinceMs)
+    this.#outage = { sinceMs, error, isExplained: !isTimeout(cause) }
     this.#emit({ type: 'store-down', cause })
   }
 
   #retryLater(sinceMs: number): void {
     if (this.#closed) return
-    this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover(sinceMs).catch(() => this.#retryLater(sinceMs)))
+    const failed = (error: unknown): void => {
+      const cause = this.#explain(error)
+      if (this.#outage?.isExplained === false && !isTimeout(cause) && !this.#closed) this.#reportDown(sinceMs, cause)
+      this.#retryLater(sinceMs)
+    }
+    this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover(sinceMs).catch(failed))
   }
 
   async #recover(sinceMs: number): Promise<void> {
-    // A store that is out of memory fails the probe, but accepts invalidations.
     if (!this.#isSilent) await this.#sendDelayed()
     await this.#watchdog.watch(this.#store.probe())
     while (this.#delayed.size > 0) await this.#sendDelayed()
@@ -157,3 +215,5 @@ export class Connection {
     this.#emit({ type: 'store-up', downMs: this.#time.now() - sinceMs })
   }
 }
+
+const isTimeout = (error: unknown): boolean => error instanceof StoreError && error.cause === undefined

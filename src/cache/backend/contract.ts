@@ -1,6 +1,13 @@
 // The operations that the cache needs from a store. Each operation is atomic for one entry. For each entry the store
 // keeps its text, a ticket (the right to store a loaded value), and a marker for each running strong write. Revoking a
 // ticket or setting a marker also deletes the text, so a plain read only has to check the text.
+import { StoreError } from '../../core/errors.js'
+
+/** The epoch of the whole cache. */
+export const CACHE_EPOCH = '{meta}:epoch'
+
+/** The start of all entries with this shape. */
+export const formatOf = (shape: string): string => (shape === '' ? '1 ' : `2 ${shape} `)
 
 /** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
 export interface CacheStore {
@@ -8,12 +15,17 @@ export interface CacheStore {
 }
 
 export interface Backend extends CacheStore {
+  readonly link: Link
   /** The prefix of the keys in a shared store. */
   readonly prefix?: string
   /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */
   read(names: readonly string[]): Promise<(string | undefined)[]>
-  /** Reads these epochs. A missing epoch is created with a value that was never used before. */
-  status(epochNames: readonly string[]): Promise<StoreStatus>
+  /**
+   * Reads these epochs. A missing epoch is created with a value that was never used before. The epoch of the cache is
+   * deleted first if the store may have lost invalidations: if the epoch began in another history, or if `seen` has
+   * another history or a later message.
+   */
+  status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus>
   /** Requests a ticket for each entry: the right to load its value and store it. */
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]>
   /** Stores each entry whose ticket is still valid, and ends the ticket. Returns which entries were stored. */
@@ -32,9 +44,20 @@ export interface Backend extends CacheStore {
   clusterEpoch(): Promise<string>
   /** Receives invalidation messages until the returned function is called. Messages can be lost. */
   subscribe(onMessage: MessageListener): () => void
-  /** Succeeds if the store accepts writes. */
+  /** Succeeds if the store accepts invalidations. */
   probe(): Promise<void>
 }
+
+/** The state of the client's connection. */
+export interface Link {
+  /** Counts broken connections. After a break, another server or a restarted one may answer. */
+  readonly breaks: number
+  /** Why the client cannot connect, if it has reported a reason. */
+  readonly error: unknown
+}
+
+/** The store has no memory for new entries. It still answers reads and applies invalidations. */
+export class StoreFullError extends StoreError {}
 
 /** Compare-and-set on a follower's checkpoint: writes `to` if the text is `from`. A missing checkpoint is empty. */
 export interface CheckpointMove {
@@ -45,10 +68,15 @@ export interface CheckpointMove {
 
 export type MessageListener = (sequence: number, names: readonly string[]) => void
 
-export interface StoreStatus {
-  readonly epochs: readonly string[]
+export interface Position {
+  /** Identifies the servers' data. A restart or a failover changes it. Empty if the servers hide their identity. */
+  readonly history: string
   /** The number of the last message. */
   readonly sequence: number
+}
+
+export interface StoreStatus extends Position {
+  readonly epochs: readonly string[]
   /** The time on the store's clock. */
   readonly nowMs: number
 }
@@ -82,8 +110,10 @@ export interface TagVersions {
   readonly versions: readonly number[]
 }
 
+export const SAME_COUNTER_MAX = 1_000_000
+
 /** A counter that the store has lost restarts at a distant value, so two close readings are of the same counter. */
-export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < 1_000_000
+export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < SAME_COUNTER_MAX
 
 export interface Write {
   readonly name: string
@@ -108,12 +138,13 @@ export type Invalidation =
 
 /**
  * Revokes the ticket of an entry and compares row versions. A higher stored version is kept. A lower one is
- * overwritten, and the entry keeps its epoch, tag versions and expiry. The entry is deleted instead if its tags differ,
- * if it has more than `ttlMs` left, or if its version is missing or equal.
+ * overwritten, and the entry keeps its epoch, tag versions and expiry. The entry is deleted instead if its shape or its
+ * tags differ, if it has more than `ttlMs` left, or if its version is missing or equal.
  */
 export interface Replacement {
   readonly kind: 'replace'
   readonly name: string
+  readonly shape: string
   readonly version: string
   readonly tags: readonly string[]
   readonly ttlMs: number

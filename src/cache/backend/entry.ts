@@ -1,11 +1,19 @@
 // The stored form of an entry: a header line, then the encoded value. The header begins with the number of the format,
 // and a text in any other format counts as a miss. The Redis script that replaces an entry reads the header too.
+//
+// Format 2 is format 1 with a shape. A release that knows no shapes can therefore neither read nor replace such an
+// entry. The ttl follows the versions of the tags, where such a release ignores it.
+import { formatOf } from './contract.js'
 
 export interface Entry {
+  /** Stands for the `shapeVersion` and the codec of the namespace. Empty if it has neither. */
+  readonly shape: string
   /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string
   /** The end of the ttl, on the store's clock. */
   readonly freshUntilMs: number
+  /** The ttl with which the entry was written. NaN if the header lacks it. */
+  readonly ttlMs: number
   /** The version of the row in decimal digits. Empty if it has none. */
   readonly version: string
   readonly tags: readonly string[]
@@ -13,23 +21,29 @@ export interface Entry {
   readonly payload: string
 }
 
-const HEADER = /^1 (\S+) (\d+) (\S*) (\d*) (\S*)\n/
+const HEADER = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
 const NONE: readonly string[] = []
 
-export function formatEntry({ epoch, freshUntilMs, tagVersions, version, tags, payload }: Entry): string {
-  return `1 ${epoch} ${freshUntilMs} ${tagVersions.join()} ${version} ${tags.join()}\n${payload}`
+export function formatEntry({ shape, epoch, freshUntilMs, ttlMs, tagVersions, version, tags, payload }: Entry): string {
+  const numbers = [...tagVersions, Math.floor(ttlMs).toString(36)]
+  return `${formatOf(shape)}${epoch} ${freshUntilMs} ${numbers.join()} ${version} ${tags.join()}\n${payload}`
 }
 
 export function parseEntry(text: string | undefined): Entry | undefined {
   if (text === undefined) return undefined
   const header = HEADER.exec(text)
   if (header === null) return undefined
+  const tags = header[6] ? header[6].split(',') : NONE
+  const tagVersions = header[6] ? (header[4] as string).split(',') : undefined
+  const ttl = tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
   return {
-    epoch: header[1] as string,
-    freshUntilMs: Number(header[2]),
-    tagVersions: header[3] ? header[3].split(',') : NONE,
-    version: header[4] as string,
-    tags: header[5] ? header[5].split(',') : NONE,
+    shape: header[1] ?? '',
+    epoch: header[2] as string,
+    freshUntilMs: Number(header[3]),
+    ttlMs: Number.parseInt(ttl as string, 36),
+    tagVersions: tagVersions ?? NONE,
+    version: header[5] as string,
+    tags,
     payload: text.slice(header[0].length),
   }
 }

@@ -2,6 +2,7 @@
 import type { Clock, Timer } from '../../core/clock.js'
 import { Timeline } from '../../core/timeline.js'
 import { bytesFor, type Item, type MemoryBudget } from '../local/memory-budget.js'
+import { CACHE_EPOCH } from '../names.js'
 import {
   type Backend,
   type CheckpointMove,
@@ -9,7 +10,10 @@ import {
   type ClaimAnswer,
   type Fill,
   type Invalidation,
+  isSameCounter,
+  type Link,
   type MessageListener,
+  type Position,
   type Replacement,
   type StoreStatus,
   type TagVersions,
@@ -30,6 +34,10 @@ interface Marker {
 
 export class MemoryCacheStore implements Backend {
   readonly kind = 'cache-store'
+  readonly link: Link = { breaks: 0, error: undefined }
+  /** Memory cannot go back in time, so only a simulation changes the history. */
+  protected history = 'memory'
+  protected historyOfEpoch = this.history
   /** Entries and tags. Only these are evicted. */
   protected readonly texts = new Map<string, Expiring & Item>()
   protected readonly tickets = new Map<string, Expiring>()
@@ -55,10 +63,15 @@ export class MemoryCacheStore implements Backend {
     return names.map((name) => this.#get(name)?.text ?? this.#checkpoints.get(name))
   }
 
-  async status(epochNames: readonly string[]): Promise<StoreStatus> {
+  async status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus> {
+    const { history, sequence } = this
+    const hasMoved = seen !== undefined && seen.history !== history
+    const hasGoneBack = seen !== undefined && seen.sequence > sequence && isSameCounter(seen.sequence, sequence)
+    if (this.historyOfEpoch !== history || hasMoved || hasGoneBack) this.epochs.delete(CACHE_EPOCH)
+    this.historyOfEpoch = history
     for (const name of epochNames) if (!this.epochs.has(name)) this.epochs.set(name, `${++this.#lastEpoch}.`)
     const epochs = epochNames.map((name) => this.epochs.get(name) as string)
-    return { epochs, sequence: this.sequence, nowMs: this.#now() }
+    return { epochs, history, sequence, nowMs: this.#now() }
   }
 
   async claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
@@ -136,11 +149,11 @@ export class MemoryCacheStore implements Backend {
 
   async probe(): Promise<void> {}
 
-  #replace({ name, version, tags, ttlMs, payload }: Replacement): void {
+  #replace({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
     const stored = this.#get(name)
     const old = parseEntry(stored?.text)
     this.#drop(name)
-    if (stored === undefined || old === undefined || old.version === '' || old.version === version) return
+    if (stored === undefined || old?.shape !== shape || old.version === '' || old.version === version) return
     if (BigInt(old.version) > BigInt(version)) this.#set(name, stored.text, stored.expiresAtMs)
     else if (old.tags.join() === tags.join() && old.freshUntilMs <= this.#now() + ttlMs) {
       this.#set(name, formatEntry({ ...old, version, payload }), stored.expiresAtMs)

@@ -18,13 +18,16 @@ export class Watchdog {
   timeoutsInARow = 0
   readonly #clock: Clock
   readonly #timeoutMs: number
+  readonly #limit: string
   readonly #calls = new Fifo<Call>()
   #timer: Timer | undefined
   #ticks = 0
   #oldest: Call | undefined
   #oldestSinceTick = 0
 
-  constructor(clock: Clock, timeoutMs: number) {
+  /** `limit` names the timeout in its error. */
+  constructor(clock: Clock, timeoutMs: number, limit = 'storeTimeoutMs') {
+    this.#limit = limit
     this.#clock = clock
     this.#timeoutMs = timeoutMs
   }
@@ -68,7 +71,7 @@ export class Watchdog {
 
   #failAll(): void {
     this.timeoutsInARow++
-    const message = `the cache's store did not answer within ${this.#timeoutMs} ms (storeTimeoutMs)`
+    const message = `the cache's store did not answer within ${this.#timeoutMs} ms (${this.#limit})`
     const error = new StoreError(message, { outcome: 'unknown' })
     while (this.#calls.size > 0) this.#calls.shift()?.reject(error)
   }

@@ -4,6 +4,8 @@ import type { Item, MemoryBudget } from './memory-budget.js'
 
 /** At this size the recent invalidations are forgotten, and reads that are running keep no copy. */
 const RECENT_MAX = 10_000
+/** The memory that one name takes in the index, apart from its characters. */
+const INDEX_BYTES = 250
 
 export class Copies {
   /** Counts invalidations. A read records this value before it asks the store. */
@@ -24,7 +26,7 @@ export class Copies {
   add(names: readonly string[], since: number, bytes: number, onRemoved: () => void): Item | undefined {
     if (since < this.#forgottenAt || names.some((name) => (this.#recent.get(name) ?? 0) > since)) return undefined
     const item: Item = {
-      bytes,
+      bytes: bytes === 0 ? 0 : names.reduce((sum, name) => sum + 2 * name.length + INDEX_BYTES, bytes),
       wasRead: false,
       onRemoved: () => {
         for (const name of names) {

@@ -1,5 +1,6 @@
 // Answers the reads of an 'eventual' namespace from copies in process memory. Values that are read from the store
 // become copies. A copy never outlives the ttl of its entry.
+import { isInsideLoader } from '../async-slot.js'
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { Epoch, Status } from '../read/epoch.js'
@@ -7,7 +8,7 @@ import type { Answer, Reader } from '../read/reader.js'
 import type { Loader, Source, Target } from '../read/source.js'
 import type { CacheKey } from '../types.js'
 import { deepFreeze } from './freeze.js'
-import { bytesFor, type Item } from './memory-budget.js'
+import { bytesFor, type Item, objectBytesFor } from './memory-budget.js'
 
 interface Copy<Value> {
   readonly item: Item
@@ -36,7 +37,8 @@ export class LocalReader<Key extends CacheKey, Value> {
   /** The value of a valid copy, if there is one. */
   get(key: Key): Promise<Value> | undefined {
     const copy = typeof key === 'object' ? this.#byName.get(this.#source.nameOf(key)) : this.#byKey.get(key)
-    if (copy === undefined) return undefined
+    // A loader's result is stored for all processes, so an old copy would live on in it for a whole ttl.
+    if (copy === undefined || isInsideLoader()) return undefined
     const nowMs = this.#context.time.roughNow()
     if (copy.epoch !== this.#epoch.known(nowMs)?.epoch) return undefined
     if (nowMs >= copy.expiresAtMs || nowMs >= this.#context.subscriber.trustedUntilMs) return undefined
@@ -63,14 +65,16 @@ export class LocalReader<Key extends CacheKey, Value> {
     return answers
   }
 
-  #keep({ key, name }: Target<Key>, { value, entry }: Answer<Value>, status: Status | undefined, since: number): void {
-    const isShareable = deepFreeze(value)
+  #keep({ key, name }: Target<Key>, answer: Answer<Value>, status: Status | undefined, since: number): void {
+    const { value, entry, isOriginal } = answer
+    const isShareable = !isOriginal && deepFreeze(value)
     if (entry === undefined || entry.epoch !== status?.epoch) return
     const { copies } = this.#context
     const [map, id] = typeof key === 'object' ? [this.#byName, name] : [this.#byKey, key]
     copies.remove(map.get(id)?.item)
     const names = [name, ...entry.tags.map(tagName)]
-    const item = copies.add(names, since, bytesFor(name, entry.payload), () => map.delete(id))
+    const bytes = bytesFor(name, entry.payload) + (isShareable ? objectBytesFor(entry.payload) : 0)
+    const item = copies.add(names, since, bytes, () => map.delete(id))
     if (item === undefined) return
     const expiresAtMs = status.askedMs + entry.freshUntilMs - status.storeMs
     const content = isShareable ? Promise.resolve(value) : entry.payload

@@ -12,6 +12,16 @@ export interface Item {
 /** An estimate: two bytes for each character, and the objects around them. */
 export const bytesFor = (name: string, text: string): number => 2 * (name.length + text.length) + 400
 
+/** An estimate of the objects, lists and members that a text decodes to. A frozen date carries its own methods. */
+export function objectBytesFor(text: string): number {
+  const count = (part: string): number => {
+    let found = 0
+    for (let at = text.indexOf(part); at >= 0; at = text.indexOf(part, at + 1)) found++
+    return found
+  }
+  return 48 * (count('[') + count('{')) + 8 * count(',') + 200 * count('["Date"')
+}
+
 export class MemoryBudget {
   readonly #maxBytes: number
   readonly #queue = new Fifo<Item>()

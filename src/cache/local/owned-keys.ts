@@ -7,6 +7,7 @@ import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitio
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { Epoch } from '../read/epoch.js'
+import type { Payload } from '../read/outcome.js'
 import type { Answer } from '../read/reader.js'
 import type { Loader, Source, Target } from '../read/source.js'
 import type { CacheKey } from '../types.js'
@@ -32,7 +33,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   readonly #epoch: Epoch
   readonly #copies = new Map<string, Copy>()
   /** The running loads that have not been invalidated, by entry name. Each resolves to the encoded value. */
-  readonly #loads = new Map<string, Promise<string>>()
+  readonly #loads = new Map<string, Promise<Payload>>()
   /** How many writes of each entry are running. */
   readonly #writes = new Map<string, number>()
 
@@ -48,7 +49,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     // The store has no values of this namespace, but it carries the invalidations of other processes.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
-    const payloads = new Map(targets.map((target) => [target.name, this.#cached(target, status?.epoch)]))
+    const payloads = new Map<string, Payload | undefined>(
+      targets.map((target) => [target.name, this.#cached(target, status?.epoch)]),
+    )
     const misses = targets.filter(({ name }) => payloads.get(name) === undefined)
     this.#source.stats.memoryHits += targets.length - misses.length
     this.#source.stats.misses += misses.length
@@ -56,7 +59,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
       const loaded = await this.#resolve(part, loader, status?.epoch)
       for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
     }
-    return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as string) }))
+    return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as Payload) }))
   }
 
   /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it loses any of them. */
@@ -95,24 +98,24 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /** A load that began before this read is used only if it produced a valid copy. Later loads are shared. */
-  async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<string[]> {
+  async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
     if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
-    await Promise.all(misses.map(({ name }) => this.#loads.get(name)))
+    await Promise.allSettled(misses.map(({ name }) => this.#loads.get(name)))
     const payloads = new Map(misses.map((miss) => [miss.name, this.#cached(miss, epoch) ?? this.#loads.get(miss.name)]))
     const distinct = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
     const left = distinct.filter(({ name }) => payloads.get(name) === undefined)
     for (const part of chunks(left, loader.takesMany ? left.length : 1)) {
       const loading = this.#load(part, loader, epoch)
       for (const [i, { name }] of part.entries()) {
-        const payload = loading.then((all) => all[i] as string)
+        const payload = loading.then((all) => all[i] as Payload)
         payloads.set(name, this.#share(name, payload))
       }
     }
-    return Promise.all(misses.map(({ name }) => payloads.get(name) as string | Promise<string>))
+    return Promise.all(misses.map(({ name }) => payloads.get(name) as Payload | Promise<Payload>))
   }
 
   /** The load is registered like a copy, so that reads after an invalidation do not wait for it. */
-  #share(name: string, payload: Promise<string>): Promise<string> {
+  #share(name: string, payload: Promise<Payload>): Promise<Payload> {
     const { copies } = this.#context
     const item = copies.add([name], copies.generation, 0, () => this.#loads.delete(name))
     const shared = payload.finally(() => copies.remove(item))
@@ -120,7 +123,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return shared
   }
 
-  async #load(targets: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<string[]> {
+  async #load(targets: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
     const { connection, copies, loadLimit, time } = this.#context
     const source = this.#source
     const leases = targets.map(({ key }) => this.#owners.leaseOf(idOf(key)))
@@ -128,9 +131,12 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const startMs = time.now()
     const load = () => source.load(targets, loader)
     const isLimited = connection.failure !== undefined && !loadLimit.isInsideLoad
-    const values = await (isLimited ? loadLimit.run(source.namespace, connection.failure, load) : load())
+    const values = await (isLimited
+      ? loadLimit.run(source.namespace, connection.failure, load, source.waitLimit(targets))
+      : load())
     return targets.map(({ key, name }, i) => {
-      const { payload, tags, ttlMs } = source.prepare(key, values[i] as Value)
+      const { payload, tags, ttlMs } = source.prepareLoaded(key, values[i] as Value)
+      if (typeof payload !== 'string') return payload
       const lease = leases[i]
       if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#writes.has(name)) return payload
       copies.remove(this.#copies.get(name)?.item)

@@ -1,6 +1,9 @@
 // Tracks the epoch of a namespace: a version that `clear` changes. An entry is valid only in the epoch in which its
 // load began. A process trusts the epoch for `TRUST_MS`, and `clear` waits longer than that, so most reads need no
 // command for the epoch. Only reads trigger a refresh: an idle cache sends nothing.
+//
+// The store also begins a new epoch when it may have lost invalidations. A restarted server can answer within
+// `TRUST_MS`, so a broken connection ends the trust at once.
 
 import type { Connection } from '../backend/connection.js'
 import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
@@ -14,6 +17,8 @@ export interface Status {
   readonly storeMs: number
   readonly askedMs: number
   readonly answeredMs: number
+  /** The client's count of broken connections at `askedMs`. */
+  readonly breaks: number
 }
 
 interface EpochContext {
@@ -27,7 +32,7 @@ export class Epoch {
   readonly #context: EpochContext
   readonly #name: string
   #status: Status | undefined
-  #request: { readonly askedMs: number; readonly answer: Promise<Status> } | undefined
+  #request: { readonly askedMs: number; readonly breaks: number; readonly answer: Promise<Status> } | undefined
   #cacheEpoch: string | undefined
 
   constructor(context: EpochContext, name: string) {
@@ -39,15 +44,23 @@ export class Epoch {
   known(nowMs: number): Status | undefined {
     const status = this.#status
     if (status === undefined || nowMs - status.askedMs >= TRUST_MS) return undefined
+    if (status.breaks !== this.#context.connection.link.breaks) return undefined
     if (nowMs - status.askedMs >= REFRESH_MS && this.#request === undefined) this.ask()
     return status
+  }
+
+  /** The status by which an answer that has just arrived from the store is judged. */
+  async current(): Promise<Status> {
+    return this.known(this.#context.time.now()) ?? this.ask()
   }
 
   /** Fetches the status from the store. Joins a running request if that is recent enough to be trusted. */
   ask(): Promise<Status> {
     const askedMs = this.#context.time.now()
-    if (this.#request !== undefined && askedMs - this.#request.askedMs < TRUST_MS) return this.#request.answer
-    const request = { askedMs, answer: this.#read(askedMs) }
+    const { breaks } = this.#context.connection.link
+    if (this.#request !== undefined && this.#request.breaks === breaks && askedMs - this.#request.askedMs < TRUST_MS)
+      return this.#request.answer
+    const request = { askedMs, breaks, answer: this.#read(askedMs, breaks) }
     this.#request = request
     const end = (status: Status | undefined) => {
       if (this.#request !== request) return
@@ -64,13 +77,13 @@ export class Epoch {
     this.#request = undefined
   }
 
-  async #read(askedMs: number): Promise<Status> {
+  async #read(askedMs: number, breaks: number): Promise<Status> {
     const { connection, subscriber, loadLimit, time } = this.#context
     const receivedBefore = subscriber.received
-    const { epochs, sequence, nowMs } = await connection.call((store) => store.status([CACHE_EPOCH, this.#name]))
+    const { epochs, sequence, nowMs } = await connection.status([CACHE_EPOCH, this.#name])
     subscriber.compare({ sequence, askedMs }, receivedBefore)
     if (this.#cacheEpoch !== undefined && this.#cacheEpoch !== epochs[0]) loadLimit.warmUp()
     this.#cacheEpoch = epochs[0]
-    return { epoch: epochs.join(''), storeMs: nowMs, askedMs, answeredMs: time.now() }
+    return { epoch: epochs.join(''), storeMs: nowMs, askedMs, answeredMs: time.now(), breaks }
   }
 }

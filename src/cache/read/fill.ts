@@ -7,6 +7,7 @@ import { type Entry, formatEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
+import type { Payload } from './outcome.js'
 import type { Prepared, Source } from './source.js'
 
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
@@ -14,14 +15,14 @@ const JITTER = 0.1
 /** A tag outlives its entries by this long. A reload then finds its version, however often other tags change. */
 const TAG_EXTRA_MS = 600_000
 
-export interface Loaded extends Prepared {
+export interface Loaded extends Prepared<Payload> {
   readonly name: string
   readonly ticket: string
   readonly grantedAtMs: number
 }
 
 /** The state of the store before the load began. */
-interface Before {
+export interface Before {
   readonly epoch: string
   readonly tagCounter: number
 }
@@ -29,7 +30,7 @@ interface Before {
 /** Returns the stored entries by name. The map is empty if the store fails. */
 export async function storeLoaded<Key extends CacheKey, Value>(
   context: Context,
-  { staleMs, stats }: Source<Key, Value>,
+  { shape, staleMs, stats }: Source<Key, Value>,
   loaded: readonly Loaded[],
   { epoch, tagCounter }: Before,
 ): Promise<Map<string, Entry>> {
@@ -37,11 +38,12 @@ export async function storeLoaded<Key extends CacheKey, Value>(
     const versions = await unchangedTags(context, loaded, tagCounter, staleMs)
     const fills = loaded
       .filter(({ tags }) => tags.every((tag) => versions.has(tag)))
-      .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload }) => {
+      .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload: content }) => {
+        const payload = typeof content === 'string' ? content : ''
         // The ttl counts from before the load, so a slow or paused process cannot make a value older than its ttl.
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
-        const entry: Entry = { epoch, freshUntilMs, version, tags, tagVersions, payload }
+        const entry: Entry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
         // With a ttl of 0, the fill expires at once. It is still sent, because it removes the previous, expired value.
         if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
         return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleMs }

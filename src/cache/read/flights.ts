@@ -2,22 +2,23 @@
 // The flight asks the store for a ticket, and either loads the value or waits for the process that has the ticket.
 //
 // A read that joins a flight may have begun after a write that the flight's value lacks. So an outcome is valid only
-// for reads that began before the load, or before the store confirmed the value.
+// for reads that began before the load, or before the store confirmed the value. The same holds for an error.
 
 import { sleep } from '../../core/sleep.js'
 import { type ClaimAnswer, ticketOf } from '../backend/contract.js'
 import { startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
+import { LoadTimeoutError } from '../errors.js'
 import type { CacheKey } from '../types.js'
-import type { Status } from './epoch.js'
-import { type Loaded, storeLoaded } from './fill.js'
+import { type Before, type Loaded, storeLoaded } from './fill.js'
 import type { Lookup } from './lookup.js'
-import type { Outcome } from './outcome.js'
+import type { Outcome, SharedLoad } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
 const POLL_MS = 20
 /** After this many loads of other processes have left no usable value, a flight loads without a ticket. */
 const OTHER_LOADS_MAX = 2
+const UNSTORABLE_MAX = 10_000
 
 export interface Miss<Key> extends Target<Key> {
   /** The start of the stored text that could not be used, if there is one. */
@@ -29,22 +30,33 @@ interface Flight<Key> extends Miss<Key> {
   readonly otherTickets: Set<string>
   unusableTexts: number
   grantedAtMs?: number
+  readonly hurried: Promise<void>
+  /** Keeps later reads from joining. */
+  close(): void
   resolve(outcome: Outcome): void
-  reject(error: unknown): void
+}
+
+/** The read that starts flights. */
+export interface Starter<Key, Value> {
+  readonly number: number
+  readonly loader: Loader<Key, Value>
+  /** False if the store failed when the read began. */
+  readonly hasStore: boolean
+  /** Whether the read has already waited for a flight in vain. */
+  isRetry: boolean
 }
 
 /** The state shared by all flights that one read has started. */
-interface Group<Key, Value> {
-  readonly loader: Loader<Key, Value>
+interface Group<Key, Value> extends Starter<Key, Value> {
   readonly token: string
-  /** Undefined if the store was down when the read began. */
-  readonly status: Status | undefined
 }
 
 export class Flights<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>
   readonly #lookup: Lookup<Key, Value>
+  /** The entries whose last load took longer than their ttl. Waiting for the running load of such an entry is futile. */
+  readonly #unstorable = new Set<string>()
 
   constructor(context: Context, source: Source<Key, Value>, lookup: Lookup<Key, Value>) {
     this.#context = context
@@ -53,48 +65,62 @@ export class Flights<Key extends CacheKey, Value> {
   }
 
   /** Joins the running flight of each key, or starts a new flight. */
-  join(misses: readonly Miss<Key>[], loader: Loader<Key, Value>, status: Status | undefined): Promise<Outcome>[] {
+  join(misses: readonly Miss<Key>[], { number, loader, hasStore, isRetry }: Starter<Key, Value>): Promise<Outcome>[] {
+    const { flights, loadLimit, random } = this.#context
     const started: Flight<Key>[] = []
-    const outcomes = misses.map((miss) => this.#context.flights.get(miss.name) ?? this.#create(miss, started))
-    if (started.length > 0) void this.#run(started, { loader, status, token: this.#context.random.claim() })
-    return outcomes
+    const joined = misses.map((miss) => flights.get(miss.name) ?? this.#create(miss, started))
+    if (loadLimit.isInsideLoad) for (const flight of joined) flight.hurry()
+    if (started.length > 0) void this.#run(started, { number, loader, hasStore, isRetry, token: random.claim() })
+    return joined.map(({ outcome }) => outcome)
   }
 
-  #create(miss: Miss<Key>, started: Flight<Key>[]): Promise<Outcome> {
+  #create(miss: Miss<Key>, started: Flight<Key>[]): SharedLoad {
     const { flights } = this.#context
-    const outcome = new Promise<Outcome>((resolve, reject) => {
-      started.push({ ...miss, otherTickets: new Set(), unusableTexts: 0, resolve, reject })
+    let hurry = (): void => {}
+    const hurried = new Promise<void>((resolve) => {
+      hurry = resolve
     })
-    const remove = () => flights.get(miss.name) === outcome && flights.delete(miss.name)
-    outcome.then(remove, remove)
-    flights.set(miss.name, outcome)
-    return outcome
+    const close = () => void (flights.get(miss.name) === shared && flights.delete(miss.name))
+    const outcome = new Promise<Outcome>((resolve) => {
+      started.push({ ...miss, otherTickets: new Set(), unusableTexts: 0, hurried, close, resolve })
+    })
+    const shared: SharedLoad = { outcome, hurry }
+    void outcome.then(close)
+    flights.set(miss.name, shared)
+    return shared
   }
 
   async #run(flights: readonly Flight<Key>[], group: Group<Key, Value>): Promise<void> {
     const { connection, time } = this.#context
+    const { loadTimeoutMs, longestTtlMs } = this.#source
+    const waitUntilMs = time.now() + Math.min(OTHER_LOADS_MAX * loadTimeoutMs, this.#usableMs(longestTtlMs))
     let waiting = flights
-    while (group.status !== undefined && connection.failure === undefined) {
+    while (group.hasStore && connection.failure === undefined) {
       try {
-        waiting = await this.#claim(waiting, group, group.status)
+        waiting = await this.#claim(waiting, group)
       } catch {
         // The store may still carry out the claim, and other processes would wait for its tickets.
         connection.abandon(namesOf(waiting), group.token)
         break
       }
-      if (waiting.length === 0) return
+      if (waiting.length === 0 || time.now() >= waitUntilMs) break
       await sleep(time.clock, POLL_MS)
     }
-    this.#startLoads(waiting, group, 0)
+    this.#startLoads(waiting, group, undefined)
+  }
+
+  /** For how long after the start of its load an entry answers reads. */
+  #usableMs(ttlMs: number): number {
+    return ttlMs + (this.#source.options.staleWhileRevalidateMs ?? 0)
   }
 
   /** Asks for tickets and acts on the answers. Returns the flights that have to wait. */
-  async #claim(flights: readonly Flight<Key>[], group: Group<Key, Value>, status: Status): Promise<Flight<Key>[]> {
+  async #claim(flights: readonly Flight<Key>[], group: Group<Key, Value>): Promise<Flight<Key>[]> {
     const { connection, reads: confirmedAfter } = this.#context
     const answers = await connection.call((store) => store.claim(flights, group.token, this.#source.loadTimeoutMs))
     const names = namesOf(flights)
     const texts = new Map(answers.map((one, i) => [names[i] as string, one.is === 'cached' ? one.text : undefined]))
-    const { hits } = await this.#lookup.validate(names, texts, status)
+    const { hits, status } = await this.#lookup.validate(flights, texts)
     const needsTags = this.#source.options.tags !== undefined && answers.some(({ is }) => is === 'granted')
     const tagCounter = needsTags ? (await connection.call((store) => store.tagVersions([], 0))).counter : 0
 
@@ -102,48 +128,69 @@ export class Flights<Key extends CacheKey, Value> {
     const loading: Flight<Key>[] = []
     for (const [i, flight] of flights.entries()) {
       const hit = hits[i]
+      const answer = answers[i] as ClaimAnswer
       if (hit !== undefined && hit.expiredMs < 0) {
+        this.#unstorable.delete(flight.name)
         flight.resolve({ payload: hit.entry.payload, loadedAfter: 0, stored: { entry: hit.entry, confirmedAfter } })
-      } else if (mustWait(flight, answers[i] as ClaimAnswer)) waiting.push(flight)
-      else loading.push(flight)
+      } else if (answer.is === 'loading' && this.#unstorable.has(flight.name)) loading.push(flight)
+      else (mustWait(flight, answer) ? waiting : loading).push(flight)
     }
-    this.#startLoads(loading, group, tagCounter)
+    this.#startLoads(loading, group, { epoch: status.epoch, tagCounter })
     return waiting
   }
 
-  #startLoads(flights: readonly Flight<Key>[], group: Group<Key, Value>, tagCounter: number): void {
+  #startLoads(flights: readonly Flight<Key>[], group: Group<Key, Value>, before: Before | undefined): void {
     if (flights.length === 0) return
     for (const part of group.loader.takesMany ? [flights] : flights.map((flight) => [flight])) {
-      this.#load(part, group, tagCounter).catch((error) => this.#fail(part, group, error))
+      void this.#load(part, group, before)
     }
   }
 
-  async #load(flights: readonly Flight<Key>[], group: Group<Key, Value>, tagCounter: number): Promise<void> {
-    const { connection, loadLimit } = this.#context
-    const { loader, token, status } = group
-    let loadedAfter = 0
+  async #load(flights: readonly Flight<Key>[], group: Group<Key, Value>, before: Before | undefined): Promise<void> {
+    const { connection, loadLimit, time } = this.#context
+    const source = this.#source
+    const { loader, token } = group
+    // A load that the limit refuses has not read the database, so its error is valid for all reads.
+    let loadedAfter = Number.POSITIVE_INFINITY
+    let startMs = 0
     const load = () => {
       loadedAfter = this.#context.reads
-      return this.#source.load(flights, loader)
+      startMs = time.now()
+      for (const flight of flights) if (this.#unstorable.has(flight.name)) flight.close()
+      return source.load(flights, loader)
+    }
+    const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
+      connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
+      // A second timeout reaches all reads. Otherwise a loader that reads its own key would start loads for ever.
+      const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
+      const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
+      for (const flight of failed) flight.resolve(failure)
+    }
+    const loadInTurn = () => {
+      const limit = { ...source.waitLimit(flights), hurried: Promise.race(flights.map(({ hurried }) => hurried)) }
+      return loadLimit.run(flights[0]?.name ?? '', connection.failure, load, limit)
     }
     const isLimited = connection.failure !== undefined || loadLimit.isWarmingUp || flights.some(hasWaited)
-    const values = await (isLimited ? loadLimit.run(flights[0]?.name ?? '', connection.failure, load) : load())
+    const values = await (isLimited ? loadInTurn() : load()).catch((error) => fail(flights, error))
+    if (values === undefined) return
 
+    const loadMs = time.now() - startMs
     const loaded: (Loaded & { readonly flight: Flight<Key> })[] = []
     for (const [i, flight] of flights.entries()) {
       try {
         const { key, name, grantedAtMs } = flight
-        const prepared = this.#source.prepare(key, values[i] as Value)
+        const prepared = source.prepareLoaded(key, values[i] as Value)
+        this.#remember(name, loadMs < this.#usableMs(prepared.ttlMs))
         if (grantedAtMs === undefined) flight.resolve({ payload: prepared.payload, loadedAfter })
         else loaded.push({ ...prepared, name, grantedAtMs, ticket: ticketOf(token, grantedAtMs), flight })
       } catch (error) {
-        this.#fail([flight], group, error)
+        fail([flight], error)
       }
     }
-    if (status === undefined || loaded.length === 0) return
+    if (before === undefined || loaded.length === 0) return
 
     const confirmedAfter = this.#context.reads
-    const entries = await storeLoaded(this.#context, this.#source, loaded, { epoch: status.epoch, tagCounter })
+    const entries = await storeLoaded(this.#context, source, loaded, before)
     connection.abandon(namesOf(loaded.filter(({ name }) => !entries.has(name))), token)
     for (const { name, payload, flight } of loaded) {
       const entry = entries.get(name)
@@ -151,9 +198,10 @@ export class Flights<Key extends CacheKey, Value> {
     }
   }
 
-  #fail(flights: readonly Flight<Key>[], { token }: Group<Key, Value>, error: unknown): void {
-    this.#context.connection.abandon(namesOf(flights.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
-    for (const flight of flights) flight.reject(error)
+  #remember(name: string, isStorable: boolean): void {
+    if (this.#unstorable.size >= UNSTORABLE_MAX) this.#unstorable.clear()
+    if (isStorable) this.#unstorable.delete(name)
+    else this.#unstorable.add(name)
   }
 }
 

@@ -1,4 +1,5 @@
 // Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once.
+// The reads of a loader count as part of its load, so they need no slot.
 
 import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
 import { Fifo } from '../../core/fifo.js'
@@ -8,6 +9,14 @@ import type { Time } from '../time.js'
 const WAITING_MAX = 1_000
 /** How long the limit applies after an outage or a loss of all entries, when nearly every read is a miss. */
 const WARM_UP_MS = 10_000
+
+/** What ends the wait for a slot, other than a free slot. */
+export interface WaitLimit {
+  readonly timeoutMs: number
+  timeoutError(): Error
+  /** Resolves when a running load needs the result. That load has a slot, and would otherwise wait for itself. */
+  readonly hurried?: Promise<void>
+}
 
 export class LoadLimit {
   readonly #max: number
@@ -36,22 +45,45 @@ export class LoadLimit {
   }
 
   /** Runs a load once a slot is free. `failure` is the error of the current outage; only then can a load be refused. */
-  async run<Result>(name: string, failure: StoreError | undefined, load: () => Promise<Result>): Promise<Result> {
+  async run<Result>(
+    name: string,
+    failure: StoreError | undefined,
+    load: () => Promise<Result>,
+    limit: WaitLimit,
+  ): Promise<Result> {
     if (this.#max === 0) return failure === undefined ? load() : Promise.reject(failure)
+    if (this.isInsideLoad) return load()
     if (failure !== undefined && this.#waiting.size >= WAITING_MAX) {
       const message = `${WAITING_MAX} loads already wait for their turn (maxFallbackLoads), because ${failure.message}`
       throw new TooManyWaitersError(name, WAITING_MAX, message)
     }
     if (this.#running < this.#max) this.#running++
-    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+    else await this.#wait(limit)
     const state = { running: true }
     try {
       return await this.#current.run(state, load)
     } finally {
       state.running = false
-      const next = this.#waiting.shift()
-      if (next === undefined) this.#running--
-      else next()
+      if (--this.#running < this.#max) this.#waiting.first?.()
     }
+  }
+
+  /** Resolves when the caller counts as running. */
+  #wait({ timeoutMs, timeoutError, hurried }: WaitLimit): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const admit = (): void => {
+        if (!place.isQueued) return
+        this.#waiting.remove(place)
+        timer.cancel()
+        this.#running++
+        resolve()
+      }
+      const place = this.#waiting.push(admit)
+      const timer = this.#time.clock.setTimer(timeoutMs, () => {
+        this.#waiting.remove(place)
+        reject(timeoutError())
+      })
+      void hurried?.then(admit)
+    })
   }
 }

@@ -1,14 +1,16 @@
-// Reads entries from the store and validates them. An entry is valid if it has the current epoch, and if the versions
-// of its tags are unchanged.
+// Reads entries from the store and validates them. An entry is valid if it has the current epoch, if the versions of
+// its tags are unchanged, and if it fits the options of this process. Another release may have written it.
 
 import { type Entry, parseEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
 import type { Epoch, Status } from './epoch.js'
-import type { Source } from './source.js'
+import type { Source, Target } from './source.js'
 
-const KNOWN_TAGS_MAX = 10_000
+/** The most entries, and the most tags, that a namespace remembers. */
+const KNOWN_ENTRIES_MAX = 10_000
+const KNOWN_TAGS_MAX = 50_000
 
 type Texts = ReadonlyMap<string, string | undefined>
 
@@ -31,6 +33,8 @@ export class Lookup<Key extends CacheKey, Value> {
   readonly #epoch: Epoch
   /** The tag names of recently read entries. Reading the tags together with their entry saves a round trip. */
   readonly #knownTags = new Map<string, readonly string[]>()
+  #knownTagCount = 0
+  readonly #judged = new Map<string, { freshUntilMs: number; tagCount: number; excessMs: number }>()
 
   constructor(context: Context, source: Source<Key, Value>) {
     this.#context = context
@@ -39,40 +43,87 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /** Rejects if the store is down. */
-  find(names: readonly string[]): Promise<Found<Value>> {
+  find(targets: readonly Target<Key>[]): Promise<Found<Value>> {
     const { connection, time } = this.#context
+    const names = targets.map(({ name }) => name)
     const status = this.#epoch.known(time.roughNow())
     const reading = connection.read(this.#knownTags.size === 0 ? names : this.#withKnownTags(names))
-    if (status !== undefined) return reading.then((texts) => this.validate(names, texts, status))
-    return Promise.all([reading, this.#epoch.ask()]).then((answers) => this.validate(names, ...answers))
+    if (status !== undefined) return reading.then((texts) => this.validate(targets, texts))
+    return Promise.all([reading, this.#epoch.ask()]).then(([texts]) => this.validate(targets, texts))
   }
 
-  /** Decodes the valid entries among `texts`. Returns a promise only if it has to read tags that `texts` lacks. */
-  validate(names: readonly string[], texts: Texts, status: Status): Found<Value> | Promise<Found<Value>> {
+  /** Decodes the valid entries among `texts`. Returns a promise only if it has to ask the store for more. */
+  validate(targets: readonly Target<Key>[], texts: Texts): Found<Value> | Promise<Found<Value>> {
     const unread: string[] = []
-    const entries = names.map((name) => {
+    const entries = targets.map(({ name }) => {
       const entry = parseEntry(texts.get(name))
-      if (entry?.epoch !== status.epoch) return undefined
+      if (entry?.shape !== this.#source.shape) return undefined
       if (entry.tags.length > 0) this.#collectUnreadTags(name, entry, texts, unread)
       return entry
     })
-    if (unread.length === 0) return this.#decode(entries, status, texts, texts)
-    return this.#context.connection.read(unread).then((later) => this.#decode(entries, status, texts, later))
+    if (unread.length === 0) return this.#withStatus(targets, entries, texts, texts)
+    return this.#context.connection.read(unread).then((later) => this.#withStatus(targets, entries, texts, later))
   }
 
-  #decode(entries: readonly (Entry | undefined)[], status: Status, texts: Texts, later: Texts): Found<Value> {
+  /** The status has to be trusted after the last answer, because the store may have restarted before that answer. */
+  #withStatus(
+    targets: readonly Target<Key>[],
+    entries: readonly (Entry | undefined)[],
+    texts: Texts,
+    later: Texts,
+  ): Found<Value> | Promise<Found<Value>> {
+    const { time } = this.#context
     const versionOf = (tag: string) => (later.has(tag) ? later : texts).get(tag)
-    const storeNowMs = status.storeMs + this.#context.time.now() - status.answeredMs
-    const hits = entries.map((entry) => {
-      if (entry === undefined) return undefined
-      if (entry.tags.some((tag, i) => versionOf(tagName(tag)) !== entry.tagVersions[i])) return undefined
-      try {
-        return { value: this.#source.decode(entry.payload), entry, expiredMs: storeNowMs - entry.freshUntilMs }
-      } catch {
-        return undefined // the entry was written with another codec, and the next load replaces it
-      }
-    })
-    return { status, texts, hits }
+    const decode = (status: Status, nowMs: number): Found<Value> => {
+      const storeNowMs = status.storeMs + nowMs - status.answeredMs
+      const hits = entries.map((entry, i) => {
+        if (entry?.epoch !== status.epoch) return undefined
+        if (entry.tags.some((tag, i) => versionOf(tagName(tag)) !== entry.tagVersions[i])) return undefined
+        return this.#hit(targets[i] as Target<Key>, entry, storeNowMs)
+      })
+      return { status, texts, hits }
+    }
+    const nowMs = time.now()
+    const status = this.#epoch.known(nowMs)
+    return status === undefined ? this.#epoch.ask().then((asked) => decode(asked, time.now())) : decode(status, nowMs)
+  }
+
+  #hit(target: Target<Key>, stored: Entry, storeNowMs: number): Hit<Value> | undefined {
+    try {
+      const value = this.#source.decode(stored.payload)
+      const excessMs = this.#source.hasFunctions
+        ? this.#judgeOnce(target, stored, value)
+        : this.#judge(target, stored, value)
+      if (Number.isNaN(excessMs)) return undefined
+      const entry = excessMs === 0 ? stored : { ...stored, freshUntilMs: stored.freshUntilMs - excessMs }
+      return { value, entry, expiredMs: storeNowMs - entry.freshUntilMs }
+    } catch {
+      return undefined // the user's functions do not know this value, and the next load replaces it
+    }
+  }
+
+  /**
+   * Returns by how much the entry's ttl has to be shortened, or NaN if the entry is a miss. A longer ttl is a miss,
+   * unless the ttl is a function, whose result may be random or depend on the time.
+   */
+  #judge({ key }: Target<Key>, entry: Entry, value: Value): number {
+    const source = this.#source
+    if (source.options.tags !== undefined && source.tagsOf(key, value).some((tag) => !entry.tags.includes(tag))) {
+      return Number.NaN
+    }
+    const excessMs = Math.max(0, entry.ttlMs - source.ttlOf(key, value))
+    return excessMs > 0 && typeof source.options.ttlMs !== 'function' ? Number.NaN : excessMs
+  }
+
+  /** Spares most hits the calls of the user's functions. */
+  #judgeOnce(target: Target<Key>, entry: Entry, value: Value): number {
+    const { freshUntilMs, tags } = entry
+    const known = this.#judged.get(target.name)
+    if (known?.freshUntilMs === freshUntilMs && known.tagCount === tags.length) return known.excessMs
+    const excessMs = this.#judge(target, entry, value)
+    if (this.#judged.size >= KNOWN_ENTRIES_MAX) this.#judged.clear()
+    if (!Number.isNaN(excessMs)) this.#judged.set(target.name, { freshUntilMs, tagCount: tags.length, excessMs })
+    return excessMs
   }
 
   #withKnownTags(names: readonly string[]): string[] {
@@ -85,7 +136,11 @@ export class Lookup<Key extends CacheKey, Value> {
     const tags = entry.tags.map(tagName)
     if (this.#knownTags.has(name) && tags.every((tag) => texts.has(tag))) return
     for (const tag of tags) if (!texts.has(tag)) unread.push(tag)
-    if (this.#knownTags.size >= KNOWN_TAGS_MAX) this.#knownTags.clear()
+    if (this.#knownTags.size >= KNOWN_ENTRIES_MAX || this.#knownTagCount >= KNOWN_TAGS_MAX) {
+      this.#knownTags.clear()
+      this.#knownTagCount = 0
+    }
+    this.#knownTagCount += tags.length - (this.#knownTags.get(name)?.length ?? 0)
     // The tags are cloned, because V8 would keep the entry's whole text alive for a substring.
     this.#knownTags.set(name, structuredClone(tags))
   }

@@ -1,10 +1,31 @@
-// The result of a flight. It names the reads that may use its value by their numbers (see flights.ts).
+// The result of a flight. It names the reads that may use its value or its error by their numbers (see flights.ts).
 import type { Entry } from '../backend/entry.js'
 
-export interface Outcome {
-  readonly payload: string
+/** An encoded value, or the loaded value itself if it cannot be encoded. */
+export type Payload = string | { readonly uncacheable: unknown }
+
+export interface Success {
+  readonly payload: Payload
   /** The number of the last read that began before the load. 0 if another process has loaded the value. */
   readonly loadedAfter: number
   /** The stored entry, and the number of the last read that began before the store confirmed it. */
   readonly stored?: { readonly entry: Entry; readonly confirmedAfter: number }
+}
+
+export interface Failure {
+  readonly error: unknown
+  readonly loadedAfter: number
+  /** The number of the read that started the flight, and the function that it passed as its loader. */
+  readonly owner: number
+  readonly origin: unknown
+}
+
+export type Outcome = Success | Failure
+
+/** A flight, as the reads that join it see it. */
+export interface SharedLoad {
+  /** Never rejects. */
+  readonly outcome: Promise<Outcome>
+  /** Exempts the load from the limit on loads. */
+  hurry(): void
 }

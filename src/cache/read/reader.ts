@@ -1,39 +1,45 @@
 // Answers reads from the store, and misses from flights. Applies stale-while-revalidate and stale-if-error.
 
+import { HoldfastError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
 import { type Entry, startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
+import { epochName, tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
-import type { Status } from './epoch.js'
-import { Flights, type Miss } from './flights.js'
+import { Flights, type Miss, type Starter } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
-import type { Outcome } from './outcome.js'
+import type { Failure, Outcome, Payload, Success } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
+/** With `staleIfErrorMs`, the loader counts as failing for this long after a failure, plus `loadTimeoutMs`. */
+const FAILING_MS = 10_000
+/** While the loader is failing, expired values start one load in this time. */
+const RETRY_MS = 1_000
 
 export interface Answer<Value> {
   readonly value: Value
   /** Present if the store has confirmed this entry since the read began. */
   readonly entry?: Entry
+  /** The value is the loader's own object, not a decoded copy. */
+  readonly isOriginal?: boolean
 }
 
-interface Read<Key, Value> {
-  readonly number: number
-  readonly loader: Loader<Key, Value>
-  readonly status: Status | undefined
+interface Read<Key, Value> extends Starter<Key, Value> {
   readonly answers: Answer<Value>[]
 }
 
-/** A miss, and its index in `answers`. */
-type Unanswered<Key> = Miss<Key> & { readonly index: number }
+/** A miss, and its index in `answers`. `hasStale`: it has an expired value that `staleIfErrorMs` allows. */
+type Unanswered<Key> = Miss<Key> & { readonly index: number; readonly hasStale: boolean }
 
 export class Reader<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>
   readonly #lookup: Lookup<Key, Value>
   readonly #flights: Flights<Key, Value>
+  /** Set from a failed load until the next successful one. Meanwhile, `staleIfErrorMs` answers without waiting. */
+  #failing: { readonly untilMs: number; retryAtMs: number } | undefined
 
   constructor(context: Context, source: Source<Key, Value>) {
     this.#context = context
@@ -44,7 +50,7 @@ export class Reader<Key extends CacheKey, Value> {
 
   read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const number = ++this.#context.reads
-    return this.#lookup.find(targets.map(({ name }) => name)).then(
+    return this.#lookup.find(targets).then(
       (found) => {
         if (!found.hits.every(isFresh)) return this.#complete(targets, loader, number, found)
         this.#source.stats.hits += targets.length
@@ -54,6 +60,29 @@ export class Reader<Key extends CacheKey, Value> {
     )
   }
 
+  /** A transaction sees uncommitted rows. Its loads therefore stay out of the cache and away from other callers. */
+  async readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const source = this.#source
+    const found = source.options.hitsInTransactions ? await this.#lookup.find(targets).catch(() => {}) : undefined
+    const answers = targets.map(({ name }, i): Answer<Value> | undefined => {
+      const hit = found?.hits[i]
+      if (!isFresh(hit)) return undefined
+      const names = [name, epochName(source.namespace), ...hit.entry.tags.map(tagName)]
+      return this.#context.transactions.hasInvalidated(names) ? undefined : hit
+    })
+    const misses = targets.map((target, index) => ({ ...target, index })).filter(({ index }) => !answers[index])
+    source.stats.hits += targets.length - misses.length
+    source.stats.misses += misses.length
+    for (const part of chunks(misses, loader.takesMany ? misses.length : 1)) {
+      const values = await source.load(part, loader)
+      // The values pass through the codec, as cached values do.
+      for (const [i, { key, index }] of part.entries()) {
+        answers[index] = this.#answerOf(source.prepareLoaded(key, values[i] as Value).payload)
+      }
+    }
+    return answers as Answer<Value>[]
+  }
+
   /** Answers a read for which the store lacks a fresh value. `found` is undefined if the store is down. */
   async #complete(
     targets: readonly Target<Key>[],
@@ -61,17 +90,21 @@ export class Reader<Key extends CacheKey, Value> {
     number: number,
     found: Found<Value> | undefined,
   ): Promise<Answer<Value>[]> {
-    const { stats, options } = this.#source
-    const read: Read<Key, Value> = { number, loader, status: found?.status, answers: [] }
+    const { stats, options, staleMs } = this.#source
+    const { staleWhileRevalidateMs = 0, staleIfErrorMs = 0 } = options
+    if (this.#failing !== undefined && this.#context.time.now() >= this.#failing.untilMs) this.#failing = undefined
+    const usableMs = this.#failing === undefined ? staleWhileRevalidateMs : staleMs
+    const read: Read<Key, Value> = { number, loader, hasStore: found !== undefined, isRetry: false, answers: [] }
     const misses: Unanswered<Key>[] = []
     const expired: Unanswered<Key>[] = []
     targets.forEach((target, index) => {
       const hit = found?.hits[index]
-      const isUsable = hit !== undefined && hit.expiredMs < (options.staleWhileRevalidateMs ?? 0)
+      const hasStale = hit !== undefined && hit.expiredMs < staleIfErrorMs
+      const isUsable = hit !== undefined && hit.expiredMs < usableMs
       if (isUsable) read.answers[index] = hit
       if (isFresh(hit)) return
       const list = isUsable ? expired : misses
-      list.push({ ...target, index, unusable: startOf(found?.texts.get(target.name)) })
+      list.push({ ...target, index, hasStale, unusable: startOf(found?.texts.get(target.name)) })
     })
     stats.hits += targets.length - expired.length - misses.length
     stats.staleHits += expired.length
@@ -81,65 +114,116 @@ export class Reader<Key extends CacheKey, Value> {
     return read.answers
   }
 
-  /** Loads values for one caller, bypassing the store. The values pass through the codec, as cached values do. */
-  async loadUncached(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const source = this.#source
-    const values: Value[] = []
-    for (const part of chunks(targets, loader.takesMany ? targets.length : 1)) {
-      values.push(...(await source.load(part, loader)))
-    }
-    return targets.map(({ key }, i) => ({ value: source.decode(source.prepare(key, values[i] as Value).payload) }))
-  }
-
   async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<void> {
-    if (this.#context.loadLimit.isInsideLoad) {
-      const answers = await this.loadUncached(misses, read.loader)
-      for (const [i, { index }] of misses.entries()) read.answers[index] = answers[i] as Answer<Value>
-      return
-    }
     // If a flight began too early for this read, the read joins the next flight. That one begins later, so the loop
     // ends.
+    read.isRetry = false
     for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
-      const outcomes = this.#flights.join(left, read.loader, read.status)
+      const outcomes = this.#flights.join(left, read)
       await Promise.all(
         left.map(async (miss, i) => {
-          const answer = await (outcomes[i] as Promise<Outcome>).then(
-            (outcome) => this.#accept(outcome, read),
-            (error) => this.#staleInsteadOf(error, miss),
-          )
+          const answer = await this.#answer(outcomes[i] as Promise<Outcome>, miss, read)
           if (answer !== undefined) read.answers[miss.index] = answer
         }),
       )
+      read.isRetry = true
     }
+  }
+
+  /** Returns undefined if the read needs another flight. */
+  async #answer(
+    flight: Promise<Outcome>,
+    miss: Unanswered<Key>,
+    read: Read<Key, Value>,
+  ): Promise<Answer<Value> | undefined> {
+    if (miss.hasStale && !(await this.#endsInTime(flight))) {
+      const stale = await this.#staleInsteadOf(this.#source.timeoutError([miss]), miss)
+      if (stale !== undefined) return stale
+    }
+    const outcome = await flight
+    if (!('error' in outcome)) return this.#accept(outcome, read)
+    const isOwn = outcome.owner === read.number
+    const stale = isOwn || !isAbort(outcome.error) ? await this.#staleInsteadOf(outcome.error, miss) : undefined
+    if (stale === undefined && (isOwn || isShared(outcome, read))) throw outcome.error
+    return stale
+  }
+
+  /** A flight can wait for other processes before it loads, and so take several times `loadTimeoutMs`. */
+  #endsInTime(flight: Promise<Outcome>): Promise<boolean> {
+    return new Promise((resolve) => {
+      const timer = this.#context.time.clock.setTimer(this.#source.loadTimeoutMs, () => resolve(false))
+      void flight.then(() => {
+        timer.cancel()
+        resolve(true)
+      })
+    })
   }
 
   /** Returns undefined if the outcome may be older than a write that ended before this read began. */
-  #accept({ payload, loadedAfter, stored }: Outcome, read: Read<Key, Value>): Answer<Value> | undefined {
-    if (stored !== undefined && read.number <= stored.confirmedAfter && stored.entry.epoch === read.status?.epoch) {
-      return { value: this.#source.decode(payload), entry: stored.entry }
-    }
-    return read.number <= loadedAfter ? { value: this.#source.decode(payload) } : undefined
+  async #accept({ payload, loadedAfter, stored }: Success, read: Read<Key, Value>): Promise<Answer<Value> | undefined> {
+    this.#failing = undefined
+    const entry = stored !== undefined && read.number <= stored.confirmedAfter ? stored.entry : undefined
+    if (read.number <= loadedAfter) return { ...this.#answerOf(payload), ...(entry && { entry }) }
+    if (entry === undefined) return undefined
+    const epoch = this.#context.epochOf(this.#source.namespace)
+    const status = await epoch.current().catch(() => undefined)
+    return entry.epoch === status?.epoch ? { ...this.#answerOf(payload), entry } : undefined
   }
 
-  /** Returns a stale value or throws `error`. Rereads the entry, which may have been invalidated during the load. */
-  async #staleInsteadOf(error: unknown, { key, name }: Target<Key>): Promise<Answer<Value>> {
+  #answerOf(payload: Payload): Answer<Value> {
+    return { value: this.#source.decode(payload), isOriginal: typeof payload !== 'string' }
+  }
+
+  /** Rereads the entry, which may have been invalidated during the load. */
+  async #staleInsteadOf(error: unknown, target: Target<Key>): Promise<Answer<Value> | undefined> {
     const { staleIfErrorMs = 0 } = this.#source.options
-    const hit = staleIfErrorMs > 0 ? (await this.#lookup.find([name]).catch(() => undefined))?.hits[0] : undefined
-    if (hit === undefined || hit.expiredMs >= staleIfErrorMs) throw error
+    const hit = staleIfErrorMs > 0 ? (await this.#lookup.find([target]).catch(() => undefined))?.hits[0] : undefined
+    if (hit === undefined || hit.expiredMs >= staleIfErrorMs) return undefined
     this.#source.stats.staleHits++
-    this.#source.reportFailure(key, error)
+    this.#reportFailure(target.key, error)
     return hit
   }
 
-  #revalidate(expired: readonly Miss<Key>[], { loader, status }: Read<Key, Value>): void {
-    // Only one batch is revalidated. Later reads revalidate the other keys.
-    const [misses = []] = partsFor(
-      loader,
-      expired.filter(({ name }) => !this.#context.flights.has(name)),
-    )
-    const outcomes = this.#flights.join(misses, loader, status)
-    for (const [i, { key }] of misses.entries()) outcomes[i]?.catch((error) => this.#source.reportFailure(key, error))
+  #reportFailure(key: Key, error: unknown): void {
+    const { options, loadTimeoutMs } = this.#source
+    const nowMs = this.#context.time.now()
+    if (options.staleIfErrorMs && !isAbort(error)) {
+      this.#failing = { untilMs: nowMs + FAILING_MS + loadTimeoutMs, retryAtMs: nowMs + RETRY_MS }
+    }
+    this.#source.reportFailure(key, error)
   }
+
+  #revalidate(expired: readonly Miss<Key>[], read: Read<Key, Value>): void {
+    const { flights, time } = this.#context
+    // Only one batch is revalidated. Later reads revalidate the other keys.
+    const [misses] = partsFor(
+      read.loader,
+      expired.filter(({ name }) => !flights.has(name)),
+    )
+    if (misses === undefined) return
+    if (this.#failing !== undefined) {
+      if (time.now() < this.#failing.retryAtMs) return
+      this.#failing.retryAtMs = time.now() + RETRY_MS
+    }
+    const outcomes = this.#flights.join(misses, read)
+    for (const [i, { key }] of misses.entries()) {
+      void outcomes[i]?.then((outcome) => {
+        if ('error' in outcome) this.#reportFailure(key, outcome.error)
+        else this.#failing = undefined
+      })
+    }
+  }
+}
+
+const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name === 'AbortError'
+
+/**
+ * Whether a read gets the error of a load that another read has started. Another loader can fail for a reason of its
+ * caller, so the read tries once more. Further tries would make a crowd of callers load one after the other.
+ */
+function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean {
+  if (read.number > failure.loadedAfter || isAbort(failure.error)) return false
+  return read.isRetry || failure.origin === read.loader.origin || failure.error instanceof HoldfastError
 }
 
 const isFresh = <Value>(hit: Hit<Value> | undefined): hit is Hit<Value> => hit !== undefined && hit.expiredMs < 0

@@ -4,13 +4,19 @@
 import { Buffer } from 'node:buffer'
 import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { warn } from '../../core/warnings.js'
+import { runAsLoader } from '../async-slot.js'
 import { decode, encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
 import { LoadTimeoutError, NotCacheableError } from '../errors.js'
-import { entryNames, tagText } from '../names.js'
+import { copyOfKey, entryNames, keyText, shapeOf, tagText } from '../names.js'
 import { DURATION_RANGE } from '../options.js'
+import { mistake, report } from '../trouble.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
+import type { WaitLimit } from './load-limit.js'
+import type { Payload } from './outcome.js'
 
+const TTL_MS = 60_000
 const NOT_FOUND_TTL_MS = 10_000
 const LARGE_BYTES = 2 ** 20
 const VALUE_BYTES_MAX = 16 * 2 ** 20
@@ -24,13 +30,16 @@ export interface Target<Key> {
 export interface Loader<Key, Value> {
   /** Whether `run` takes more than one key. */
   readonly takesMany: boolean
+  /** The user's function. */
+  readonly origin: unknown
   /** Returns the values in the order of the keys. */
   run(targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]>
 }
 
 /** A value that is ready to be stored. */
-export interface Prepared {
-  readonly payload: string
+export interface Prepared<Content extends Payload = string> {
+  readonly payload: Content
+  readonly shape: string
   readonly ttlMs: number
   readonly tags: readonly string[]
   readonly version: string
@@ -40,6 +49,11 @@ export class Source<Key extends CacheKey, Value> {
   readonly namespace: string
   readonly options: NamespaceOptions<Key, Value>
   readonly loadTimeoutMs: number
+  readonly shape: string
+  /** Whether the ttl or the tags of an entry come from a function of the user. */
+  readonly hasFunctions: boolean
+  /** The longest ttl that an entry can get, as far as the options show. */
+  readonly longestTtlMs: number
   /** How long an entry is kept after its ttl. */
   readonly staleMs: number
   readonly stats: Record<keyof NamespaceStats, number> = {
@@ -63,11 +77,18 @@ export class Source<Key extends CacheKey, Value> {
     this.nameOf = entryNames(namespace)
     this.loadTimeoutMs = Math.ceil(options.loadTimeoutMs ?? 5_000)
     this.staleMs = Math.floor(Math.max(options.staleWhileRevalidateMs ?? 0, options.staleIfErrorMs ?? 0))
+    this.shape = shapeOf(options.shapeVersion, options.codec)
+    const { ttlMs = TTL_MS, tags } = options
+    this.hasFunctions = typeof ttlMs === 'function' || tags !== undefined
+    this.longestTtlMs = typeof ttlMs === 'function' ? Number.POSITIVE_INFINITY : ttlMs
+    if (ttlMs === 0 && this.staleMs > 0) {
+      this.#warn(`"${namespace}" caches nothing, because ttlMs 0 also turns off the stale times`, 'Use ttlMs: 1')
+    }
   }
 
   /** Copies an object key, because the caller may change the object before the loader gets it. */
   target(key: Key): Target<Key> {
-    return { name: this.nameOf(key), key: typeof key === 'object' ? Object.assign({}, key) : key }
+    return { name: this.nameOf(key), key: copyOfKey(key) }
   }
 
   /** Returns the loader for a single key: `load` if given, otherwise the namespace's `load` or `loadMany`. */
@@ -78,32 +99,48 @@ export class Source<Key extends CacheKey, Value> {
       throw new InvalidArgumentError('load', load, `is missing: ${advice}`)
     }
     checkFunction('load', load)
-    return { takesMany: false, run: (targets, signal) => Promise.all(targets.map(({ key }) => load(key, { signal }))) }
+    return {
+      takesMany: false,
+      origin: load,
+      run: (targets, signal) => Promise.all(targets.map(({ key }) => load(key, { signal }))),
+    }
   }
 
   loaderForMany(): Loader<Key, Value> {
     const { loadMany } = this.options
     if (loadMany === undefined) return this.loaderForOne()
-    return { takesMany: true, run: (targets, signal) => this.#loadMany(loadMany, targets, signal) }
+    return { takesMany: true, origin: loadMany, run: (targets, signal) => this.#loadMany(loadMany, targets, signal) }
+  }
+
+  timeoutError([first]: readonly Target<Key>[], where?: 'transaction' | 'queue'): LoadTimeoutError {
+    return new LoadTimeoutError(this.namespace, first === undefined ? '' : first.key, this.loadTimeoutMs, where)
+  }
+
+  /** A load waits for its turn for at most `loadTimeoutMs`. */
+  waitLimit(targets: readonly Target<Key>[]): WaitLimit {
+    return { timeoutMs: this.loadTimeoutMs, timeoutError: () => this.timeoutError(targets, 'queue') }
   }
 
   /** Calls a loader once, within `loadTimeoutMs`. */
   async load(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
-    const { time } = this.#context
+    const { time, transactions, hasEventual } = this.#context
+    const where = transactions.isInside ? 'transaction' : undefined
     const startMs = time.now()
     const controller = new AbortController()
     let reject: (error: unknown) => void
     const timer = time.clock.setTimer(this.loadTimeoutMs, () => {
-      const error = new LoadTimeoutError(this.namespace, targets[0]?.key ?? '', this.loadTimeoutMs)
+      const error = this.timeoutError(targets, where)
       reject(error)
       controller.abort(error)
     })
-    this.stats.loads++
-    try {
-      return await new Promise((resolve, fail) => {
+    const run = () =>
+      new Promise<Value[]>((resolve, fail) => {
         reject = fail
         loader.run(targets, controller.signal).then(resolve, fail)
       })
+    this.stats.loads++
+    try {
+      return await (hasEventual ? runAsLoader(run) : run())
     } catch (error) {
       this.stats.failedLoads++
       throw error
@@ -113,34 +150,69 @@ export class Source<Key extends CacheKey, Value> {
     }
   }
 
+  /** Throws NotCacheableError if the value cannot be encoded. */
   prepare(key: Key, value: Value): Prepared {
-    const { ttlMs: ttl = 60_000, tags, version } = this.options
-    const isFound = value !== null && value !== undefined
-    const longestMs = isFound ? Number.POSITIVE_INFINITY : NOT_FOUND_TTL_MS
+    const { version } = this.options
     return {
       payload: this.#encode(key, value),
-      ttlMs:
-        typeof ttl === 'number'
-          ? Math.min(ttl, longestMs)
-          : checkDuration('the result of ttlMs', ttl(value, key), DURATION_RANGE),
-      tags: isFound && tags !== undefined ? tagTexts(tags(value, key)) : [],
-      version: isFound && version !== undefined ? versionText(version(value)) : '',
+      shape: this.shape,
+      ttlMs: this.ttlOf(key, value),
+      tags: this.tagsOf(key, value),
+      version: isFound(value) && version !== undefined ? versionText(version(value)) : '',
     }
   }
 
-  decode(payload: string): Value {
-    return decode(payload, this.options.codec) as Value
+  /** Like `prepare`, but a value that cannot be encoded is reported, and gets a ttl of 0. */
+  prepareLoaded(key: Key, value: Value): Prepared<Payload> {
+    try {
+      return this.prepare(key, value)
+    } catch (cause) {
+      if (!(cause instanceof NotCacheableError)) throw cause
+      report(this.#context.events, { type: 'not-cacheable', namespace: this.namespace, key, cause })
+      return { payload: { uncacheable: value }, shape: this.shape, ttlMs: 0, tags: [], version: '' }
+    }
   }
 
-  /** Emits `load-failed` for an error that is not thrown to any caller. */
+  ttlOf(key: Key, value: Value): number {
+    const { ttlMs = TTL_MS } = this.options
+    if (typeof ttlMs === 'function') return checkDuration('the result of ttlMs', ttlMs(value, key), DURATION_RANGE)
+    return isFound(value) ? ttlMs : Math.min(ttlMs, NOT_FOUND_TTL_MS)
+  }
+
+  tagsOf(key: Key, value: Value): string[] {
+    const { tags } = this.options
+    if (tags === undefined) return []
+    if (isFound(value)) return tagTexts(tags(value, key))
+    try {
+      // The function expects a row. An empty one lets it return the tags that come from the key.
+      return tagTexts(tags({} as NonNullable<Value>, key).filter((tag) => typeof tag === 'string' && tag !== ''))
+    } catch {
+      return []
+    }
+  }
+
+  decode(payload: Payload): Value {
+    if (typeof payload !== 'string') return payload.uncacheable as Value
+    return decode(payload, this.options.codec, this.#context.types) as Value
+  }
+
+  /** Reports an error that is not thrown to any caller. */
   reportFailure(key: Key, cause: unknown): void {
-    this.#context.events.emit({ type: 'load-failed', namespace: this.namespace, key, cause })
+    report(this.#context.events, { type: 'load-failed', namespace: this.namespace, key, cause })
+  }
+
+  #warn(summary: string, nextStep: string): void {
+    warn(this.#context.time.clock, mistake(this.namespace, summary, nextStep))
   }
 
   #encode(key: Key, value: Value): string {
-    const payload = encode(value, this.options.codec)
+    const payload = encode(value, this.options.codec, this.#context.types)
     const bytes = Buffer.byteLength(payload)
-    if (bytes > VALUE_BYTES_MAX) throw new NotCacheableError('', `it takes ${bytes} bytes, and the limit is 16 MiB`)
+    if (bytes > VALUE_BYTES_MAX)
+      throw new NotCacheableError(
+        '',
+        `it takes ${bytes} bytes, and the limit is 16 MiB; load less, or compress it in a codec`,
+      )
     if (bytes > LARGE_BYTES) this.#context.events.emit({ type: 'large-value', namespace: this.namespace, key, bytes })
     return payload
   }
@@ -155,13 +227,24 @@ export class Source<Key extends CacheKey, Value> {
     const refusal = (got: unknown) => new InvalidArgumentError('loadMany', got, 'must return [key, value] pairs')
     if (typeof pairs?.[Symbol.iterator] !== 'function') throw refusal(pairs)
     const values = new Map<string, Value>()
+    const asked = new Set(targets.map(({ name }) => name))
+    let unasked: Key | undefined
     for (const pair of pairs) {
       if (!Array.isArray(pair) || pair.length !== 2) throw refusal(pair)
-      values.set(this.nameOf(pair[0]), pair[1])
+      const name = this.nameOf(pair[0])
+      values.set(name, pair[1])
+      if (!asked.has(name)) unasked = pair[0]
+    }
+    const missing = unasked === undefined ? undefined : targets.find(({ name }) => !values.has(name))
+    if (missing !== undefined) {
+      const returned = `loadMany of "${this.namespace}" returned the key ${keyText(unasked)}, which it was not asked for`
+      this.#warn(`${returned}, and ${keyText(missing.key)} counts as not found`, 'Return the keys as they were passed')
     }
     return targets.map(({ name }) => values.get(name) as Value)
   }
 }
+
+const isFound = <Value>(value: Value): value is NonNullable<Value> => value !== null && value !== undefined
 
 function tagTexts(tags: unknown): string[] {
   if (!Array.isArray(tags)) throw new InvalidArgumentError('tags', tags, 'must return an array of strings')

@@ -9,6 +9,7 @@ import { BATCH_MAX, type Connection } from '../backend/connection.js'
 import type { CheckpointMove, Invalidation } from '../backend/contract.js'
 import type { Copies } from '../local/copies.js'
 import { CLEAR_MS, type Time } from '../time.js'
+import { report } from '../trouble.js'
 import type { CacheEvent, CacheKey } from '../types.js'
 
 /** A commit can still be applied after its connection broke. So a failed write invalidates again after this delay. */
@@ -106,7 +107,7 @@ export class Invalidator {
     } catch (cause) {
       const written = changes.filter(({ invalidation }) => invalidation.kind !== 'end-write')
       for (const [namespace, group] of groupBy(written, (change) => change.namespace)) {
-        events.emit({ type: 'invalidation-delayed', namespace, keys: keysOf(group), cause })
+        report(events, { type: 'invalidation-delayed', namespace, keys: keysOf(group), cause })
       }
       return false
     } finally {

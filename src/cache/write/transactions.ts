@@ -11,6 +11,8 @@ interface ScopeTree {
   openScopes: number
   /** Whether a write has failed. Its commit may still be applied later. */
   hasFailed: boolean
+  /** The names of the entries, tags and epochs that any of the scopes has invalidated. */
+  readonly invalidated: Set<string>
   /** Locks and markers by entry name. They are held until the last scope has ended. */
   readonly locks: Map<string, Promise<Hold[]>>
   readonly markers: Map<string, Promise<Hold[]>>
@@ -49,6 +51,12 @@ export class Transactions {
     return this.#collection.get()?.isOpen === true
   }
 
+  /** Whether the caller's transaction has invalidated one of these names. */
+  hasInvalidated(names: readonly string[]): boolean {
+    const invalidated = this.#scope()?.tree.invalidated
+    return names.some((name) => invalidated?.has(name))
+  }
+
   /** Collects and returns the invalidations that `work` requests outside of transactions. They are not sent. */
   async collect(work: () => Promise<void>): Promise<Change[]> {
     const collection: Collection = { changes: new Map(), isOpen: true }
@@ -72,6 +80,7 @@ export class Transactions {
     const tree: ScopeTree = parent?.tree ?? {
       openScopes: 0,
       hasFailed: false,
+      invalidated: new Set(),
       locks: new Map(),
       markers: new Map(),
       atEnd: [],
@@ -93,6 +102,7 @@ export class Transactions {
   /** Adds changes to the caller's scope. Outside of a scope, sends them at once. */
   async submit(changes: readonly Change[]): Promise<void> {
     const scope = this.#scope()
+    for (const { invalidation } of changes) scope?.tree.invalidated.add(invalidation.name)
     if (scope !== undefined) return addTo(scope, changes)
     if (this.isCollecting) return addTo(this.#collection.get() as Collection, changes)
     await this.#context.invalidator.send(changes)

@@ -12,6 +12,8 @@ import type { Change, Invalidator } from './invalidator.js'
 
 const POLL_BACKOFF = { minMs: 2, maxMs: 20 }
 const ATTEMPTS_MAX = 3
+/** A writer waits for a lock for this long, or for twice `writeTimeoutMs` if that is longer. */
+const WAIT_MS = 60_000
 
 /** A marker or a lock that this process has set. */
 export interface Hold extends Write {
@@ -66,11 +68,18 @@ export class WriteLocks {
   async #acquireOne(name: string, timeoutMs: number, lock: boolean): Promise<Hold> {
     const { connection, invalidator, random, time } = this.#context
     const write: Write = { name, token: random.claim(), timeoutMs, lock }
+    const waitMs = Math.max(WAIT_MS, 2 * timeoutMs)
+    const deadlineMs = time.now() + waitMs
     const leave = lock ? await this.#queue(name) : () => {}
     const wasDown = connection.failure !== undefined
     try {
       for (let attempt = 1; ; attempt++) {
         const sinceMs = time.now()
+        if (sinceMs > deadlineMs) {
+          throw new StoreError(`the write was not run: other writes kept ${name} locked for ${waitMs} ms`, {
+            outcome: 'none',
+          })
+        }
         if (await connection.call((store) => store.beginWrite(write))) return this.#hold(write, sinceMs, leave)
         await sleep(time.clock, backoffMs(attempt, POLL_BACKOFF))
       }

@@ -1,9 +1,11 @@
-// Values come back exactly, or are refused with their path.
+// Values come back exactly, or uncached with an event that names their path.
 import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { decode, encode } from '../../../src/cache/backend/codec.js'
-import { NotCacheableError } from '../../../src/cache/index.js'
+import { createCache, NotCacheableError } from '../../../src/cache/index.js'
+import { VirtualClock } from '../../../src/testing/clock.js'
+import { printedWarnings } from '../../core/printed.js'
 import { openCache } from '../helpers.js'
 
 const throughUtf8 = (value: unknown) => decode(Buffer.from(encode(value)).toString())
@@ -60,13 +62,62 @@ it.each([
   ['', 'named properties', Object.assign([1], { count: 1 })],
   ['', 'symbol', { [Symbol('id')]: 1 }],
   ['', '16 MiB', 'é'.repeat(2 ** 23)],
-])('get refuses a value at "%s": %s', async (path, reason, value) => {
-  const error = await openCache()
-    .namespace('things')
-    .get(1, () => value)
-    .catch((thrown) => thrown)
-  expect(error).toBeInstanceOf(NotCacheableError)
-  expect(error).toMatchObject({ code: 'NOT_CACHEABLE', path, message: expect.stringContaining(reason) })
+])('get returns a value uncached, and names the part at "%s": %s', async (path, reason, value) => {
+  const cache = openCache()
+  const things = cache.namespace('things', { consistency: 'eventual', load: () => value })
+  const values = [...(await things.getMany([1, 1])), await things.get(1), await cache.transaction(() => things.get(1))]
+  expect(values.every((one) => one === value)).toBe(true)
+  expect([things.stats.loads, typeof value === 'object' && Object.isFrozen(value)]).toEqual([3, false])
+  const cause = { code: 'NOT_CACHEABLE', path, message: expect.stringContaining(reason) }
+  expect(cache.events[0]).toMatchObject({ type: 'not-cacheable', namespace: 'things', key: 1, cause })
+  expect(cache.events[0]).toMatchObject({ cause: expect.any(NotCacheableError) })
+})
+
+it('without a listener, uncacheable values print one warning with the path and the option', async () => {
+  const printed = printedWarnings()
+  const things = createCache({ clock: new VirtualClock() }).namespace('things', {
+    load: () => ({ price: new Money() }),
+  })
+  await things.getMany([1, 2, 3])
+  expect(printed).toEqual([
+    expect.stringMatching(/^HOLDFAST_NOT_CACHEABLE: .*value\.price.*createCache\(\{ types \}\)/),
+  ])
+})
+
+it('set invalidates if the saved row cannot be cached', async () => {
+  let row: object = { version: 1 }
+  const save = async () => (row = { version: 2, price: new Money() })
+  const rows = openCache().namespace('rows', { load: () => row, save, version: () => 2 })
+  await rows.get(1)
+  await rows.set(1, {})
+  expect(await rows.get(1)).toBe(row)
+})
+
+class Order {
+  readonly #lines: unknown[]
+  constructor(lines: unknown[]) {
+    this.#lines = lines
+  }
+  get lines(): unknown[] {
+    return this.#lines
+  }
+}
+const types = {
+  Url: { class: URL, encode: String, decode: (text: string) => new URL(text) },
+  Order: { class: Order, encode: (order: Order) => order.lines, decode: (lines: unknown[]) => new Order(lines) },
+}
+
+it('the classes in types are cached at any depth, also inside each other', async () => {
+  const lines = [new URL('app:/a'), new Date(1)]
+  const orders = openCache({ types }).namespace('orders', { load: () => new Map([[1, { order: new Order(lines) }]]) })
+  await orders.get(1)
+  const order = (await orders.get(1)).get(1)?.order
+  expect([order instanceof Order, order?.lines, orders.stats.hits]).toStrictEqual([true, lines, 1])
+})
+
+it('a subclass of a class in types is not cached, and a text with an unknown type is not decoded', () => {
+  expect(() => encode(new (class Special extends Order {})([]), undefined, types)).toThrow('instance of Special')
+  expect(() => decode(encode(new Order([]), undefined, types))).toThrow('class Order')
 })
 
 it('a value of more than 1 MiB is cached and reported', async () => {
@@ -87,11 +138,9 @@ it('a codec keeps class instances, and its entries are misses for a namespace wi
   expect(await cache.namespace('links').get(1, () => 'plain')).toBe('plain')
 })
 
-it('a codec that returns no text is refused', async () => {
+it('a value for which the codec returns no text is returned uncached', async () => {
+  const cache = openCache()
   const codec = { encode: () => Buffer.alloc(1) as never, decode: String }
-  await expect(
-    openCache()
-      .namespace('a', { codec })
-      .get(1, () => 1),
-  ).rejects.toThrow('must return a well-formed string')
+  expect(await cache.namespace('a', { codec }).get(1, () => 1)).toBe(1)
+  expect(cache.events).toMatchObject([{ cause: { message: expect.stringContaining('must return a well-formed') } }])
 })

@@ -5,6 +5,7 @@ import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import type { CacheOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { StoreError, TooManyWaitersError } from '../../../src/core/errors.js'
+import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { Gate, openCache, range, Table, versionOf } from '../helpers.js'
 
@@ -18,7 +19,7 @@ function setUp(options: CacheOptions = {}) {
   const network = { before: async () => {}, calls: [] as string[] }
   const faulty = new Proxy(store, {
     get(_, member: keyof Backend) {
-      if (member === 'kind') return store.kind
+      if (member === 'kind' || member === 'link' || member === 'prefix') return store[member]
       return (...args: unknown[]) => {
         network.calls.push(member)
         return member === 'subscribe'
@@ -108,6 +109,47 @@ it('during an outage a loader can read another key, even one that waits for its 
   expect(await Promise.all([rows.get(1, () => rows.get(2)), rows.get(2)])).toMatchObject([{ id: 2 }, { id: 2 }])
 })
 
+it('during and after an outage the reads of a loader run at once, and are cached afterwards', async () => {
+  const { clock, network, cache, heal } = setUp()
+  const products = cache.namespace('products', { load: (id: number) => sleep(clock, 40).then(() => id) })
+  const pages = cache.namespace('pages', { load: async () => (await products.getMany(range(200))).length })
+  network.before = refuse
+  expect(await clock.advanceUntil(pages.getMany(range(30)), 200)).toEqual(range(30).map(() => 200))
+  await heal()
+  const { loads } = products.stats
+  for (const page of [1, 2]) expect(await clock.advanceUntil(pages.get(page), 100)).toBe(200)
+  expect(products.stats.loads).toBe(loads + 200)
+})
+
+it('during an outage a load waits for its turn for at most loadTimeoutMs', async () => {
+  const { clock, network, cache, rows } = setUp()
+  network.before = refuse
+  for (const id of range(400)) rows.get(id, () => new Promise(() => {})).catch(() => {})
+  const reading = cache.namespace('users', { loadTimeoutMs: 1_000 }).get(1, () => 'Ada')
+  await expect(clock.advanceUntil(reading, 1_000)).rejects.toThrow('waited behind other loads (maxFallbackLoads)')
+})
+
+it('close waits for a first connection that takes 3 seconds', async () => {
+  const { clock, table, network, cache, rows, direct } = setUp()
+  await direct.get(1)
+  const connected = sleep(clock, 3_000)
+  network.before = () => connected
+  await clock.advanceUntil(
+    rows.update(1, async () => table.write(1)).then(() => cache.close()),
+    3_000,
+  )
+  expect(await versionOf(direct.get(1))).toBe(2)
+})
+
+it('the loader of one namespace does not get an old copy from an eventual one', async () => {
+  const { table, cache, direct } = setUp()
+  const rows = cache.namespace('rows', { consistency: 'eventual', load: table.load })
+  await rows.get(1)
+  await direct.update(1, async () => table.write(1))
+  const offers = cache.namespace('offers', { load: (id: number) => versionOf(rows.get(id)) })
+  expect([await versionOf(rows.get(1)), await offers.get(1)]).toEqual([1, 2])
+})
+
 it('with maxFallbackLoads 0, a read during an outage fails without a load', async () => {
   const { network, table, rows } = setUp({ maxFallbackLoads: 0 })
   network.before = refuse
@@ -126,13 +168,14 @@ it('more than 100,000 delayed invalidations clear the whole cache', async () => 
   expect(direct.stats.loads).toBe(4)
 })
 
-it.each([true, false])('close sends delayed invalidations, or reports them (store is back: %s)', async (isBack) => {
-  const { network, table, cache, rows, direct } = setUp()
+it.each([true, false])('close sends delayed invalidations, or rejects (store is back: %s)', async (isBack) => {
+  const { clock, network, table, cache, rows, direct } = setUp()
   await direct.get(1)
   network.before = refuse
   await rows.update(1, async () => table.write(1))
   if (isBack) network.before = async () => {}
-  await cache.close()
+  const closing = clock.advanceUntil(cache.close(), 10_000)
+  await (isBack ? closing : expect(closing).rejects.toThrow('1 of its invalidations undelivered: refused'))
   expect(await versionOf(direct.get(1))).toBe(isBack ? 2 : 1)
   expect(cache.events.slice(2)).toMatchObject(isBack ? [] : [{ type: 'invalidations-lost', count: 1 }])
 })
@@ -172,6 +215,7 @@ it('of the strong writers of one process, only the first asks the store for the 
   const { network, cache } = setUp()
   const strong = cache.namespace('strong', { consistency: 'strong' })
   await Promise.all(range(50).map(() => strong.update(1, async () => {})))
+  expect(network.calls.splice(1, 1)).toEqual(['status']) // the first invalidation notes which server it reaches
   expect(network.calls).toEqual(range(50).flatMap(() => ['beginWrite', 'invalidate']))
 })
 

@@ -117,7 +117,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'a shared load compares its epoch',
     scenario: 'clear',
     seed: 210,
-    patch: ['read/reader.ts', 'stored.entry.epoch === read.status?.epoch', 'true'],
+    patch: ['read/reader.ts', 'entry.epoch === status?.epoch', 'true'],
   },
   {
     guard: 'clear waits until no process trusts the old epoch',
@@ -162,7 +162,7 @@ export const mutations: readonly Mutation[] = [
     patch: [
       'read/flights.ts',
       'name, grantedAtMs, ticket:',
-      'name, grantedAtMs: (await connection.call((store) => store.status([]))).nowMs, ticket:',
+      'name, grantedAtMs: (await connection.status([])).nowMs, ticket:',
     ],
   },
   {

@@ -119,7 +119,7 @@ export class Process implements Clock {
       })
     return new Proxy(store, {
       get: (_, member: keyof Backend) => {
-        if (member === 'kind') return store.kind
+        if (member === 'kind' || member === 'link' || member === 'prefix') return store[member]
         if (member === 'subscribe') return subscribe
         return (...args: unknown[]) =>
           member === 'invalidate' && world.focus === 'lost invalidations' && world.chance(0.6)

@@ -182,6 +182,7 @@ describe('doctor as a user with few rights', () => {
 
   it('without INFO and CONFIG, unreadable settings are not rated ok', async () => {
     const { get } = await user('blind', '-info')
+    expect(get('identity')).toMatchObject({ level: 'note', advice: expect.stringContaining('a cache can miss') })
     for (const what of ['version', 'role', 'maxmemory', 'persistence'])
       expect(get(what)).toMatchObject({ level: 'note' })
     expect(get('maxmemory-policy')).toMatchObject({ level: 'warning', read: expect.stringMatching(/^unknown: /) })

@@ -14,7 +14,7 @@ const MIB = 1_048_576
 type Check = (reading: ServerReading, context: ServerContext) => Finding | undefined
 
 export function findingsOfServer(reading: ServerReading, context: ServerContext): Finding[] {
-  const checks = [version, role, eviction, memory, persistence, replicas, idle, keepAlive, outputBuffer]
+  const checks = [version, role, identity, eviction, memory, persistence, replicas, idle, keepAlive, outputBuffer]
   return checks.flatMap((check) => check(reading, context) ?? [])
 }
 
@@ -36,6 +36,13 @@ const role: Check = ({ info }) => {
   if (info.get('role') === 'master') return finding('role', 'primary')
   const advice = 'a replica refuses writes: connect to the primary, or find it with redis+sentinel: or redis+cluster:'
   return finding('role', `replica of ${info.get('master_host')}:${info.get('master_port')}`, ['G1'], problem(advice))
+}
+
+const identity: Check = ({ info }) => {
+  if (['run_id', 'master_replid'].some((field) => /[^0]/.test(info?.get(field) ?? ''))) return undefined
+  const advice =
+    'a cache can miss a restart or a failover, and return invalidated values until their ttl ends: allow INFO, or clear its namespaces afterwards'
+  return finding('identity', 'INFO shows neither run_id nor master_replid', [], note(advice))
 }
 
 const eviction: Check = ({ info, setting }) => {

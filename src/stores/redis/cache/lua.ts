@@ -1,7 +1,7 @@
 // The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
 // slot: its text, the ticket in `:load`, and the hash `:writes`. The hash maps each marker's token to its expiry. Its
 // field `lock` names the holder of the lock, and `next` the first waiting writer.
-import { NEXT_WRITER_MS } from '../../../cache/backend/contract.js'
+import { NEXT_WRITER_MS, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
 const HELPERS = `
@@ -39,16 +39,52 @@ local function prune(writes, now)
 end
 `
 
-/** Keys: the number of the last message, then the epochs. */
-const STATUS = `
-local answer = { digits(clock()), call('GET', KEYS[1]) or startCounter(KEYS[1]) }
-for i = 2, #KEYS do
-  local epoch = call('GET', KEYS[i])
-  if not epoch then
-    epoch = unique(KEYS[i], 8)
-    call('SET', KEYS[i], epoch)
+/**
+ * The run id changes with a restart, and the replication id with a promotion or a restore from another server. A server
+ * that hides both has an empty identity.
+ */
+const IDENTITY = `
+local function field(section, name)
+  local info = redis.pcall('INFO', section)
+  return type(info) == 'string' and string.match(info, name .. ':0*(%x*)') or ''
+end
+local identity = field('server', 'run_id') .. field('replication', 'master_replid')
+`
+
+/** The epoch of a namespace expires if no process has read it for this long. */
+const EPOCH_MS = 30 * 86_400_000
+
+/**
+ * Keys: the number of the last message, the history, the epoch of the cache, then the epochs to read. Arguments: the
+ * identities of a Cluster's primaries, and the history and the message number that the caller has seen. Each write
+ * begins with DEL, so that Redis allows it at maxmemory.
+ */
+const STATUS = `${IDENTITY}
+local sequence = call('GET', KEYS[1])
+if not sequence then
+  call('DEL', KEYS[1])
+  sequence = startCounter(KEYS[1])
+end
+local history = identity .. ARGV[1]
+if history ~= '' then history = string.sub(redis.sha1hex(history), 1, 16) end
+local hasMoved = ARGV[2] ~= '' and ARGV[2] ~= history
+local lostMessages = ARGV[3] - sequence
+if history ~= '' and (hasMoved or call('GET', KEYS[2]) ~= history) then
+  call('DEL', KEYS[3])
+  call('SET', KEYS[2], history)
+elseif lostMessages > 0 and lostMessages < ${SAME_COUNTER_MAX} then
+  call('DEL', KEYS[3])
+end
+local answer = { digits(clock()), sequence, history }
+for i = 4, #KEYS do
+  local key, isOfCache = KEYS[i], KEYS[i] == KEYS[3]
+  local epoch = call('GET', key)
+  if not epoch or (not isOfCache and call('PTTL', key) < ${EPOCH_MS - 86_400_000}) then
+    epoch = epoch or unique(key, 8)
+    call('DEL', key)
+    if isOfCache then call('SET', key, epoch) else call('SET', key, epoch, 'PX', '${EPOCH_MS}') end
   end
-  answer[i + 1] = epoch
+  answer[i] = epoch
 end
 return answer
 `
@@ -62,7 +98,7 @@ local now, own, answers = clock(), ARGV[1] .. ' ', {}
 for i = 1, #KEYS / 3 do
   local load, unusable = KEYS[3 * i - 1], ARGV[2 + i]
   local text, ticket = unpack(call('MGET', KEYS[3 * i - 2], load))
-  if text and startsWith(text, '1 ') and (unusable == '' or not startsWith(text, unusable)) then
+  if text and string.find(text, '^[12] ') and (unusable == '' or not startsWith(text, unusable)) then
     answers[i] = { 'cached', text }
   elseif prune(KEYS[3 * i], now) then
     answers[i] = { 'writing' }
@@ -119,6 +155,8 @@ return answer
 /** Keys: the entry's text, ticket and writes. Arguments: token, timeout, and whether to lock. */
 const BEGIN_WRITE = `${PRUNE}
 local now, writes, token = clock(), KEYS[3], ARGV[1]
+-- This deletes nothing. Redis allows it at maxmemory, and then allows the rest of the script too.
+call('HDEL', writes, '')
 if ARGV[3] == 'true' then
   local holder, line = unpack(call('HMGET', writes, 'lock', 'next'))
   if holder ~= token then
@@ -177,15 +215,16 @@ while argsTaken < #ARGV do
     if keepMarker ~= 'true' then call('HDEL', writes, token) end
     prune(writes, clock())
   elseif kind == 'replace' then
-    local entry, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg()
+    local entry, format, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg(), arg()
     call('DEL', key())
+    local text = call('MGET', entry)[1] or ''
     local kept, freshUntil, old, oldTags =
-      string.match(call('MGET', entry)[1] or '', '^(1 [^ ]+ (%d+) [^ ]* )(%d+) ([^\\n]*)\\n')
+      string.match(startsWith(text, format) and text or '', '^([^ ]+ (%d+) [^ ]* )(%d+) ([^\\n]*)\\n', #format + 1)
     -- Versions are compared as text, because a Lua number cannot hold 64 bits.
     local isOutdated = kept and (#old > #version or (#old == #version and old > version))
     if not isOutdated then
       if kept and old ~= version and oldTags == tags and tonumber(freshUntil) <= clock() + ttl then
-        call('SET', entry, kept .. version .. ' ' .. tags .. '\\n' .. payload, 'XX', 'KEEPTTL')
+        call('SET', entry, format .. kept .. version .. ' ' .. tags .. '\\n' .. payload, 'XX', 'KEEPTTL')
       else
         call('DEL', entry)
       end
@@ -209,6 +248,7 @@ return {}
 
 export const cacheScripts = {
   invalidateOne: scriptOf(INVALIDATE_ONE),
+  identity: scriptOf(`${IDENTITY} return { identity }`),
   status: scriptOf(HELPERS + STATUS),
   claim: scriptOf(HELPERS + CLAIM),
   fill: scriptOf(HELPERS + FILL),
@@ -216,5 +256,5 @@ export const cacheScripts = {
   tagVersions: scriptOf(HELPERS + TAG_VERSIONS),
   beginWrite: scriptOf(HELPERS + BEGIN_WRITE),
   invalidate: scriptOf(HELPERS + INVALIDATE),
-  probe: scriptOf("return redis.call('SET', KEYS[1], '', 'PX', 1000)"),
+  probe: scriptOf("return redis.call('DEL', KEYS[1])"),
 }

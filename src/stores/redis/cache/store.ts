@@ -9,20 +9,25 @@ import type {
   Fill,
   Invalidation,
   MessageListener,
+  Position,
   StoreStatus,
   TagVersions,
   Write,
 } from '../../../cache/backend/contract.js'
+import { CACHE_EPOCH, formatOf } from '../../../cache/backend/contract.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { chunks, groupBy } from '../../../core/lists.js'
 import { checkOptions } from '../../../core/options.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import type { Command } from '../driver/driver.js'
-import { failure, isCrossSlot } from '../driver/failure.js'
+import { isCrossSlot } from '../driver/failure.js'
 import { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
+import { cacheFailure, WHAT } from './failure.js'
+import { type ClientLink, linkOf } from './link.js'
 import { cacheScripts } from './lua.js'
+import { shardTags } from './shards.js'
 
 /** The options of `redisCacheStore`. */
 export interface RedisCacheStoreOptions {
@@ -32,6 +37,8 @@ export interface RedisCacheStoreOptions {
 
 /** The key with the number of the last message, and the channel of the messages. */
 const MESSAGES = '{meta}:changes'
+/** The identity of the servers on which the epoch of the cache began. */
+const HISTORY = '{meta}:history'
 const TAG_COUNTER = '{meta}:tags'
 /** The most entries in one command. Clients spread a command into a function call, which limits its length. */
 const ITEMS_MAX = 2_000
@@ -55,13 +62,13 @@ export function redisCacheStore(client: RedisClient, options: RedisCacheStoreOpt
   if (prefix.includes('{}')) {
     throw new InvalidArgumentError('prefix', prefix, 'must not contain {}, which turns off the hash tags of a Cluster')
   }
-  const driver = driverOf(client)
+  const driver = driverOf(client, 'redisCacheStore')
   const { scaleReads = 'master', role } = (client as { options?: Record<string, unknown> }).options ?? {}
   if (scaleReads !== 'master' || role === 'slave') {
     const reason = "a replica can still have an invalidated value, so leave scaleReads and role at 'master'"
     throw new InvalidArgumentError('client', client, `must read from the primary: ${reason}`)
   }
-  return new RedisCacheStore(new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 }), prefix)
+  return new RedisCacheStore(new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 }), prefix, linkOf(client))
 }
 
 /** A step of the script that invalidates. */
@@ -72,10 +79,12 @@ interface Step {
 
 class RedisCacheStore implements Backend {
   readonly kind = 'cache-store'
+  readonly link: ClientLink
   readonly #server: Server
   readonly #prefix: string
 
-  constructor(server: Server, prefix: string) {
+  constructor(server: Server, prefix: string, link: ClientLink) {
+    this.link = link
     this.#server = server
     this.#prefix = prefix
   }
@@ -90,9 +99,13 @@ class RedisCacheStore implements Backend {
     return this.#bySlot(names, (part) => this.#mget(part))
   }
 
-  async status(epochNames: readonly string[]): Promise<StoreStatus> {
-    const [nowMs, sequence, ...epochs] = await this.#run('status', [MESSAGES, ...epochNames], [])
-    return { nowMs: Number(nowMs), sequence: Number(sequence), epochs: epochs.map(String) }
+  async status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus> {
+    const primaries = this.#server.driver.cluster ? await this.#identitiesOfPrimaries() : ''
+    const keys = [MESSAGES, HISTORY, CACHE_EPOCH, ...epochNames]
+    const args = [primaries, seen?.history ?? '', String(seen?.sequence ?? 0)]
+    const [nowMs, sequence, history, ...epochs] = await this.#run('status', keys, args)
+    this.link.error = undefined // the clients for Cluster and Sentinel emit no event when they have recovered
+    return { nowMs: Number(nowMs), sequence: Number(sequence), history: String(history), epochs: epochs.map(String) }
   }
 
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
@@ -175,6 +188,14 @@ class RedisCacheStore implements Backend {
     await this.#run('probe', ['{meta}:probe'], [])
   }
 
+  async #identitiesOfPrimaries(): Promise<string> {
+    const [slots] = await this.#bySlot([HISTORY], async () => [
+      await this.#server.driver.send(this.#prefix + HISTORY, ['cluster', 'slots']),
+    ])
+    const identities = await Promise.all(shardTags(slots).map((tag) => this.#run('identity', [tag], [])))
+    return [...new Set(identities.map(String))].sort().join('')
+  }
+
   #mget(names: readonly string[]): Promise<(string | undefined)[]> {
     const command: Command = ['mget']
     for (const name of names) command.push(this.#prefix + name)
@@ -197,7 +218,7 @@ class RedisCacheStore implements Backend {
 
   #run(script: keyof typeof cacheScripts, names: readonly string[], args: readonly string[]): Promise<unknown[]> {
     const keys = names.map((name) => this.#prefix + name)
-    return this.#server.run('a command of the cache', cacheScripts[script], keys, args) as Promise<unknown[]>
+    return this.#server.run(WHAT, cacheScripts[script], keys, args).catch(rejection) as Promise<unknown[]>
   }
 
   /** Sends one command for all items, or in a Cluster one for each slot. Returns the answers in the items' order. */
@@ -219,7 +240,7 @@ class RedisCacheStore implements Backend {
       const byItem = new Map(parts.flat().map((item, i) => [item, answers[i]]))
       return items.map((item) => byItem.get(item) as Answer)
     } catch (error) {
-      if (wasClustered || !isCrossSlot(error)) throw failure(error, 'a command of the cache')
+      if (wasClustered || !isCrossSlot(error)) throw cacheFailure(error)
       this.#server.clustered = true // The server is a Cluster behind a single address.
       return this.#bySlot(items, send)
     }
@@ -227,7 +248,7 @@ class RedisCacheStore implements Backend {
 }
 
 const textsOf = (reply: unknown) => (reply as unknown[]).map((text) => (text === null ? undefined : String(text)))
-const rejection = (error: unknown): Promise<never> => Promise.reject(failure(error, 'a read of the cache'))
+const rejection = (error: unknown): Promise<never> => Promise.reject(cacheFailure(error))
 
 const ticketKey = (name: string): string => `${name}:load`
 const allKeys = (name: string): string[] => [name, ticketKey(name), `${name}:writes`]
@@ -248,7 +269,10 @@ function stepOf(one: Invalidation): Step {
     case 'end-write':
       return { keys: allKeys(name), args: [kind, one.token, String(one.keepMarker)] }
     case 'replace':
-      return { keys: [name, ticketKey(name)], args: [kind, one.version, one.tags.join(), `${one.ttlMs}`, one.payload] }
+      return {
+        keys: [name, ticketKey(name)],
+        args: [kind, formatOf(one.shape), one.version, one.tags.join(), `${one.ttlMs}`, one.payload],
+      }
   }
 }
 

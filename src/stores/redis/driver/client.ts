@@ -16,21 +16,21 @@ export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | Nod
 const EXPECTED =
   'must be a client of ioredis 5 or 6 (new Redis, new Cluster) or of node-redis 5 or 6 (createClient, createCluster, createSentinel)'
 
-/** Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. */
-export function driverOf(client: unknown): Driver {
+/** Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` is named in advice. */
+export function driverOf(client: unknown, store = 'redisStore'): Driver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED)
   if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {
     const { isCluster } = client as { isCluster?: unknown }
-    return ioredisDriver(client as IoredisClient | IoredisCluster, isCluster === true)
+    return ioredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, store)
   }
   if (hasMethods(client, 'sendCommand', 'connect') && 'isOpen' in client) {
     if (hasMethods(client, 'nodeClient'))
-      return nodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster })
+      return nodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, store)
     if (hasMethods(client, 'getMasterNode', 'use')) {
-      return nodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel })
+      return nodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, store)
     }
     if (hasMethods(client, 'subscribe', 'duplicate') && !('totalClients' in client)) {
-      return nodeRedisDriver({ kind: 'client', client: client as NodeRedisClient })
+      return nodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, store)
     }
     if ('totalClients' in client) {
       throw new InvalidArgumentError(

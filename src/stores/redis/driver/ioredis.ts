@@ -46,13 +46,13 @@ interface Place {
 /** Maps a node's internal address to its external one, for clients outside the Cluster's network. */
 type NatMap = Readonly<Record<string, Place>> | ((address: string) => Place | null | undefined)
 
-export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: boolean): Driver {
+export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: boolean, store: string): Driver {
   const { keyPrefix, redisOptions } = client.options as { keyPrefix?: string; redisOptions?: { keyPrefix?: string } }
   if (keyPrefix || redisOptions?.keyPrefix) {
     throw new InvalidArgumentError(
       'client',
       client,
-      `must have no keyPrefix, which is not applied to every command: give it none, and redisStore(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
+      `must have no keyPrefix, which is not applied to every command: give it none, and ${store}(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
     )
   }
   const call = (command: Command) => client.call(...command)

@@ -95,13 +95,13 @@ interface Reconnects {
   on(event: 'ready', listener: () => void): unknown
 }
 
-export function nodeRedisDriver(tagged: TaggedClient): Driver {
+export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
   const { kind, client } = tagged
   if ((client as { _keyPrefix?: unknown })._keyPrefix) {
     throw new InvalidArgumentError(
       'client',
       client,
-      'must have no keyPrefix, which is not applied to every command: give the prefix to redisStore instead',
+      `must have no keyPrefix, which is not applied to every command: give the prefix to ${store} instead`,
     )
   }
   return {

@@ -87,18 +87,20 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     expect(await cachedVersion(1)).toBe(2)
   })
 
-  it('Redis is out of memory: reads go to the database, and invalidations take effect at once', async () => {
+  it('Redis is out of memory: only new entries are not stored', async () => {
     const { port } = await started(RedisServer.start())
     const { cache, table, rows, settings, cachedVersion } = await open(kind.standalone(port))
     const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
     await Promise.all([rows.get(1), tagged.get(1)])
     await cli(port, 'config', 'set', 'maxmemory', '1')
     expect(await versionOf(rows.get(2))).toBe(1)
+    expect([await cachedVersion(1), table.loads]).toEqual([1, 3])
+    await cache.namespace('new', { consistency: 'strong' }).update(1, async () => {})
     await rows.update(1, async () => table.write(1))
     await cache.invalidateTag('all')
     expect(await cli(port, 'exists', ENTRY)).toBe('0')
     expect(cache.events).toMatchObject([
-      { type: 'store-down', cause: { message: expect.stringContaining('maxmemory') } },
+      { type: 'store-full', cause: { message: expect.stringMatching(/^(?!.*lease).*maxmemory/) } },
     ])
     await cli(port, 'config', 'set', 'maxmemory', '0')
     expect([await cachedVersion(1), await versionOf(tagged.get(1))]).toEqual([2, 2])
@@ -189,7 +191,7 @@ describe('in Redis', () => {
     expect([await versionOf(rows.get(1)), await versionOf(rows.get(1)), rows.stats.hits]).toEqual([1, 1, 1])
   })
 
-  it('after set, invalidateTag and a failed strong write, only counters and epochs lack an expiry', async () => {
+  it('after set, invalidateTag and a failed strong write, only four keys of the whole cache lack an expiry', async () => {
     const { port, cache, table, settings } = await setUp()
     const rows = cache.namespace('rows', {
       ...settings,
@@ -213,7 +215,8 @@ describe('in Redis', () => {
       '{meta}:tags': false,
       '{meta}:changes': false,
       '{meta}:epoch': false,
-      '{meta}:epoch:rows': false,
+      '{meta}:history': false,
+      '{meta}:epoch:rows': true,
     })
   })
 
@@ -286,5 +289,8 @@ describe('in Redis', () => {
     const client = new Cluster([], { lazyConnect: true, scaleReads: 'slave' })
     expect(() => redisCacheStore(client)).toThrow('must read from the primary')
     expect(() => redisCacheStore(client, { prefix: 'a{}' })).toThrow('prefix must not contain {}')
+    expect(() => redisCacheStore(new Cluster([], { lazyConnect: true, keyPrefix: 'a' }))).toThrow(
+      'redisCacheStore(client',
+    )
   })
 })

@@ -1,0 +1,63 @@
+// Remembers the store's position, so that the store can tell when this process has moved to another primary. During a
+// failover two primaries take writes, and the invalidations on the old one vanish. Only their senders know of them.
+// A process that has invalidated therefore keeps asking for the status for a while, even if it reads nothing.
+import { isPermanent } from '../../core/errors.js'
+import { Loop } from '../loop.js'
+import { REFRESH_MS, type Time } from '../time.js'
+import type { Backend, Position, StoreStatus } from './contract.js'
+import { Watchdog } from './watchdog.js'
+
+/** Checks for 30 seconds after an invalidation. Sentinel demotes an old primary after about 10. */
+const CHECKS = 30_000 / REFRESH_MS
+
+export class History {
+  readonly #store: Backend
+  /** A check that fails is only repeated. It has its own watchdog, so that its timeout fails no other call. */
+  readonly #watchdog: Watchdog
+  readonly #time: Time
+  #seen: Position | undefined
+  #loop: Loop | undefined
+  #checksLeft = 0
+  #closed = false
+
+  constructor(store: Backend, time: Time, timeoutMs: number) {
+    this.#store = store
+    this.#time = time
+    this.#watchdog = new Watchdog(time.clock, timeoutMs)
+  }
+
+  async status(epochNames: readonly string[]): Promise<StoreStatus> {
+    const status = await this.#store.status(epochNames, this.#seen)
+    this.#seen = status
+    return status
+  }
+
+  /** Call it before an invalidation is sent. */
+  watch(): void {
+    this.#checksLeft = CHECKS
+    if (this.#loop !== undefined || this.#closed) return
+    this.#loop = new Loop(this.#time, () => this.#check())
+    if (this.#seen === undefined) void this.#loop.start()
+    else this.#loop.startAfter(REFRESH_MS)
+  }
+
+  close(): void {
+    this.#closed = true
+    this.#stop()
+  }
+
+  async #check(): Promise<number> {
+    try {
+      await this.#watchdog.watch(this.status([]))
+      if (--this.#checksLeft === 0) this.#stop()
+    } catch (error) {
+      if (isPermanent(error)) this.#stop()
+    }
+    return REFRESH_MS
+  }
+
+  #stop(): void {
+    void this.#loop?.stop()
+    this.#loop = undefined
+  }
+}

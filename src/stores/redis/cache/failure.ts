@@ -1,0 +1,21 @@
+// Gives the errors of Redis the advice that fits a cache.
+import { StoreFullError } from '../../../cache/backend/contract.js'
+import { messageOf } from '../../../core/causes.js'
+import { type HoldfastError, StoreError } from '../../../core/errors.js'
+import { codeOf, failure } from '../driver/failure.js'
+
+export const WHAT = 'a command of the cache'
+
+const RIGHTS =
+  '+evalsha +eval +mget +get +set +del +incr +persist +pttl +pexpireat +expire +hget +hmget +hgetall +hset +hdel +time ' +
+  '+info +publish +subscribe +cluster|info +cluster|slots'
+
+export function cacheFailure(error: unknown): HoldfastError {
+  const cause = error instanceof StoreError ? error.cause : error
+  const code = codeOf(cause)
+  const refused = (advice: string) => `Redis refused ${WHAT}: ${advice} (${messageOf(cause)})`
+  if (code === 'OOM') return new StoreFullError(refused('the server has reached maxmemory'), { outcome: 'none', cause })
+  if (code !== 'NOPERM') return failure(error, WHAT)
+  const advice = `the user lacks rights: the ACL needs ${RIGHTS}, and ~prefix* &prefix*`
+  return new StoreError(refused(advice), { outcome: 'none', permanent: true, cause })
+}

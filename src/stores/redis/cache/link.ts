@@ -1,0 +1,30 @@
+// Follows the events of a client, to count its broken connections and to remember why it cannot connect.
+import { errorMonitor } from 'node:events'
+import { memoizeOnClient } from '../../shared/memoize-on-client.js'
+
+export interface ClientLink {
+  breaks: number
+  error: unknown
+}
+
+interface Emits {
+  on?(event: string | symbol, listener: (error: unknown) => void): unknown
+}
+
+/** Of ioredis and its Cluster, and of node-redis with its Cluster and Sentinel clients. */
+const BREAKS = ['close', '-node', 'reconnecting', 'node-reconnecting', 'client-error', 'topology-change']
+
+export const linkOf = (client: object): ClientLink =>
+  memoizeOnClient(client, 'redis.cache-link', () => {
+    const link: ClientLink = { breaks: 0, error: undefined }
+    const emitter = client as Emits
+    for (const event of BREAKS) emitter.on?.(event, () => link.breaks++)
+    // A listener for 'error' would keep the client from reporting errors that the application does not handle.
+    emitter.on?.(errorMonitor, (error) => {
+      link.error = error
+    })
+    emitter.on?.('ready', () => {
+      link.error = undefined
+    })
+    return link
+  })

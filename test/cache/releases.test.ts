@@ -1,0 +1,68 @@
+// Two releases with different options share a store. Each judges an entry by its own options.
+import { expect, it } from 'vitest'
+import { formatEntry, parseEntry } from '../../src/cache/backend/entry.js'
+import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
+import type { NamespaceOptions } from '../../src/cache/index.js'
+import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
+import { VirtualClock } from '../../src/testing/clock.js'
+import { openCache } from './helpers.js'
+
+type Options = NamespaceOptions<number, string>
+const plain = { encode: (value: unknown) => `${value}`, decode: (text: string) => text }
+const upperCase = { encode: (value: unknown) => `${value}`.toUpperCase(), decode: (text: string) => text.toLowerCase() }
+
+/** The last release caches 'old'. Returns the namespace of the next release, whose loader returns 'new'. */
+async function deploy(last: Options, next: Options) {
+  const clock = new VirtualClock()
+  const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const open = (options: Options, value: string) =>
+    openCache({ store, clock }).namespace('rows', { ttlMs: 600_000, ...options, load: () => value })
+  await open(last, 'old').get(1)
+  return { clock, rows: open(next, 'new') }
+}
+
+it.each<[string, Options, Options]>([
+  ['without tags', {}, { tags: () => ['a'] }],
+  ['without one of the tags', { tags: () => ['a'] }, { tags: () => ['a', 'b'] }],
+  ['with a longer ttl', {}, { ttlMs: 599_000 }],
+  ['with a longer ttl and tags', { tags: () => ['a'] }, { tags: () => ['a'], ttlMs: 1_000 }],
+  ['without the codec', {}, { codec: plain }],
+  ['without the codec, in the same shapeVersion', { shapeVersion: 1 }, { shapeVersion: 1, codec: plain }],
+  ['with another codec', { codec: upperCase }, { codec: plain }],
+])('an entry that was written %s is a miss, and its replacement is a hit', async (_, last, next) => {
+  const { rows } = await deploy(last, next)
+  expect([await rows.get(1), await rows.get(1), rows.stats.hits]).toEqual(['new', 'new', 1])
+})
+
+it.each<[string, Options, Options]>([
+  ['with more tags', { tags: () => ['a', 'b'] }, { tags: () => ['a'] }],
+  ['with a shorter ttl', { ttlMs: 1_000.5 }, {}],
+  ['with the same fractional ttl', { ttlMs: 1_000.5 }, { ttlMs: 1_000.5 }],
+  ['with a copy of the codec', { codec: plain }, { codec: { ...plain } }],
+  [
+    'by another build in the same shapeVersion',
+    { shapeVersion: 1, codec: plain },
+    { shapeVersion: '1', codec: upperCase },
+  ],
+])('an entry that was written %s is a hit', async (_, last, next) => {
+  expect(await (await deploy(last, next)).rows.get(1)).toBe('old')
+})
+
+it.each(['read-after-write', 'eventual'] as const)(
+  'with %s, a ttl function limits the age of an older entry',
+  async (consistency) => {
+    const { clock, rows } = await deploy({}, { consistency, ttlMs: () => 100_000 })
+    expect(await rows.get(1)).toBe('old')
+    for (let second = 0; second < 100; second++) await clock.advance(1_000).then(() => rows.get(1))
+    expect(await rows.get(1)).toBe('new')
+  },
+)
+
+it('only an entry without a shape has the first format, and a header without a ttl has none', () => {
+  const entry = { epoch: 'e', freshUntilMs: 5, ttlMs: 36, version: '7', tags: ['a'], tagVersions: ['9'], payload: '0' }
+  expect(['', 'v2'].map((shape) => formatEntry({ ...entry, shape }))).toEqual([
+    '1 e 5 9,10 7 a\n0',
+    '2 v2 e 5 9,10 7 a\n0',
+  ])
+  expect(parseEntry('1 e 5 9 7 a\n0')).toEqual({ ...entry, shape: '', ttlMs: Number.NaN })
+})

@@ -1,0 +1,186 @@
+// The cache on a real Redis that goes back in time, or refuses a process. Caches with their own connections stand for
+// processes.
+import { Redis } from 'ioredis'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { type CacheOptions, createCache } from '../../../../src/cache/index.js'
+import { messageOf } from '../../../../src/core/causes.js'
+import { systemClock } from '../../../../src/core/clock.js'
+import { type RedisClient, redisCacheStore } from '../../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../../src/testing/clock.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { LONG_MS, openCache, Table, versionOf } from '../../../cache/helpers.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { cli, RedisServer } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { clientKind, clientKinds } from '../clients.js'
+
+const USER = { username: 'app', password: 'secret' }
+
+async function started(...args: string[]): Promise<RedisServer> {
+  const server = await RedisServer.start(...args)
+  onTestFinished(() => server.stop())
+  return server
+}
+
+function connect(port: number, options: object = {}): Redis {
+  const client = new Redis({ host: '127.0.0.1', port, ...options }).on('error', () => {})
+  onTestFinished(() => client.disconnect())
+  return client
+}
+
+function open(client: RedisClient, table: Table, options: CacheOptions = {}) {
+  const cache = openCache({ store: redisCacheStore(client), ...options })
+  return { cache, rows: cache.namespace('rows', { load: table.load, ttlMs: 600_000, loadTimeoutMs: LONG_MS }) }
+}
+
+/** On a clock that stands still, the trust in an epoch never ends by itself. */
+const frozen = () => ({ clock: new VirtualClock() })
+
+describe.each(clientKinds)('with $name', (kind) => {
+  it('a reconnect keeps the entries, and a quick restart from a snapshot drops them', async () => {
+    const server = await started()
+    const table = new Table()
+    const { client, close } = await kind.standalone(server.port)
+    onTestFinished(close)
+    const { rows } = open(client, table, frozen())
+    const send = (client as Partial<Redis>).call?.bind(client) ?? (() => (client as unknown as Redis).ping())
+    const reconnected = () => waitUntil('the connection', () => send('ping').then(Boolean, () => false))
+    await rows.get(1)
+    await cli(server.port, 'client', 'kill', 'type', 'normal')
+    await reconnected()
+    await rows.get(1)
+    expect(table.loads).toBe(1)
+
+    await cli(server.port, 'save')
+    await open(connect(server.port), table, frozen()).rows.update(1, async () => table.write(1))
+    await server.kill()
+    await server.start()
+    await reconnected()
+    expect(await cli(server.port, 'exists', 'holdfast:cache:{rows:1}')).toBe('1')
+    expect(await versionOf(rows.get(1))).toBe(2)
+    expect(await versionOf(rows.get(1))).toBe(2)
+    expect(table.loads).toBe(2)
+  })
+})
+
+it('a read that waits for the load of another process does not take an entry from a snapshot', async () => {
+  const server = await started()
+  const table = new Table()
+  const [clock, client] = [new VirtualClock(), connect(server.port)]
+  const [waiter, loader] = [open(client, table, { clock }), open(connect(server.port), table, frozen())]
+  await waiter.rows.get(1)
+  await cli(server.port, 'save')
+  await loader.rows.update(1, async () => table.write(1))
+  const gate = table.holdNextLoad()
+  void loader.rows.get(1)
+  await gate.reached
+  const reading = waiter.rows.get(1)
+  await waitUntil('the pause between two polls', () => waiter.rows.stats.misses === 2 && clock.keepsAlive)
+  await server.kill()
+  await server.start()
+  await client.ping()
+  let hasEnded = false
+  void reading.then(() => (hasEnded = true))
+  await waitUntil('the read', () => clock.advance(20).then(() => hasEnded))
+  expect(await versionOf(reading)).toBe(2)
+})
+
+it('a process that only writes, and did so on the old primary, begins a new epoch when it has moved', async () => {
+  const [old, next] = await Promise.all([started(), started()])
+  const table = new Table()
+  const proxy = await tcpProxy({ port: old.port })
+  const [writer, reader] = [open(connect(proxy.port), table), open(connect(next.port), table)]
+  await reader.rows.get(1)
+  await writer.rows.update(1, async () => table.write(1))
+  await waitUntil(
+    'the first status',
+    async () => (await cli(old.port, 'exists', 'holdfast:cache:{meta}:history')) === '1',
+  )
+  await writer.rows.invalidate(2) // its answer follows that of the status
+  expect(await versionOf(reader.rows.get(1))).toBe(1)
+  await proxy.close()
+  const moved = await tcpProxy({ port: next.port, listenPort: proxy.port })
+  onTestFinished(() => moved.close())
+  await waitUntil('the new value', async () => (await versionOf(reader.rows.get(1))) === 2)
+})
+
+it('if the server hides its identity, a running process notices a snapshot by the number of the last message', async () => {
+  const server = await started('--user', 'app', 'on', '>secret', '~*', '&*', '+@all', '-info')
+  const table = new Table()
+  const client = connect(server.port, { ...USER, enableReadyCheck: false })
+  const { clock } = frozen()
+  const { rows } = open(client, table, { clock })
+  await rows.getMany([1, 2])
+  await cli(server.port, 'save')
+  await rows.update(1, async () => table.write(1))
+  clock.block(1_000)
+  expect([await versionOf(rows.get(2)), table.loads]).toEqual([1, 2])
+  await server.kill()
+  await server.start()
+  await client.ping()
+  expect(await versionOf(rows.get(1))).toBe(2)
+})
+
+describe('without a listener', () => {
+  /** Each cache has a clock of its own, because caches on one clock count each other's warnings as repeats. */
+  function withoutListener(client: RedisClient, storeTimeoutMs = LONG_MS) {
+    const cache = createCache({ store: redisCacheStore(client), storeTimeoutMs, clock: { ...systemClock } })
+    return { cache, rows: cache.namespace('rows', { load: () => 1 }), printed: printedWarnings() }
+  }
+
+  it('a wrong password is printed with the delayed invalidation, and close rejects', async () => {
+    const { port } = await started('--requirepass', 'right')
+    const { cache, rows, printed } = withoutListener(connect(port, { password: 'marked' }))
+    await rows.update(1, async () => {})
+    await expect(cache.close()).rejects.toMatchObject({
+      code: 'STORE_ERROR',
+      message: expect.stringContaining('WRONGPASS'),
+    })
+    const codes = ['CACHE_DOWN', 'INVALIDATION_DELAYED', 'INVALIDATIONS_LOST']
+    expect(printed).toEqual(codes.map((code) => expect.stringMatching(`^HOLDFAST_${code}: .*WRONGPASS`)))
+    expect(printed.join()).not.toContain('marked')
+  })
+
+  it.each(['before', 'after'])(
+    'a refusal that came %s the cache was made is named instead of a timeout',
+    async (when) => {
+      const { port } = await started('--requirepass', 'right')
+      const client = connect(port, { password: 'wrong', retryStrategy: () => (when === 'before' ? 1_000 : 600_000) })
+      const refused = new Promise((resolve) => client.once('reconnecting', resolve))
+      if (when === 'before') await refused
+      const { cache, rows, printed } = withoutListener(client, 50)
+      await refused
+      await rows.get(1)
+      await waitUntil('the cause', () => printed.some((line) => /^HOLDFAST_CACHE_DOWN: .*WRONGPASS/.test(line)))
+      await cache.close()
+    },
+  )
+
+  it('an invalidation on a demoted primary is printed, and close delivers it after a promotion', async () => {
+    const [demoted, promoted] = await Promise.all([started(), started()])
+    await cli(demoted.port, 'replicaof', '127.0.0.1', String(promoted.port))
+    const { cache, rows, printed } = withoutListener(connect(demoted.port))
+    await rows.update(1, async () => {})
+    expect(printed.at(-1)).toMatch(/^HOLDFAST_INVALIDATION_DELAYED: .*"rows".*(READONLY|LOADING)/)
+    await cli(demoted.port, 'replicaof', 'no', 'one')
+    await cache.close()
+  })
+})
+
+it('the rights that the error lists are enough for the cache', async () => {
+  const { port } = await started('--user', 'app', 'on', '>secret', '~holdfast:cache:*', '&holdfast:cache:*', '+info')
+  const { client, close } = await clientKind('ioredis 5').standalone(port, USER)
+  onTestFinished(close)
+  const table = new Table()
+  const refused = open(client, table)
+  await refused.rows.get(1)
+  const [{ cause }] = refused.cache.events as [{ type: 'store-down'; cause: unknown }]
+  await cli(port, 'acl', 'setuser', 'app', ...(messageOf(cause).match(/\+[a-z|]+/g) ?? []))
+  const { cache } = open(client, table)
+  const rows = cache.namespace('rows', { consistency: 'strong', load: table.load, tags: () => ['all'] })
+  for (const call of [() => rows.update(1, async () => {}), () => cache.invalidateTag('all'), async () => {}]) {
+    await call()
+    await rows.get(1)
+  }
+  expect([cache.events, rows.stats.hits]).toEqual([[], 1])
+})
