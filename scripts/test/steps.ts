@@ -18,7 +18,7 @@ export interface Step {
 }
 
 /** The folders with a lock file whose packages only tests use. */
-const CLIENT_FOLDERS = ['test/clients']
+const CLIENT_FOLDERS = ['test/clients', 'test/clients/orms']
 
 /** Tests that compute gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
@@ -46,7 +46,7 @@ export const STAGES: readonly (readonly Step[])[] = [
     },
     {
       name: 'clients',
-      about: 'installs clients that compile, a newer Node and older TypeScripts',
+      about: 'installs clients that compile, ORMs, a newer Node and older TypeScripts',
       needs: ['programs'],
       run: installClients,
     },
@@ -71,7 +71,11 @@ export const STAGES: readonly (readonly Step[])[] = [
       about: 'types of sources, tests, benchmarks and scripts',
       needs: ['build', 'clients'],
       // The compiler gets only the processor time that the tests beside it leave.
-      run: (job) => job.check(['nice', '-n', '19', 'npx', 'tsc', '-p', 'tsconfig.check.json']),
+      async run(job) {
+        for (const project of ['tsconfig.check.json', 'test/clients/orms']) {
+          await job.check(['nice', '-n', '19', 'npx', 'tsc', '-p', project])
+        }
+      },
     },
   ],
   [
@@ -102,9 +106,11 @@ export const STAGES: readonly (readonly Step[])[] = [
 async function installClients(job: Job): Promise<void> {
   for (const folder of CLIENT_FOLDERS) {
     const cwd = join(ROOT, folder)
-    if (isInstalled(cwd)) continue
-    job.print(`installing the packages of ${folder} with npm ci\n`)
-    await job.check(['npm', ...NPM_CI], { cwd, env: compileForThisNode() })
+    if (!isInstalled(cwd)) {
+      job.print(`installing the packages of ${folder} with npm ci\n`)
+      await job.check(['npm', ...NPM_CI], { cwd, env: compileForThisNode() })
+    }
+    await job.check(['npm', 'run', '--silent', '--if-present', 'generate'], { cwd })
   }
 }
 

@@ -121,6 +121,8 @@ export interface TransactionRecords<Transaction> {
 /** Records that are written in the application's transaction, with a synchronous driver. */
 export interface SyncTransactionRecords<Transaction> {
   readonly inSyncTransaction: {
+    /** For records that also have `inTransaction`: whether this transaction needs that instead. */
+    isAsynchronous?(tx: unknown): boolean
     /** Throws InvalidArgumentError outside a transaction. */
     begin(tx: Transaction, request: BeginRequest): Begun
     finish(tx: Transaction, run: RunId, end: StoredEnd, retentionMs: number): 'recorded' | 'lost'

@@ -22,9 +22,10 @@ const TTL_MS = 86_400_000
  * Runs `work` once for the key inside your transaction, so that its writes and its recorded result commit together. The
  * transaction must be on the database of the records. If the work throws, roll the transaction back.
  *
- * With SQLite the call is synchronous, and `work` must be too. It fails with KeyReusedError, InProgressError or
- * UnknownOutcomeError (a `once` outside a transaction has the key), RecordedFailureError, StoreError,
- * InvalidArgumentError (also if the codec refuses the result), or the error of the driver or the work.
+ * `tx` can be the transaction of an ORM. With a synchronous SQLite driver the call is synchronous, and `work` must be too.
+ * It fails with KeyReusedError, InProgressError or UnknownOutcomeError (a `once` outside a transaction has the key),
+ * RecordedFailureError, StoreError, InvalidArgumentError (also if the codec refuses the result), or the error of the
+ * driver or the work.
  *
  * @example
  * ```ts
@@ -40,16 +41,16 @@ const TTL_MS = 86_400_000
  */
 export function onceInTransaction<Transaction, T>(
   tx: Transaction,
-  records: TransactionRecords<Transaction>,
-  options: RecordOptions<T>,
-  work: (run: TransactionRun) => T | Promise<T>,
-): Promise<T>
-export function onceInTransaction<Transaction, T>(
-  tx: Transaction,
   records: SyncTransactionRecords<Transaction>,
   options: RecordOptions<T>,
   work: (run: TransactionRun) => T,
 ): T
+export function onceInTransaction<Transaction, T>(
+  tx: Transaction,
+  records: TransactionRecords<Transaction>,
+  options: RecordOptions<T>,
+  work: (run: TransactionRun) => T | Promise<T>,
+): Promise<T>
 export function onceInTransaction<Transaction, T>(
   tx: Transaction,
   records: TransactionRecords<Transaction> | SyncTransactionRecords<Transaction>,
@@ -57,9 +58,10 @@ export function onceInTransaction<Transaction, T>(
   work: (run: TransactionRun) => T | Promise<T>,
 ): T | Promise<T> {
   if (typeof records === 'object' && records !== null && 'inSyncTransaction' in records) {
-    return inSync(tx, records, options, work as (run: TransactionRun) => T)
+    const isAsynchronous = records.inSyncTransaction.isAsynchronous?.(tx) === true
+    if (!isAsynchronous) return inSync(tx, records, options, work as (run: TransactionRun) => T)
   }
-  return inAsync(tx, records, options, work)
+  return inAsync(tx, records as TransactionRecords<Transaction>, options, work)
 }
 
 function inSync<Transaction, T>(

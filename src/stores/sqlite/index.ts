@@ -1,7 +1,9 @@
 // `holdfast/sqlite`: leases in an SQLite file, and fences for an application's own SQLite database.
 export type { AdmitOptions } from '../../fence/fence.js'
+export type { OrmObject } from '../shared/sql/orms.js'
 export type { SqliteTransactionDatabase } from './driver/application.js'
 export type { SqliteDatabase, SqliteDatabaseClass, SqliteStatement, SqliteValue } from './driver/client.js'
+export type { SynchronousDrizzle } from './driver/orm.js'
 export { sqliteCanLoseWrites } from './driver/version.js'
 export {
   type SqliteFence,

@@ -1,7 +1,5 @@
 // `cache.transaction` around the transactions of real drivers, query builders and ORMs, with the cache in Redis.
-import { execSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
-import { existsSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { Redis } from 'ioredis'
@@ -114,22 +112,17 @@ const drivers: Record<string, () => Driver> = {
   },
 }
 
-const prismaFolder = new URL('../../clients/prisma/', import.meta.url)
-const hasPrisma = existsSync(new URL('node_modules/.prisma/client', prismaFolder))
-if (hasPrisma || process.env.HOLDFAST_SOAK === '1') {
-  drivers.Prisma = () => {
-    if (!hasPrisma) execSync('npm ci --ignore-scripts --no-audit --no-fund && npm run generate', { cwd: prismaFolder })
-    const require = createRequire(prismaFolder)
-    const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: database.url })
-    const db = new (require('@prisma/client').PrismaClient)({
-      adapter,
-      transactionOptions: { maxWait: LONG_MS, timeout: LONG_MS },
-    })
-    return {
-      read: () => db.counters.findFirst(),
-      change: (inside) => db.$transaction((tx: typeof db) => tx.$executeRawUnsafe(INCREMENT).then(inside)),
-      close: () => db.$disconnect(),
-    }
+drivers.Prisma = () => {
+  const require = createRequire(new URL('../../clients/orms/', import.meta.url))
+  const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: database.url })
+  const db = new (require('@prisma/client').PrismaClient)({
+    adapter,
+    transactionOptions: { maxWait: LONG_MS, timeout: LONG_MS },
+  })
+  return {
+    read: () => db.counters.findFirst(),
+    change: (inside) => db.$transaction((tx: typeof db) => tx.$executeRawUnsafe(INCREMENT).then(inside)),
+    close: () => db.$disconnect(),
   }
 }
 

@@ -4,6 +4,7 @@ import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { type Answer, answerOf, IN_TRANSACTION, type MysqlStatement, PLAIN_ROWS, statusOf } from './client.js'
+import { joinOrm } from './orm.js'
 import { withProxyValue } from './proxies.js'
 
 /** A connection of `mysql2/promise` with an open transaction. Typed by the method that is called. */
@@ -12,19 +13,23 @@ export interface MysqlTransaction {
 }
 
 const EXPECTED =
-  'must be a connection of mysql2/promise with an open transaction, so that the check and your writes are one step'
+  'must be a connection of mysql2/promise with an open transaction, or the transaction of an ORM, so that the check and your writes are one step'
 
 /** Rejects with InvalidArgumentError unless `tx` has an open transaction. */
 export async function join(tx: unknown): Promise<Executor<Answer>> {
-  checkConnection(tx)
-  const connection = tx as MysqlTransaction
-  checkInTransaction(tx, (await connection.query({ sql: 'DO 0' }))[0])
+  const connection = (await joinOrm(tx)) ?? (await joinConnection(tx as MysqlTransaction))
   return {
     async query(sql, values = []) {
       const [answer] = await connection.query({ ...PLAIN_ROWS, sql, values: withProxyValue({ text: sql, values }) })
       return answerOf(answer)
     },
   }
+}
+
+async function joinConnection(tx: MysqlTransaction): Promise<MysqlTransaction> {
+  checkConnection(tx)
+  checkInTransaction(tx, (await tx.query({ sql: 'DO 0' }))[0])
+  return tx
 }
 
 /** Refuses a pool, and a connection with callbacks, which has the method `promise`. */

@@ -3,6 +3,7 @@
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Result } from '../../shared/sql/driver.js'
+import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
 
 export type Values = (string | number | null | Uint8Array)[]
 
@@ -44,6 +45,7 @@ const EXPECTED = "must be a pool of mysql2/promise: createPool of 'mysql2/promis
 
 /** Throws InvalidArgumentError for anything that is not a promise pool of mysql2. */
 export function checkPool(pool: unknown): asserts pool is MysqlPool {
+  refuseOrmAsPool('pool', pool, 'mysql')
   if (typeof pool !== 'object' || pool === null) throw new InvalidArgumentError('pool', pool, EXPECTED)
   const refuse = (why: string): never => {
     throw new InvalidArgumentError('pool', pool, `${EXPECTED}; ${why}`)

@@ -4,6 +4,7 @@
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
+import { driverErrorOf } from '../../shared/sql/orms.js'
 
 const RIGHTS =
   'the user lacks rights: it needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database of the leases; and, to create tables and procedures, CREATE, INDEX and CREATE ROUTINE, or a user who has them runs the SQL of mysqlSchema() once (migrate: false)'
@@ -62,6 +63,8 @@ const HARMLESS = new Set([...CONFLICT, 1044, 1046, 1049, 1142, 1143, 1146, 1176,
 
 const READ_ONLY_SERVER = new Set([1290, 1836, 3100])
 
+export const NO_SUCH_SAVEPOINT = 1305
+
 const NOT_FOUND = new Set([1049, 1146, 1305])
 const DENIED = new Set([1044, 1142, 1143, 1227, 1370, 1419])
 
@@ -87,7 +90,7 @@ export class MissingRowError extends StoreError {
 export function errnoOf(error: unknown): number | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   if (error instanceof HoldfastError) return errnoOf((error as { cause?: unknown }).cause)
-  const { errno, sqlState, sqlMessage } = error as { errno?: unknown; sqlState?: unknown; sqlMessage?: unknown }
+  const { errno, sqlState, sqlMessage } = driverErrorOf(error) as Record<string, unknown>
   return typeof errno === 'number' && errno > 0 && (sqlState !== undefined || sqlMessage !== undefined)
     ? errno
     : undefined

@@ -1,7 +1,8 @@
 // Opens the transactions of `fence.transaction` on the application's pool. The server ends such a transaction after 30 s
 // without a statement, since a frozen holder would keep its locks and block the next holder.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { errnoOf } from './failure.js'
+import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
+import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
 
 /** A connection of a pool of `mysql2/promise`. Typed by the methods that are called. */
 export interface MysqlFencePoolConnection {
@@ -16,7 +17,6 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
 }
 
 const IDLE_SECONDS_MAX = 30
-const NO_SUCH_SAVEPOINT = 1305
 
 /**
  * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is off: a
@@ -65,6 +65,7 @@ export async function inTransaction<T>(connection: MysqlFencePoolConnection, use
 function connectionOf<Connection extends MysqlFencePoolConnection>(
   pool: MysqlFencePool<Connection>,
 ): Promise<Connection> {
+  refuseOrmAsOpener('pool', pool)
   // A pool with callbacks has the method `promise`. Called without a callback, it would end the process.
   const taken: unknown =
     typeof pool?.getConnection === 'function' && !('promise' in pool) ? pool.getConnection() : undefined

@@ -2,7 +2,7 @@
 // locks the resource's row until the commit, so that no newer holder can write in between.
 
 import { systemClock } from '../../../core/clock.js'
-import { LeaseLostError, StoreError } from '../../../core/errors.js'
+import { InvalidArgumentError, LeaseLostError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import { warn } from '../../../core/warnings.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
@@ -10,12 +10,14 @@ import { FencedTransactions, type FenceLock } from '../../../fence/transactions.
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
 import { checkConnection, checkInTransaction } from '../driver/application.js'
 import { inspectMarked, markerSql } from '../driver/catalog.js'
 import { bytesOf, cellsOf, type Header } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { identifier, type MysqlNames, namesOf, qualified } from '../driver/names.js'
+import { connectionThrough, joinOrm } from '../driver/orm.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import {
   inTransaction,
@@ -39,7 +41,7 @@ export interface MysqlFenceOptions {
   readonly leases?: MysqlNames
 }
 
-/** One of the two SQL statements of the check, for query builders. */
+/** One of the two SQL statements of the check, for libraries that `admit` does not know. */
 export interface MysqlFenceStatement {
   readonly sql: string
   readonly params: readonly (string | number | Uint8Array)[]
@@ -69,8 +71,11 @@ export interface MysqlFencePredicate {
 export interface MysqlFence {
   /** The SQL that creates the fence's table. It can run again. */
   readonly schema: string
-  /** Creates the fence's table. Call it outside a transaction, since MySQL commits before it creates a table. */
-  install(connection: MysqlFenceConnection): Promise<void>
+  /**
+   * Creates the fence's table, through a pool or an ORM. Call it outside a transaction, since MySQL commits before it
+   * creates a table.
+   */
+  install(connection: MysqlFenceConnection | OrmObject): Promise<void>
   /**
    * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
    * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
@@ -86,9 +91,9 @@ export interface MysqlFence {
   /**
    * Admits the grant's writes in this transaction. Rejects with StaleTokenError when a bigger token was admitted
    * before, or an equal one of another claim: let that error roll the transaction back. Rejects with
-   * InvalidArgumentError outside a transaction, and for a pool.
+   * InvalidArgumentError outside a transaction, and for a pool. `tx` can be the transaction of an ORM.
    */
-  admit(tx: MysqlFenceConnection, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+  admit(tx: MysqlFenceConnection | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
    * The same check as two statements. Run both in the transaction of the writes, and pass the rows of `read` to
    * `verify`.
@@ -116,7 +121,7 @@ export interface MysqlFence {
    * granted the lease, and with InvalidArgumentError outside a transaction. It does not notice an expired lease that no
    * other client has acquired.
    */
-  whileHeld(tx: MysqlFenceConnection, grant: Grant): Promise<void>
+  whileHeld(tx: MysqlFenceConnection | OrmObject, grant: Grant): Promise<void>
 }
 
 /**
@@ -211,12 +216,22 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
 
   return {
     schema,
-    install,
     statements,
     verify,
 
+    async install(db) {
+      const orm = ormOf(db)
+      if (orm?.isTransaction(db)) {
+        const expected = `must be ${orm.name} itself, not its transaction, which MySQL would commit to create a table`
+        throw new InvalidArgumentError('connection', db, expected)
+      }
+      await install(orm === undefined ? (db as MysqlFenceConnection) : connectionThrough(orm, db))
+    },
+
     async admit(tx, grant, options) {
-      for (const one of inKeyOrder(grant, options)) await admit(tx, one, options)
+      const grants = inKeyOrder(grant, options)
+      const connection = await connectionOf(tx)
+      for (const one of grants) await admit(connection, one, options)
     },
 
     transaction: (pool, grant, work) =>
@@ -275,7 +290,8 @@ END`
 
     async whileHeld(tx, grant) {
       checkGrant(grant)
-      const header = await run(tx, { sql: heldText, params: withCacheBuster([bytesOf(grant.key), grant.token]) })
+      const params = withCacheBuster([bytesOf(grant.key), grant.token])
+      const header = await run(await connectionOf(tx), { sql: heldText, params })
       if (header.affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
     },
   }
@@ -295,6 +311,9 @@ END`
     }
   }
 }
+
+const connectionOf = async (tx: MysqlFenceConnection | OrmObject): Promise<MysqlFenceConnection> =>
+  (await joinOrm(tx)) ?? (tx as MysqlFenceConnection)
 
 const isMissingTable = (error: unknown) => errnoOf(error) === 1146
 

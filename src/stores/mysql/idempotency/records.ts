@@ -21,6 +21,7 @@ import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Value } from '../../shared/sql/driver.js'
+import type { OrmObject } from '../../shared/sql/orms.js'
 import { missingTablesError, type Schema } from '../../shared/sql/schema.js'
 import type { MysqlTransaction } from '../driver/application.js'
 import { inspectMarked } from '../driver/catalog.js'
@@ -50,7 +51,7 @@ export interface MysqlRecordsOptions extends MysqlRecordsNames {
 }
 
 /** Idempotency records in MySQL or MariaDB. */
-export interface MysqlRecords extends Records, TransactionRecords<MysqlTransaction> {
+export interface MysqlRecords extends Records, TransactionRecords<MysqlTransaction | OrmObject> {
   /** Creates the table and its index if they are missing. The first use does so too, unless `migrate` is false. */
   install(): Promise<void>
 }
@@ -110,7 +111,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
         : database.run({ text, values }, { label, timeoutMs: call?.timeoutMs })
 
   /** Runs statements in the application's transaction. A missing table is created through the pool, since DDL commits. */
-  async function within(tx: MysqlTransaction): Promise<Run> {
+  async function within(tx: unknown): Promise<Run> {
     const { query } = await database.join(tx)
     return (_label, text, values) =>
       query(text, values).catch(async (error: unknown) => {
@@ -135,7 +136,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Outcome> | 'gone',
   ): Promise<Outcome | 'gone'> {
     for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
-      const loaded = decodeRecord((await run('a read of a record', load, [bytesOf(key)])).sets[0]?.[0])
+      const loaded = decodeRecord((await run('a read of a record', load, [bytesOf(key)])).rows[0])
       const step = decide(loaded?.record, loaded?.nowMs ?? 0)
       if (step === 'gone') return 'gone'
       const { record, answer } = step
@@ -205,7 +206,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     },
 
     async inspect(key, call) {
-      const loaded = decodeRecord((await through(call)('an inspection', sql.load, [bytesOf(key)])).sets[0]?.[0])
+      const loaded = decodeRecord((await through(call)('an inspection', sql.load, [bytesOf(key)])).rows[0])
       return protocol.view(key, loaded?.record, loaded?.nowMs ?? 0)
     },
 

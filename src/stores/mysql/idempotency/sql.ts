@@ -6,9 +6,9 @@ import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import type { StoredEnd } from '../../../idempotency/contract.js'
 import type { RecordState } from '../../../idempotency/protocol.js'
-import type { Value } from '../../shared/sql/driver.js'
+import type { Cells, Value } from '../../shared/sql/driver.js'
 import { markerSql } from '../driver/catalog.js'
-import { bytesOf, type Row, textOf } from '../driver/client.js'
+import { bytesOf, textOf } from '../driver/client.js'
 import { createDatabaseSql, NOW, qualified } from '../driver/names.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 
@@ -57,6 +57,7 @@ export const DEFAULT_TABLE = 'holdfast_record'
 const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 const ROW = `state, fingerprint, claim, holder, CAST(token AS CHAR) AS token, attempt, after_unknown,
   CAST(term_us AS CHAR) AS term_us, CAST(keep_us AS CHAR) AS keep_us, end_text, CAST(${NOW} AS CHAR) AS us`
+const ROW_NAMES = [...COLUMNS.split(', '), 'us']
 
 export function recordsSql({ database, table = DEFAULT_TABLE }: MysqlRecordsNames = {}): RecordsSql {
   const name = qualified(database, table)
@@ -134,8 +135,10 @@ export interface Loaded {
   readonly nowMs: number
 }
 
-export function decodeRecord(row: Row | undefined): Loaded | undefined {
-  if (row === undefined) return undefined
+/** Reads the columns by position, since an ORM can rename them. */
+export function decodeRecord(cells: Cells | undefined): Loaded | undefined {
+  if (cells === undefined) return undefined
+  const row = Object.fromEntries(ROW_NAMES.map((name, i) => [name, cells[i]]))
   const state = Number(row.state)
   const end: StoredEnd | null =
     state < 2 ? null : { is: state === 3 ? 'threw' : 'returned', text: textOf(row.end_text) }

@@ -1,6 +1,8 @@
 // Runs statements in an open transaction. Errors of the client library pass through: the application decides on a retry.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Executor, Statement } from '../../shared/sql/driver.js'
+import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
+import { ormOf } from '../../shared/sql/orms.js'
 import { cellsOf } from './adapter.js'
 import { codeOf } from './failure.js'
 import { isQuery, viaPrimary } from './proxies.js'
@@ -10,15 +12,19 @@ export type PostgresTransaction =
   | { query(text: string, values: unknown[]): PromiseLike<{ rows: unknown[] }> }
   | { unsafe(text: string, values: never[]): PromiseLike<readonly unknown[]> }
 
-export const outsideTransaction = (tx: unknown): InvalidArgumentError =>
-  new InvalidArgumentError(
+export function outsideTransaction(tx: unknown): InvalidArgumentError {
+  const orm = ormOf(tx)
+  if (orm !== undefined) return outsideOrmTransaction(orm, tx)
+  return new InvalidArgumentError(
     'tx',
     tx,
-    "must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), or the tx of postgres.js's sql.begin; for a fence with a query builder use fence.statement and fence.verify",
+    "must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), the tx of postgres.js's sql.begin, or the transaction of an ORM",
   )
+}
 
 /** Returns an executor for `tx`. Rejects with InvalidArgumentError unless it is an open transaction. */
 export async function join(tx: unknown): Promise<Executor> {
+  ormOfTransaction(tx)
   const executor = executorOf(tx)
   if (isKnownToBeOpen(tx)) return executor
   // The server refuses LOCK TABLE outside a transaction. Every role may read this catalog, which hardly ever changes.
@@ -31,14 +37,16 @@ export async function join(tx: unknown): Promise<Executor> {
 /** Like `join`, without the check that a transaction is open. */
 export const executorOf = (tx: unknown): Executor => ({
   async query(text, values = []) {
-    const rows = await send(tx, viaPrimary({ text, values }))
+    const rows = await send(tx, viaPrimary({ text, values }), isQuery(text))
     if (Array.isArray(rows)) return { rows: Array.from(rows, cellsOf) }
     if (isQuery(text)) throw unsupported(tx)
     return { rows: [] }
   },
 })
 
-async function send(tx: unknown, { text, values }: Statement): Promise<unknown> {
+async function send(tx: unknown, { text, values }: Statement, returnsRows: boolean): Promise<unknown> {
+  const orm = ormOf(tx)
+  if (orm !== undefined) return orm.send(tx, { engine: 'postgres', text, values, returnsRows })
   const client = Object(tx) as PostgresTransaction
   if ('query' in client && typeof client.query === 'function') return (await client.query(text, [...values])).rows
   if ('unsafe' in client && typeof client.unsafe === 'function') return client.unsafe(text, values as never[])
@@ -49,12 +57,12 @@ const unsupported = (tx: unknown): InvalidArgumentError =>
   new InvalidArgumentError(
     'tx',
     tx,
-    "must be a client of pg inside a transaction, or the tx of postgres.js's sql.begin; with other libraries use the fence's statement",
+    "must be a client of pg inside a transaction, the tx of postgres.js's sql.begin, or the transaction of a supported ORM; with other libraries use the fence's statement",
   )
 
 /** Saves a round trip. Clients of pg before 8.21, and most wrappers, do not know their state. */
 function isKnownToBeOpen(tx: unknown): boolean {
-  if (typeof tx === 'function') return 'savepoint' in tx
+  if (typeof tx === 'function') return 'savepoint' in tx && 'unsafe' in tx
   const { getTransactionStatus } = Object(tx) as { getTransactionStatus?: () => string | null }
   return typeof getTransactionStatus === 'function' && getTransactionStatus.call(tx) === 'T'
 }

@@ -3,6 +3,7 @@
 import { hasMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
 import type { Adapter } from './adapter.js'
 import { pgAdapter } from './pg.js'
 import type { PgPool } from './pg-pool.js'
@@ -20,6 +21,7 @@ export function adapterOf(client: unknown, clock: Clock, option?: string): Adapt
 
 /** Throws InvalidArgumentError, which names `option`, for anything that is not a supported client. */
 function checkClient(client: unknown, option = 'client'): asserts client is PostgresClient {
+  refuseOrmAsPool(option, client, 'postgres')
   if (typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')) return
   if (typeof client === 'object' && client !== null && hasMethods(client, 'connect', 'query')) {
     if (hasMethods(client, 'escapeLiteral') || 'connectionParameters' in client) {

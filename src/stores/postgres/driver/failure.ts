@@ -4,6 +4,7 @@ import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
+import { driverErrorOf } from '../../shared/sql/orms.js'
 
 const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
 
@@ -52,8 +53,8 @@ const UNKNOWN_OUTCOME = /^(08|57P0[1245]|58|XX|F0)/
 /** The SQLSTATE of an error that the server reported, also when a StoreError was made of it. */
 export function codeOf(error: unknown): string | undefined {
   if (typeof error !== 'object' || error === null) return undefined
-  const { code, cause } = error as { code?: unknown; cause?: unknown }
-  if (error instanceof HoldfastError) return codeOf(cause)
+  if (error instanceof HoldfastError) return codeOf((error as Error).cause)
+  const { code } = driverErrorOf(error) as { code?: unknown }
   // No class of SQLSTATE begins with E, unlike Node's codes such as EPIPE.
   return typeof code === 'string' && /^(?!E)[0-9A-Z]{5}$/.test(code) ? code : undefined
 }

@@ -11,6 +11,8 @@ import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
+import type { OrmObject } from '../../shared/sql/orms.js'
 import { reportRepair, type Schema } from '../../shared/sql/schema.js'
 import { executorOf, join, type PostgresTransaction } from '../driver/application.js'
 import {
@@ -38,7 +40,7 @@ export interface PostgresFenceOptions {
   readonly leases?: PostgresNames
 }
 
-/** The check as an SQL statement, for query builders. */
+/** The check as an SQL statement, for libraries that `admit` does not know. */
 export interface PostgresFenceStatement {
   /** With parameters `$1`, `$2`, … */
   readonly sql: string
@@ -68,8 +70,8 @@ export interface PostgresFencePredicate {
 export interface PostgresFence {
   /** The SQL that creates the fence's table, and the function for its triggers. It can run again. */
   readonly schema: string
-  /** Runs `schema`. Call it once, before the first `admit`. `transaction` needs no such call. */
-  install(db: PostgresTransaction): Promise<void>
+  /** Runs `schema` through a pool or an ORM. Call it once, before the first `admit`. `transaction` needs no such call. */
+  install(db: PostgresTransaction | OrmObject): Promise<void>
   /**
    * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
    * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
@@ -83,11 +85,12 @@ export interface PostgresFence {
     work?: (tx: PostgresTransactionOf<Client>) => Result | PromiseLike<Result>,
   ): Promise<Result>
   /**
-   * Admits the grant's writes in this transaction. Rejects with StaleTokenError when a bigger token was admitted
-   * before, or an equal one of another claim: let that error roll the transaction back. Further checks of the same
-   * resource wait for the end of the transaction. Rejects with InvalidArgumentError outside a transaction.
+   * Admits the grant's writes in this transaction, of a driver or an ORM. Rejects with StaleTokenError when a bigger
+   * token was admitted before, or an equal one of another claim: let that error roll the transaction back. Further
+   * checks of the same resource wait for the end of the transaction. Rejects with InvalidArgumentError outside a
+   * transaction.
    */
-  admit(tx: PostgresTransaction, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+  admit(tx: PostgresTransaction | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /** The same check as a statement. Run it in the transaction of the writes, and pass its rows to `verify`. */
   statement(grant: Grant, options?: AdmitOptions): PostgresFenceStatement
   /** Takes the rows of `statement`. Throws StaleTokenError when the grant was refused. */
@@ -109,7 +112,7 @@ export interface PostgresFence {
    * a transaction sees the lease as it was at its start: if another client has acquired it since, the call rejects with
    * a serialization failure; an expiry since then is not noticed.
    */
-  whileHeld(tx: PostgresTransaction, grant: Grant): Promise<void>
+  whileHeld(tx: PostgresTransaction | OrmObject, grant: Grant): Promise<void>
 }
 
 /**
@@ -236,13 +239,15 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
 
     async install(db) {
       const executor = executorOf(db)
-      const tables = tablesOn(() => executor.query(schema))
+      // Some ORMs send only one statement at a time.
+      const tables = tablesOn(() => executor.query(`do ${literal(`begin execute ${literal(schema)}; end`)}`))
       const before = await tables.inspect(executor)
       await tables.create()
       reportRepair(systemClock, tables, before)
     },
 
     async transaction(client, grant, work) {
+      refuseOrmAsOpener('client', client)
       const { driver, database, migrate } = poolOf(client)
       const result = await transactions.run(
         {

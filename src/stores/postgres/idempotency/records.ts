@@ -20,6 +20,8 @@ import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Cells, Executor, Statement } from '../../shared/sql/driver.js'
+import { ormOfTransaction } from '../../shared/sql/orm-checks.js'
+import type { OrmObject } from '../../shared/sql/orms.js'
 import type { Schema } from '../../shared/sql/schema.js'
 import { executorOf, outsideTransaction, type PostgresTransaction } from '../driver/application.js'
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/catalog.js'
@@ -42,7 +44,7 @@ export interface PostgresRecordsOptions extends PostgresRecordsNames {
 }
 
 /** Idempotency records in Postgres. */
-export interface PostgresRecords extends Records, TransactionRecords<PostgresTransaction> {
+export interface PostgresRecords extends Records, TransactionRecords<PostgresTransaction | OrmObject> {
   /** Creates the table if it does not exist. The first use does so too, unless `migrate` is false. */
   install(): Promise<void>
 }
@@ -161,6 +163,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     inTransaction: {
       // The claim's own statement checks that the transaction is open, which saves the round trip of `join`.
       async begin(tx, request) {
+        ormOfTransaction(tx)
         const executor = executorOf(tx)
         // An error for a missing table would abort the transaction. The pool may have no second connection to create it.
         const { rows } = await executor.query(sql.mark, [request.claim])

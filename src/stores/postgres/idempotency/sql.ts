@@ -132,7 +132,8 @@ select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as ins
 
   return {
     schema: [beginInstallSql(inSchema, `holdfast ${name}`), tableText(name), ...additions],
-    migration: additions.join(';\n'),
+    // The cast fails while the table's creation is uncommitted. After a rollback, a marker would report a lost table.
+    migration: [`select ${literal(name)}::regclass`, ...additions].join(';\n'),
     objects: { tables: [name], functions: [marker.name] },
     mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,
     begin: begin(false),

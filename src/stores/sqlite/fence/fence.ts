@@ -2,16 +2,21 @@
 // atomic step (G7). It is synchronous like the drivers, whose transactions would commit at the first `await`.
 
 import { systemClock } from '../../../core/clock.js'
-import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
+import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
-import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
+import { type AdmitOptions, admits, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
+import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { checkInTransaction, creatingTable, identifier, type SqliteTransactionDatabase } from '../driver/application.js'
 import { rollbackQuietly, type SqliteStatement } from '../driver/client.js'
+import { checkOrmTransaction, lacksTable, runSteps, type Steps, type SynchronousDrizzle } from '../driver/orm.js'
 
 /** The application's connection, of any supported driver. */
 export type SqliteFenceDatabase = SqliteTransactionDatabase
+
+const NO_FENCE = 'the table of the fence is missing: run fence.install(db) once, when the application starts'
 
 /** The options of `sqliteFence`. */
 export interface SqliteFenceOptions {
@@ -19,7 +24,7 @@ export interface SqliteFenceOptions {
   readonly table?: string
 }
 
-/** The fence's check as SQL, for query builders and other code that runs statements itself. */
+/** The fence's check as SQL, for libraries that `admit` does not know. */
 export interface SqliteFenceStatement {
   readonly sql: string
   readonly params: readonly (string | number)[]
@@ -50,8 +55,10 @@ export interface SqliteFencePredicate {
 export interface SqliteFence {
   /** The SQL that creates the fence's table if it is missing. */
   readonly schema: string
-  /** Creates the fence's table. `admit` does so too, at its first use. */
-  install(db: SqliteFenceDatabase): void
+  /** Creates the fence's table. Given a connection of a driver, `admit` does so too. */
+  install(db: SqliteFenceDatabase | SynchronousDrizzle): void
+  /** Creates the fence's table through an asynchronous ORM. */
+  install(db: OrmObject): Promise<void>
   /**
    * Begins a transaction, admits the grant, runs `work` and commits. If a later holder has written, rolls back and
    * throws StaleTokenError. If `work` throws, rolls back and rethrows. `work` must not return a promise, because the
@@ -68,7 +75,9 @@ export interface SqliteFence {
    * higher token, or the same token of another claim (G7). The caller must then roll back. Throws InvalidArgumentError
    * outside a transaction, and for an invalid grant. Give several grants as a list.
    */
-  admit(db: SqliteFenceDatabase, grant: Grant | readonly Grant[], options?: AdmitOptions): void
+  admit(db: SqliteFenceDatabase | SynchronousDrizzle, grant: Grant | readonly Grant[], options?: AdmitOptions): void
+  /** The same in the transaction of an asynchronous ORM. Call `install` once before. */
+  admit(tx: OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
    * Returns the check of `admit` as a statement. Run it in the transaction of your writes, and pass its rows to
    * `verify`.
@@ -118,6 +127,9 @@ ON CONFLICT (resource) DO UPDATE SET token = max(token, excluded.token),
   claim = CASE WHEN excluded.token > token THEN excluded.claim ELSE claim END
 RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok`
 
+  // (resource) → token, claim
+  const readText = `SELECT CAST(token AS TEXT) AS admitted, claim FROM ${name} WHERE resource = ?`
+
   const statements = new WeakMap<SqliteFenceDatabase, SqliteStatement>()
 
   function prepared(db: SqliteFenceDatabase): SqliteStatement {
@@ -142,22 +154,49 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
     throw new StaleTokenError(resource, grant.token, row === undefined ? undefined : Number(row.token))
   }
 
+  function* installThroughOrm(): Steps<void> {
+    yield [schema]
+  }
+
+  /** Reads the row back, since ORMs differ in how they report changed rows and big integers. */
+  function* admitThroughOrm(tx: unknown, grants: Grant | readonly Grant[], options?: AdmitOptions): Steps<void> {
+    const sorted = inKeyOrder(grants, options)
+    yield* checkOrmTransaction(tx)
+    for (const grant of sorted) {
+      const resource = resourceOf(grant, options)
+      try {
+        yield [admitText, resource, grant.token, grant.claim]
+      } catch (cause) {
+        throw lacksTable(cause) ? new StoreError(NO_FENCE, { outcome: 'none', permanent: true, cause }) : cause
+      }
+      const [[token, claim] = []] = yield [readText, resource]
+      const admitted = { token: Number(token), claim: String(claim) }
+      if (!admits(admitted, grant)) throw new StaleTokenError(resource, grant.token, admitted.token)
+    }
+  }
+
+  // The results of both functions are promises for an asynchronous ORM, as the overloads of the interface say.
+  function install(db: unknown): unknown {
+    return ormOf(db) ? runSteps(db, installThroughOrm()) : void (db as SqliteFenceDatabase).exec(schema)
+  }
+
+  function admitAll(db: unknown, grant: Grant | readonly Grant[], options?: AdmitOptions): unknown {
+    if (ormOf(db)) return runSteps(db, admitThroughOrm(db, grant, options))
+    for (const one of inKeyOrder(grant, options)) admit(db as SqliteFenceDatabase, one, options)
+    return undefined
+  }
+
   return {
     schema,
-
-    install(db) {
-      db.exec(schema)
-    },
-
-    admit(db, grant, options) {
-      for (const one of inKeyOrder(grant, options)) admit(db, one, options)
-    },
+    install: install as SqliteFence['install'],
+    admit: admitAll as SqliteFence['admit'],
 
     transaction<Database extends SqliteFenceDatabase, Result>(
       db: Database,
       grant: Grant | readonly Grant[],
       work?: (db: Database) => Result,
     ) {
+      refuseOrmAsOpener('db', db)
       const grants = inKeyOrder(grant)
       db.exec('BEGIN IMMEDIATE')
       try {

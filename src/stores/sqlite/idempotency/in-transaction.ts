@@ -2,10 +2,20 @@
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkOptions } from '../../../core/options.js'
-import type { SyncTransactionRecords } from '../../../idempotency/contract.js'
+import type {
+  BeginRequest,
+  Begun,
+  RunId,
+  StoredEnd,
+  SyncTransactionRecords,
+  TransactionRecords,
+} from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
+import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { checkInTransaction, creatingTable, type SqliteTransactionDatabase } from '../driver/application.js'
 import { prepareReader } from '../driver/client.js'
+import { isAsynchronousOrm, type SynchronousDrizzle } from '../driver/orm.js'
+import { ormStepOn, type Rule } from './in-orm.js'
 import { decodeRecord, encodeRecord, recordsSql } from './sql.js'
 
 /** The options of `sqliteTransactionRecords`. */
@@ -17,7 +27,9 @@ export interface SqliteTransactionRecordsOptions {
 }
 
 /** Records in an application's SQLite database. */
-export interface SqliteTransactionRecords extends SyncTransactionRecords<SqliteTransactionDatabase> {
+export interface SqliteTransactionRecords
+  extends SyncTransactionRecords<SqliteTransactionDatabase | SynchronousDrizzle>,
+    TransactionRecords<OrmObject> {
   /** The SQL that creates the table if it is missing. The first use runs it too. */
   readonly schema: string
   /** Deletes the records past their retention and returns their number. Works inside or outside a transaction. */
@@ -34,7 +46,7 @@ const NO_LIMIT = -1
 const PRUNED_PER_RUN = 100
 
 /**
- * Keeps the records of `onceInTransaction` in the application's database, through the application's connection. A
+ * Keeps the records of `onceInTransaction` in the application's database, through its connection or ORM. A
  * repeat in another process waits for the first transaction like any write, and then gets the stored result.
  *
  * @example
@@ -69,28 +81,32 @@ export function sqliteTransactionRecords(options: SqliteTransactionRecordsOption
     return rowids.length === 0 ? 0 : Number(db.prepare(sql.forget).run(JSON.stringify(rowids)).changes)
   }
 
-  function step<Answer>(
-    db: SqliteTransactionDatabase,
-    key: string,
-    run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Answer>,
-  ): Answer {
+  function step<Answer>(db: SqliteTransactionDatabase, key: string, rule: Rule<Answer>): Answer {
     checkInTransaction(db, 'the record')
     const before = decodeRecord(withTable(db, () => prepareReader(db, sql.load).first(key)))
-    const { record, answer } = run(before, Math.floor(clock.wallMs()))
+    const { record, answer } = rule(before, Math.floor(clock.wallMs()))
     if (record !== before && record !== undefined) db.prepare(sql.save).run(...encodeRecord(key, record))
     return answer
   }
 
+  const ormStep = ormStepOn({ name: table, sql, loss, clock, prunedMax: PRUNED_PER_RUN })
+
   return {
     schema: sql.table,
 
+    inTransaction: {
+      begin: async (tx, request) => ormStep(tx, request.key, begin(request)),
+      finish: async (tx, run, end, retentionMs) => ormStep(tx, run.key, finish(run, end, retentionMs)),
+    },
+
     inSyncTransaction: {
+      isAsynchronous: isAsynchronousOrm,
       begin: (db, request) =>
-        step(db, request.key, (record, nowMs) =>
-          protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, nowMs * 1_000)),
-        ),
-      finish(db, { key, claim }, end, retentionMs) {
-        const outcome = step(db, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs))
+        isDrizzle(db) ? (ormStep(db, request.key, begin(request)) as Begun) : step(db, request.key, begin(request)),
+      finish(db, run, end, retentionMs) {
+        const rule = finish(run, end, retentionMs)
+        if (isDrizzle(db)) return ormStep(db, run.key, rule) as 'recorded' | 'lost'
+        const outcome = step(db, run.key, rule)
         deleteExpired(db, PRUNED_PER_RUN)
         return outcome
       },
@@ -99,3 +115,15 @@ export function sqliteTransactionRecords(options: SqliteTransactionRecordsOption
     prune: (db) => withTable(db, () => deleteExpired(db, NO_LIMIT)),
   }
 }
+
+const isDrizzle = (db: unknown): db is SynchronousDrizzle => ormOf(db) !== undefined
+
+const begin =
+  (request: BeginRequest): Rule<Begun> =>
+  (record, nowMs) =>
+    protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, nowMs * 1_000))
+
+const finish =
+  ({ claim }: RunId, end: StoredEnd, retentionMs: number): Rule<'recorded' | 'lost'> =>
+  (record, nowMs) =>
+    protocol.finish(record, claim, end, retentionMs, nowMs)

@@ -8,6 +8,7 @@ import type { Begun, Records, RecordsCapabilities } from '../../../idempotency/c
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { type Prunable, Pruning, pruneAll } from '../../shared/pruning.js'
+import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
 import type { SqliteDatabaseClass } from '../driver/client.js'
 import type { Connection } from '../driver/connection.js'
 import { openFile } from '../driver/opening.js'
@@ -63,6 +64,7 @@ const RECORDS_PER_PASS = 512
  * ```
  */
 export function sqliteRecords(options: SqliteRecordsOptions): Records {
+  refuseOrmAsPool('options', options, 'sqlite')
   checkOptions(options, ['path', 'Database', 'synchronous', 'clock'])
   const { clock = systemClock, synchronous = 'full' } = options
   const microseconds = microsecondClock()

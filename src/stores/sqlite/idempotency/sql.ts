@@ -29,6 +29,8 @@ export interface RecordsSql {
   readonly index: string
   /** (key) → the record. */
   readonly load: string
+  /** (key) → the same columns as a JSON array, which no ORM converts. */
+  readonly loadAsJson: string
   /** (key, record) */
   readonly save: string
   /** (key, fingerprint, claim, holder, token, expiry, keep until, token): inserts a key that has no row. */
@@ -37,6 +39,8 @@ export interface RecordsSql {
   readonly done: string
   /** (now, limit) → rowid and token of rows past their retention. */
   readonly expired: string
+  /** (now, limit): deletes rows past their retention. */
+  readonly deleteExpired: string
   /** (rowids as a JSON array) */
   readonly forget: string
 }
@@ -45,6 +49,7 @@ export const recordsSql = (name: string, table = identifier('table', name)): Rec
   table: recordsTable(table),
   index: `CREATE INDEX IF NOT EXISTS ${identifier('table', `${name}_keep`)} ON ${table} (keep_ms)`,
   load: `SELECT ${COLUMNS} FROM ${table} WHERE key = ?`,
+  loadAsJson: `SELECT json_array(${COLUMNS}) AS record FROM ${table} WHERE key = ?`,
   save: `REPLACE INTO ${table} (key, ${COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`,
   insert: `INSERT INTO ${table} (key, ${COLUMNS})
     SELECT ?, 1, ?, ?, ?, ?, 1, 0, ?, ?, 0, NULL FROM holdfast_file WHERE pruned_token < ?
@@ -52,6 +57,7 @@ export const recordsSql = (name: string, table = identifier('table', name)): Rec
   done: `UPDATE ${table} SET state = 2, term_ms = 0, keep_ms = ?, end_is = ?, end_text = ?
     WHERE key = ? AND claim = ? AND state = 1 AND keep_ms > ?`,
   expired: `SELECT rowid, token FROM ${table} WHERE keep_ms <= ? LIMIT ?`,
+  deleteExpired: `DELETE FROM ${table} WHERE rowid IN (SELECT rowid FROM ${table} WHERE keep_ms <= ? LIMIT ?)`,
   forget: `DELETE FROM ${table} WHERE rowid IN (SELECT value FROM json_each(?))`,
 })
 

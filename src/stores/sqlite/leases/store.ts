@@ -22,6 +22,7 @@ import * as protocol from '../../../protocol/protocol.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { DAY_MS } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
 import type { SqliteDatabaseClass } from '../driver/client.js'
 import type { Connection } from '../driver/connection.js'
 import { openFile } from '../driver/opening.js'
@@ -103,6 +104,7 @@ const ROWS_PER_PAGE = 200
  * ```
  */
 export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
+  refuseOrmAsPool('options', options, 'sqlite')
   checkOptions(options, ['path', 'Database', 'synchronous', 'retentionMs', 'endedRetentionMs', 'clock'])
   const { clock = systemClock, synchronous = 'normal' } = options
   const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })

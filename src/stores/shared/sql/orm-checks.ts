@@ -1,0 +1,42 @@
+// Refuses an ORM where a transaction or a pool is needed, with the line to write for that ORM.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { type Engine, type Orm, ormOf } from './orms.js'
+
+/** The error for an ORM itself, or for one of its transactions that has ended. */
+export const outsideOrmTransaction = ({ name, opening }: Orm, tx: unknown): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'tx',
+    tx,
+    `must be an open transaction of ${name}, the tx of ${opening}: outside a transaction the check and your writes are separate steps, so the check protects nothing`,
+  )
+
+/** Returns the ORM that `tx` belongs to, if any. Throws InvalidArgumentError for an ORM outside a transaction. */
+export function ormOfTransaction(tx: unknown): Orm | undefined {
+  const orm = ormOf(tx)
+  if (orm !== undefined && !orm.isTransaction(tx)) throw outsideOrmTransaction(orm, tx)
+  return orm
+}
+
+const NEW_CLIENT: Readonly<Record<Engine, string>> = {
+  postgres: 'new pg.Pool({ connectionString })',
+  mysql: "createPool({ uri }) of 'mysql2/promise'",
+  sqlite: "{ path: 'leases.db' }",
+}
+
+/** Throws InvalidArgumentError if a store was given an ORM. */
+export function refuseOrmAsPool(option: string, value: unknown, engine: Engine): void {
+  const orm = ormOf(value)
+  if (orm === undefined) return
+  const shared = engine === 'sqlite' ? undefined : orm.pool?.[engine]
+  const expected = engine === 'sqlite' ? 'must name a file for Holdfast' : 'must be a pool of the driver'
+  const line = shared === undefined ? NEW_CLIENT[engine] : `${shared}, or ${NEW_CLIENT[engine]}`
+  throw new InvalidArgumentError(option, value, `${expected}, not ${orm.name}: pass ${line}`)
+}
+
+/** Throws InvalidArgumentError if `fence.transaction` was given an ORM. */
+export function refuseOrmAsOpener(option: string, value: unknown): void {
+  const orm = ormOf(value)
+  if (orm === undefined) return
+  const advice = `open the transaction with ${orm.opening}, and call fence.admit(tx, grant) in it`
+  throw new InvalidArgumentError(option, value, `must belong to the driver, not to ${orm.name}: ${advice}`)
+}

@@ -1,0 +1,168 @@
+// Recognizes the objects of ORMs and query builders by their shape, and sends a statement through each. No ORM is imported.
+import { hasMethods } from '../../../core/checks.js'
+import type { Statement } from './driver.js'
+import { withNumberedParameters, withQuestionMarks } from './placeholders.js'
+
+/**
+ * An ORM or one of its transactions: Prisma, Drizzle, TypeORM, Sequelize, Kysely, Knex or MikroORM. Typed by members
+ * that identify it.
+ */
+export type OrmObject =
+  | { readonly $queryRawUnsafe: unknown }
+  | { readonly selectDistinct: unknown }
+  | { readonly createQueryBuilder: unknown; readonly query: unknown }
+  | { readonly isTransactionActive: boolean }
+  | { readonly afterCommit: unknown }
+  | { readonly getDialect: unknown }
+  | { readonly withoutPlugins: unknown }
+  | { readonly queryBuilder: unknown }
+  | { readonly isInTransaction: unknown }
+
+export type Engine = 'postgres' | 'mysql' | 'sqlite'
+
+export interface OrmStatement extends Statement {
+  readonly engine: Engine
+  readonly returnsRows: boolean
+}
+
+/** The rows as objects, or the number of changed rows. Only MySQL's number is reliable. */
+export type OrmAnswer = readonly object[] | { readonly affectedRows: number }
+
+// biome-ignore lint/suspicious/noExplicitAny: the ORMs' types are not imported, and tests call the real ORMs
+type Untyped = any
+
+export interface Orm {
+  readonly name: string
+  /** The code that opens a transaction, for messages. */
+  readonly opening: string
+  /** Whether a transaction that has ended still runs statements, and commits each. */
+  readonly runsAfterEnd?: true
+  /** Whether the object is this ORM or one of its transactions. */
+  recognizes(object: Untyped): boolean
+  isTransaction(object: Untyped): boolean
+  /** Only Drizzle on a synchronous SQLite driver answers without a promise. */
+  send(object: Untyped, statement: OrmStatement): OrmAnswer | PromiseLike<OrmAnswer>
+  /** The expression for the ORM's own pool, if Holdfast can use that. */
+  readonly pool?: { readonly postgres: string; readonly mysql: string }
+}
+
+const prisma: Orm = {
+  name: 'Prisma',
+  opening: 'prisma.$transaction(async (tx) => …)',
+  recognizes: (object) => hasMethods(object, '$queryRawUnsafe', '$executeRawUnsafe'),
+  isTransaction: (object) => !hasMethods(object, '$connect'),
+  async send(object, { text, values, returnsRows }) {
+    if (returnsRows) return object.$queryRawUnsafe(text, ...values)
+    return { affectedRows: await object.$executeRawUnsafe(text, ...values) }
+  },
+}
+
+const drizzle: Orm = {
+  name: 'Drizzle',
+  opening: 'db.transaction(async (tx) => …)',
+  runsAfterEnd: true,
+  pool: { postgres: 'db.$client', mysql: 'db.$client' },
+  recognizes: (object) => hasMethods(object, 'selectDistinct', 'transaction'),
+  isTransaction: (object) => hasMethods(object, 'rollback'),
+  send(object, { engine, text, values, returnsRows }) {
+    // Drizzle takes any object with `getSQL`, and asks the result for its text and parameters.
+    const query = { getSQL: () => ({ toQuery: () => ({ sql: text, params: [...values] }) }) }
+    if (engine === 'sqlite') return returnsRows ? object.all(query) : object.run(query)
+    return object.execute(query).then((answer: unknown) => fromDriver(engine, answer))
+  },
+}
+
+const typeorm: Orm = {
+  name: 'TypeORM',
+  opening: 'dataSource.transaction(async (tx) => …)',
+  pool: { postgres: 'dataSource.driver.master', mysql: 'dataSource.driver.pool.promise()' },
+  recognizes: (object) =>
+    hasMethods(object, 'query', 'createQueryBuilder') || hasMethods(object, 'query', 'startTransaction', 'hasTable'),
+  isTransaction: (object) => (object.queryRunner ?? object).isTransactionActive === true,
+  async send(object, { text, values }) {
+    const answer = await object.query(text, [...values])
+    // An UPDATE on Postgres gives the rows and their number.
+    return Array.isArray(answer?.[0]) ? answer[0] : answer
+  },
+}
+
+const sequelize: Orm = {
+  name: 'Sequelize',
+  opening: 'sequelize.transaction(async (tx) => …)',
+  recognizes: (object) => hasMethods(object, 'afterCommit') || hasMethods(object, 'getDialect', 'query'),
+  isTransaction: (object) => hasMethods(object, 'afterCommit'),
+  async send(object, statement) {
+    const { text, values } = withNumberedParameters(statement)
+    const transaction = sequelize.isTransaction(object) ? object : null
+    const answer = await (transaction?.sequelize ?? object).query(text, {
+      transaction,
+      // With `bind`, Sequelize also reads the dollar quotes of a function's body as parameters.
+      ...(values.length > 0 && { bind: [...values] }),
+      type: statement.returnsRows ? 'SELECT' : 'BULKUPDATE',
+      raw: true,
+      useMaster: true,
+    })
+    return statement.returnsRows ? answer : { affectedRows: answer }
+  },
+}
+
+const kysely: Orm = {
+  name: 'Kysely',
+  opening: 'db.transaction().execute(async (tx) => …)',
+  runsAfterEnd: true,
+  recognizes: (object) => hasMethods(object, 'executeQuery', 'withoutPlugins'),
+  isTransaction: (object) => object.isTransaction === true,
+  async send(object, { text, values, returnsRows }) {
+    const query = { kind: 'RawNode', sqlFragments: [text], parameters: [] }
+    const compiled = { sql: text, parameters: values, query, queryId: { queryId: 'holdfast' } }
+    // A plugin could parse the JSON in a column of text.
+    const { rows, numAffectedRows = 0 } = await object.withoutPlugins().executeQuery(compiled)
+    return returnsRows ? rows : { affectedRows: Number(numAffectedRows) }
+  },
+}
+
+const knex: Orm = {
+  name: 'Knex',
+  opening: 'knex.transaction(async (tx) => …)',
+  recognizes: (object) => hasMethods(object, 'raw', 'queryBuilder'),
+  isTransaction: (object) => object.isTransaction === true,
+  async send(object, statement) {
+    const { text, values } = withQuestionMarks(statement)
+    return fromDriver(statement.engine, await object.raw(text, values))
+  },
+}
+
+const mikroOrm: Orm = {
+  name: 'MikroORM',
+  opening: 'em.transactional(async (tx) => …)',
+  // Given the MikroORM itself, its entity manager is used.
+  recognizes: (object) => hasMethods(Object(object.em ?? object), 'isInTransaction', 'execute'),
+  isTransaction: (object) => (object.em ?? object).isInTransaction(),
+  send(object, statement) {
+    const { text, values } = withQuestionMarks(statement)
+    return (object.em ?? object).execute(text, values, statement.returnsRows ? 'all' : 'run')
+  },
+}
+
+/** Reads the answer of a driver that an ORM has passed on unchanged. */
+function fromDriver(engine: Engine, answer: Untyped): OrmAnswer {
+  return engine === 'mysql' ? answer[0] : (answer?.rows ?? answer)
+}
+
+const ORMS = [prisma, drizzle, typeorm, sequelize, kysely, knex, mikroOrm]
+
+/** Returns the ORM that `value` belongs to, if any. */
+export const ormOf = (value: unknown): Orm | undefined =>
+  Object(value) === value ? ORMS.find((orm) => orm.recognizes(value)) : undefined
+
+/** Returns the error of the driver within an error of an ORM. Any other error is returned unchanged. */
+export function driverErrorOf(error: object): object {
+  const { driverError, original, cause, params, meta, clientVersion } = error as Untyped
+  if (clientVersion !== undefined) {
+    // Prisma keeps only the server's code and message.
+    const code = meta?.driverAdapterError?.cause?.originalCode ?? meta?.code
+    return { code, errno: Number(code), sqlMessage: meta?.message ?? '' }
+  }
+  // The wrappers of TypeORM, Sequelize and Drizzle.
+  return Object(driverError ?? original ?? (params === undefined ? undefined : cause) ?? error)
+}

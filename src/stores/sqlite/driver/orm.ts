@@ -1,0 +1,67 @@
+// Runs statements through an ORM. An operation is a generator that yields its statements, so that the same code serves
+// asynchronous ORMs and Drizzle on a synchronous driver, whose transaction would end at the first `await`.
+import { describeCauses } from '../../../core/causes.js'
+import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
+import { type Orm, ormOf } from '../../shared/sql/orms.js'
+import type { Cells, SqliteValue } from './client.js'
+
+/** Drizzle on a synchronous SQLite driver, or its transaction. Typed by members that identify it. */
+export interface SynchronousDrizzle {
+  readonly selectDistinct: unknown
+  all(query: never): unknown[]
+}
+
+/** Yields the text and the values of each statement, and receives its rows. */
+export type Steps<Result> = Generator<readonly [string, ...SqliteValue[]], Result, readonly Cells[]>
+
+export const isAsynchronousOrm = (db: unknown): boolean =>
+  ormOf(db) !== undefined && (db as { resultKind?: string }).resultKind !== 'sync'
+
+/** Whether an ORM's error says that a table is missing. */
+export const lacksTable = (error: unknown): boolean => describeCauses(error).includes('no such table')
+
+/** Runs the steps through `db`, which belongs to an ORM. Returns a promise unless the ORM is synchronous. */
+export function runSteps<Result>(db: unknown, steps: Steps<Result>): Result | Promise<Result> {
+  const orm = ormOf(db) as Orm
+  const send = ([text, ...values]: readonly [string, ...SqliteValue[]]) =>
+    orm.send(db, { engine: 'sqlite', text, values, returnsRows: text.startsWith('SELECT') })
+  const rowsOf = (answer: unknown): Cells[] => (Array.isArray(answer) ? answer.map(Object.values) : [])
+
+  async function runAsynchronously(): Promise<Result> {
+    let step = steps.next()
+    while (!step.done) {
+      step = await Promise.resolve(send(step.value)).then(
+        (answer) => steps.next(rowsOf(answer)),
+        (error) => steps.throw(error),
+      )
+    }
+    return step.value
+  }
+  if (isAsynchronousOrm(db)) return runAsynchronously()
+
+  let step = steps.next()
+  while (!step.done) {
+    let answer: unknown
+    try {
+      answer = send(step.value)
+    } catch (error) {
+      step = steps.throw(error)
+      continue
+    }
+    step = steps.next(rowsOf(answer))
+  }
+  return step.value
+}
+
+/** Throws InvalidArgumentError unless `tx` is an open transaction of an ORM. */
+export function* checkOrmTransaction(tx: unknown): Steps<void> {
+  const orm = ormOfTransaction(tx)
+  if (orm?.runsAfterEnd !== true) return
+  try {
+    yield ['BEGIN'] // fails inside a transaction
+  } catch {
+    return
+  }
+  yield ['ROLLBACK']
+  throw outsideOrmTransaction(orm, tx)
+}

@@ -1,0 +1,192 @@
+// Opens each ORM on a database with the table `notes`. No transaction is cast, so compiling this file checks their types.
+import { createRequire } from 'node:module'
+import { EntitySchema as MikroSchema } from '@mikro-orm/core'
+import { MikroORM as MikroSqlite } from '@mikro-orm/libsql'
+import { MikroORM as MikroMysql } from '@mikro-orm/mysql'
+import { MikroORM as MikroPostgres } from '@mikro-orm/postgresql'
+import { PrismaLibSQL } from '@prisma/adapter-libsql'
+import { PrismaMariaDb } from '@prisma/adapter-mariadb'
+import { PrismaPg } from '@prisma/adapter-pg'
+import { PrismaClient } from '@prisma/client'
+import Database from 'better-sqlite3'
+import { drizzle as drizzleSqlite } from 'drizzle-orm/better-sqlite3'
+import { drizzle as drizzleLibsql } from 'drizzle-orm/libsql'
+import * as mysqlCore from 'drizzle-orm/mysql-core'
+import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
+import { drizzle as drizzlePg } from 'drizzle-orm/node-postgres'
+import * as pgCore from 'drizzle-orm/pg-core'
+import { drizzle as drizzlePostgresJs } from 'drizzle-orm/postgres-js'
+import * as sqliteCore from 'drizzle-orm/sqlite-core'
+import knex from 'knex'
+import { CamelCasePlugin, Kysely, MysqlDialect, ParseJSONResultsPlugin, PostgresDialect, SqliteDialect } from 'kysely'
+import { createPool } from 'mysql2'
+import pg from 'pg'
+import { Sequelize, STRING } from 'sequelize'
+import { DataSource, EntitySchema } from 'typeorm'
+import type { Opened, Openers, Place } from '../../stores/shared/sql/opened-orm.js'
+import * as sqlite3 from './sqlite3.js'
+
+const require = createRequire(import.meta.url)
+const LONG_MS = 60_000
+
+function prisma({ engine, url }: Place): Opened {
+  const Client: typeof PrismaClient =
+    engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${engine}`).PrismaClient
+  const { hostname: host, port, username: user, pathname } = new URL(url, 'file:')
+  const adapter = {
+    postgres: () => new PrismaPg({ connectionString: url }),
+    mysql: () =>
+      new PrismaMariaDb({ host, port: Number(port), user, database: pathname.slice(1), connectTimeout: LONG_MS }),
+    sqlite: () => new PrismaLibSQL({ url: `file:${url}` }),
+  }[engine]()
+  const db = new Client({ adapter, transactionOptions: { maxWait: LONG_MS, timeout: LONG_MS } })
+  return {
+    db,
+    transaction: (work) => db.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
+    close: () => db.$disconnect(),
+  }
+}
+
+const pgNotes = pgCore.pgTable('notes', { id: pgCore.text() })
+const sqliteNotes = sqliteCore.sqliteTable('notes', { id: sqliteCore.text() })
+
+function drizzle({ engine, url }: Place): Opened {
+  if (engine === 'postgres') {
+    const db = drizzlePg(url)
+    return {
+      db,
+      transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(pgNotes).values({ id }))),
+      close: () => db.$client.end(),
+    }
+  }
+  if (engine === 'mysql') {
+    const pool = createPool(url).promise()
+    const db = drizzleMysql(pool)
+    const notes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
+    return {
+      db,
+      transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(notes).values({ id }))),
+      close: () => pool.end(),
+    }
+  }
+  const db = drizzleLibsql(`file:${url}`)
+  return {
+    db,
+    transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(sqliteNotes).values({ id }))),
+    close: () => db.$client.close(),
+  }
+}
+
+function drizzleOnPostgresJs({ url }: Place): Opened {
+  const db = drizzlePostgresJs(url)
+  return {
+    db,
+    transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(pgNotes).values({ id }))),
+    close: () => db.$client.end(),
+  }
+}
+
+async function typeorm({ engine, url }: Place): Promise<Opened> {
+  const Note = new EntitySchema<{ id: string }>({ name: 'notes', columns: { id: { type: 'varchar', primary: true } } })
+  const place = engine === 'sqlite' ? ({ type: 'better-sqlite3', database: url } as const) : { type: engine, url }
+  const db = await new DataSource({ ...place, entities: [Note] }).initialize()
+  return {
+    db,
+    transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(Note, { id }))),
+    close: () => db.destroy(),
+  }
+}
+
+async function typeormQueryRunner({ url }: Place): Promise<Opened> {
+  const db = await new DataSource({ type: 'postgres', url }).initialize()
+  const runner = db.createQueryRunner()
+  return {
+    db: runner,
+    async transaction(work) {
+      await runner.startTransaction()
+      try {
+        const result = await work(runner, (id) => runner.query('insert into notes values ($1)', [id]))
+        await runner.commitTransaction()
+        return result
+      } catch (error) {
+        await runner.rollbackTransaction()
+        throw error
+      }
+    },
+    close: () => runner.release().then(() => db.destroy()),
+  }
+}
+
+function sequelize({ engine, url }: Place): Opened {
+  const db =
+    engine === 'sqlite'
+      ? new Sequelize({ dialect: 'sqlite', dialectModule: sqlite3, storage: url, logging: false })
+      : new Sequelize(url, { logging: false })
+  const Note = db.define('notes', { id: { type: STRING, primaryKey: true } }, { timestamps: false })
+  return {
+    db,
+    transaction: (work) => db.transaction((tx) => work(tx, (id) => Note.bulkCreate([{ id }], { transaction: tx }))),
+    close: () => db.close(),
+  }
+}
+
+function kysely({ engine, url }: Place): Opened {
+  const dialect = {
+    postgres: () => new PostgresDialect({ pool: new pg.Pool({ connectionString: url }) }),
+    mysql: () => new MysqlDialect({ pool: createPool(url) }),
+    sqlite: () => new SqliteDialect({ database: new Database(url) }),
+  }[engine]()
+  const plugins = [new CamelCasePlugin(), new ParseJSONResultsPlugin()]
+  const db = new Kysely<{ notes: { id: string } }>({ dialect, plugins })
+  return {
+    db,
+    transaction: (work) =>
+      db.transaction().execute((tx) => work(tx, (id) => tx.insertInto('notes').values({ id }).execute())),
+    close: () => db.destroy(),
+  }
+}
+
+function openKnex({ engine, url }: Place): Opened {
+  const client = { postgres: 'pg', mysql: 'mysql2', sqlite: 'better-sqlite3' }[engine]
+  const db = knex({ client, connection: engine === 'sqlite' ? { filename: url } : url, useNullAsDefault: true })
+  return {
+    db,
+    transaction: (work) => db.transaction((tx) => work(tx, (id) => tx('notes').insert({ id }))),
+    close: () => db.destroy(),
+  }
+}
+
+async function mikroOrm({ engine, url }: Place): Promise<Opened> {
+  const Note = new MikroSchema<{ id: string }>({ name: 'notes', properties: { id: { type: 'string', primary: true } } })
+  const entities = [Note]
+  const db = await {
+    postgres: () => MikroPostgres.init({ entities, clientUrl: url }),
+    mysql: () => MikroMysql.init({ entities, clientUrl: url }),
+    sqlite: () => MikroSqlite.init({ entities, dbName: url }),
+  }[engine]()
+  return {
+    db: db.em,
+    transaction: (work) => db.em.fork().transactional((tx) => work(tx, (id) => tx.insert(Note, { id }))),
+    close: () => db.close(),
+  }
+}
+
+export const openers: Openers = {
+  Prisma: prisma,
+  Drizzle: drizzle,
+  'Drizzle on postgres.js': drizzleOnPostgresJs,
+  TypeORM: typeorm,
+  'TypeORM with a QueryRunner': typeormQueryRunner,
+  Sequelize: sequelize,
+  Kysely: kysely,
+  Knex: openKnex,
+  MikroORM: mikroOrm,
+  synchronousDrizzle(path) {
+    const db = drizzleSqlite(path)
+    return {
+      db,
+      transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(sqliteNotes).values({ id }).run())),
+      close: () => db.$client.close(),
+    }
+  },
+}

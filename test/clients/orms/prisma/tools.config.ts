@@ -1,0 +1,31 @@
+// The configuration of Prisma's migration tools. With an adapter they run on the WebAssembly engine of the npm package.
+import { PrismaPg } from '@prisma/adapter-pg'
+import pg from 'pg'
+import { defineConfig } from 'prisma/config'
+
+const TEXT = 25
+const NAME = 19
+const CHAR = 18
+
+/** The adapter refuses two types of Postgres's catalogs, which the tools read. This client reports them as text. */
+class Client extends pg.Client {
+  constructor(config: pg.ClientConfig) {
+    super(config)
+    this.connection.on('rowDescription', ({ fields }: { fields: pg.FieldDef[] }) => {
+      for (const field of fields) if ([NAME, CHAR].includes(field.dataTypeID)) field.dataTypeID = TEXT
+    })
+  }
+}
+
+const { hostname: host, port, username: user, pathname } = new URL(process.env.DATABASE_URL ?? '')
+
+// The engine drops its shadow database without closing its connection to it.
+const pool = { Client, idleTimeoutMillis: 100 }
+
+export default defineConfig({
+  experimental: { adapter: true },
+  engine: 'js',
+  schema: 'postgresql.prisma',
+  migrations: { path: process.env.MIGRATIONS ?? '' },
+  adapter: async () => new PrismaPg({ host, port: Number(port), user, database: pathname.slice(1), ...pool }),
+})

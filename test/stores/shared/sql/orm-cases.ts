@@ -1,0 +1,172 @@
+// Fences and `onceInTransaction` in the transactions of real ORMs, for every SQL engine. Guarantee G7.
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { InvalidArgumentError, LeaseLostError, StaleTokenError, StoreError } from '../../../../src/core/errors.js'
+import type { TransactionRecords } from '../../../../src/idempotency/contract.js'
+import { KeyReusedError, onceInTransaction } from '../../../../src/idempotency/index.js'
+import type { Grant, LeaseStore } from '../../../../src/protocol/contract.js'
+import type { OrmObject } from '../../../../src/stores/shared/sql/orms.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { loadOrms, type Opened, type OrmName, type Place } from './opened-orm.js'
+
+interface Fence {
+  install(db: OrmObject): Promise<void>
+  admit(tx: OrmObject, grant: Grant | readonly Grant[]): Promise<void>
+  transaction(db: never, grant: Grant): unknown
+  whileHeld?(tx: OrmObject, grant: Grant): Promise<void>
+}
+
+export interface Subject {
+  place(): Place
+  fence(table: string): Fence
+  records(table: string): TransactionRecords<OrmObject>
+  store(client: never): unknown
+  /** The store in the same database, for an engine with `whileHeld`. */
+  leases?(): LeaseStore
+  /** Whether `notes` has this row, as another connection sees it. */
+  has(id: string): Promise<boolean>
+}
+
+/** As big as the tokens of real stores. */
+const TOKEN = 1_800_000_000_000_001
+
+export const reasonOf = async (call: () => unknown): Promise<Error> => {
+  try {
+    await call()
+  } catch (error) {
+    return error as Error
+  }
+  throw new Error('the call should have failed')
+}
+
+export function ormCases(names: readonly OrmName[], subject: Subject): void {
+  describe.each(names.map((name, i) => ({ name, i })))('$name', ({ name, i }) => {
+    const [product = ''] = name.split(' ')
+    const id = (what: string) => `${what} ${i}`
+    // The key has what a careless replacement of placeholders would change.
+    const grant = (key: string, claim: string, token: number) => ({
+      key: `${id(key)} '?$1 ü`,
+      claim,
+      token,
+      holder: claim,
+    })
+    const fence = subject.fence(`fence_${i}`)
+    let orm: Opened
+
+    beforeAll(async () => {
+      orm = await (await loadOrms())[name](subject.place())
+      await fence.install(orm.db)
+      await fence.install(orm.db)
+    }, 180_000)
+    afterAll(() => orm?.close())
+
+    /** The write comes first, so that a refusal has something to roll back. */
+    const writeUnder = (grants: Grant | Grant[], row: string, through = fence) =>
+      orm.transaction(async (tx, write) => {
+        await write(id(row))
+        await through.admit(tx, grants)
+      })
+
+    it(`a stale token rolls back the writes of ${name}, and the newest holder goes on writing`, async () => {
+      await writeUnder(grant('a', 'first', TOKEN), 'first')
+      await writeUnder([grant('a', 'second', TOKEN + 1), grant('b', 'second', 1)], 'second')
+      const late = await reasonOf(() => writeUnder(grant('a', 'first', TOKEN), 'late'))
+      expect(late).toBeInstanceOf(StaleTokenError)
+      expect(late).toMatchObject({ resource: grant('a', '', 0).key, token: TOKEN, admitted: TOKEN + 1 })
+      await expect(writeUnder(grant('a', 'other', TOKEN + 1), 'other')).rejects.toBeInstanceOf(StaleTokenError)
+      await writeUnder(grant('a', 'second', TOKEN + 1), 'again')
+      const rows = ['first', 'second', 'late', 'other', 'again']
+      expect(await Promise.all(rows.map((row) => subject.has(id(row))))).toEqual([true, true, false, false, true])
+    })
+
+    it(`an admission is rolled back with the transaction of ${name}`, async () => {
+      const failing = orm.transaction(async (tx) => {
+        await Promise.all([fence.admit(tx, grant('c', 'second', 2)), fence.admit(tx, grant('d', 'second', 2))])
+        throw new Error('the work failed')
+      })
+      await expect(failing).rejects.toThrow('the work failed')
+      await writeUnder(grant('c', 'first', 1), 'after a rollback')
+    })
+
+    it(`${name} itself is refused as a transaction, with the reason`, async () => {
+      const records = subject.records(`never_${i}`)
+      const calls = [
+        () => fence.admit(orm.db, grant('e', 'second', 2)),
+        () => onceInTransaction(orm.db, records, { key: 'k', fingerprint: 'f' }, () => 1),
+        ...(fence.whileHeld ? [() => fence.whileHeld?.(orm.db, grant('e', 'second', 2))] : []),
+      ]
+      for (const call of calls) {
+        const error = await reasonOf(call)
+        expect(error).toBeInstanceOf(InvalidArgumentError)
+        expect(error.message).toMatch(new RegExp(`open transaction of ${product}, the tx of .* protects nothing`))
+      }
+      await writeUnder(grant('e', 'first', 1), 'after a refusal')
+    })
+
+    it(`a transaction of ${name} that has ended admits nothing`, async () => {
+      const { ended } = await orm.transaction(async (tx) => ({ ended: tx }))
+      await reasonOf(() => fence.admit(ended, grant('f', 'second', 2)))
+      await writeUnder(grant('f', 'first', 1), 'after the end')
+    })
+
+    it(`without the fence's table, the error names fence.install and ${name} commits nothing`, async () => {
+      for (const attempt of ['no table', 'still no table']) {
+        const error = await reasonOf(() => writeUnder(grant('g', 'first', 1), attempt, subject.fence('no_fence')))
+        expect(error).toBeInstanceOf(StoreError)
+        expect(error.message).toContain('fence.install(')
+        expect(await subject.has(id(attempt))).toBe(false)
+      }
+    })
+
+    it(`onceInTransaction commits its record with the writes of ${name}, or neither`, async () => {
+      const records = subject.records(`records_${i}`)
+      const printed = printedWarnings()
+      const result = { text: "it's ? and $1 \\ 🙂", n: TOKEN }
+      const run = (row: string, { fails = false, fingerprint = 'f' } = {}) =>
+        orm.transaction(async (tx, write) => {
+          const value = await onceInTransaction(tx, records, { key: "order '?$1", fingerprint }, async () => {
+            await write(id(row))
+            return { ...result, row }
+          })
+          if (fails) throw new Error('the work failed')
+          return value
+        })
+      await expect(run('undone', { fails: true })).rejects.toThrow('the work failed')
+      expect(await run('paid')).toEqual({ ...result, row: 'paid' })
+      expect(await run('repeated')).toEqual({ ...result, row: 'paid' })
+      await expect(run('reused', { fingerprint: 'g' })).rejects.toBeInstanceOf(KeyReusedError)
+      const rows = ['undone', 'paid', 'repeated', 'reused']
+      expect(await Promise.all(rows.map((row) => subject.has(id(row))))).toEqual([false, true, false, false])
+      expect(printed).toEqual([])
+    })
+
+    it(`a store and fence.transaction refuse ${name} at once, and show the line to write`, async () => {
+      const line = new RegExp(`not ${product}: pass .*(new pg.Pool\\(|createPool\\(|path: )`)
+      expect(() => subject.store(orm.db as never)).toThrow(line)
+      const error = await reasonOf(() => fence.transaction(orm.db as never, grant('h', 'first', 1)))
+      expect(error.message).toMatch(new RegExp(`not to ${product}: open the transaction with .*fence.admit`))
+    })
+
+    const { leases } = subject
+    if (leases === undefined) return
+    it(`whileHeld lets the holder write through ${name}, and rolls an earlier holder back`, async () => {
+      const store = leases()
+      const key = id('lease')
+      const acquire = async (claim: string): Promise<Grant> => {
+        const answer = await store.acquire({ key, claim, holder: claim, ttlMs: 3_600_000 })
+        if (answer.is !== 'granted') throw new Error(`not granted: ${answer.is}`)
+        return { key, claim, holder: claim, token: answer.token }
+      }
+      const writeWhileHeld = (held: Grant, row: string) =>
+        orm.transaction(async (tx, write) => {
+          await write(id(row))
+          await fence.whileHeld?.(tx, held)
+        })
+      const first = await acquire('first')
+      await writeWhileHeld(first, 'held')
+      await store.release(first)
+      await acquire('second')
+      await expect(writeWhileHeld(first, 'lost')).rejects.toBeInstanceOf(LeaseLostError)
+      expect([await subject.has(id('held')), await subject.has(id('lost'))]).toEqual([true, false])
+    })
+  })
+}
