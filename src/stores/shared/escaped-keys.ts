@@ -1,6 +1,7 @@
 // Decodes the keys of stores that allow few characters in a name, and so escape the other bytes.
 
-const decoder = new TextDecoder('utf-8', { fatal: true })
+/** `ignoreBOM` keeps a byte order mark at the start of a key. */
+const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
 /** Reads `marker` with two hexadecimal digits as one byte. Returns undefined unless the bytes are valid UTF-8. */
 export function unescapeKey(text: string, marker: string): string | undefined {

@@ -208,6 +208,7 @@ it('every name is a key of its own that a bucket takes, and comes back', () => {
     }),
   )
   expect(fromBucketKey('=61')).toBeUndefined() // a plain letter is never written so
+  expect(fromBucketKey(toBucketKey('\uFEFFkey'))).toBe('\uFEFFkey')
   expect(fromBucketKey('=FF')).toBeUndefined()
 })
 
