@@ -1,18 +1,21 @@
 // The acquire loop asks the store for a key on behalf of one caller. If the store refuses, the loop sleeps until a
 // wake-up or the next retry, and asks again. A client runs at most one loop for a key; other callers wait behind it.
 
-import { StoreError } from '../core/errors.js'
+import { isPermanent, StoreError } from '../core/errors.js'
+import { type Answered, Repeats } from '../core/repeats.js'
 import { mayHaveBeenApplied } from '../core/store-call.js'
 import type { AcquireRequest, CallOptions, Granted, Refused } from '../protocol/contract.js'
 import { type Acquired, Claim } from './claim.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
-import { defaultRetry, QUEUE_POLL_MS, QUEUE_REQUEST, untilNextPollMs, watchedRetry } from './retry.js'
+import { defaultRetry, noRetry, QUEUE_POLL_MS, QUEUE_REQUEST, untilNextPollMs, watchedRetry } from './retry.js'
 import { Sleeper } from './sleeper.js'
 import type { Failure, Refusal, Waiter } from './waiter.js'
 
 /** How many times one attempt waits for a record that the store has only just created. */
 const NEW_RECORD_WAITS_MAX = 4
+/** How often a holder that looks dead is checked for a heartbeat, besides the store's wake-ups. */
+const WATCH_POLL_MS = 1_000
 
 type Result = Acquired | Refused | Failure
 
@@ -27,6 +30,8 @@ export class AcquireLoop {
   readonly #joinsQueue: boolean
   readonly #sleeper: Sleeper
   #claim: Claim
+  /** The requests of `#claim`. */
+  #repeats: Repeats<Granted | Refused>
   #isAwaitingAnswer = false
   #isStopped = false
   /** In a handover: the lease that the acquire request also releases. Cleared once the store has released it. */
@@ -42,6 +47,7 @@ export class AcquireLoop {
     this.#joinsQueue = context.store.capabilities.fair && waiter.settings.waitMs > 0
     this.#sleeper = new Sleeper(context, key)
     this.#claim = new Claim(context.newClaim())
+    this.#repeats = new Repeats(context, 'an acquire', waiter.settings)
     this.#previous = previous
   }
 
@@ -50,7 +56,9 @@ export class AcquireLoop {
     try {
       if (pauseMs > 0) await this.#pause(pauseMs)
       while (!this.#isStopped) {
-        const result = await this.#attempt()
+        let result = await this.#attempt()
+        if (result.is === 'held' && result.looksAbandoned === true && this.lastRefusal?.is !== 'held')
+          result = await this.#watchHolder(result)
         if (this.#isStopped) break
         if (result.is === 'granted') return result
         this.lastRefusal = result
@@ -64,6 +72,7 @@ export class AcquireLoop {
     } catch (error) {
       return { is: 'failed', error } // thrown by the caller's retry policy
     } finally {
+      this.#repeats.end()
       this.#sleeper.stop()
     }
   }
@@ -71,6 +80,7 @@ export class AcquireLoop {
   /** Gives up, and withdraws every claim that the store has or may still receive (G6). */
   stop(): void {
     this.#isStopped = true
+    this.#repeats.end()
     this.#sleeper.stop()
     const claim = this.#claim
     if (this.#isAwaitingAnswer || claim.pendingAcquires > 0 || claim.isStored) this.#withdraw(claim)
@@ -87,19 +97,49 @@ export class AcquireLoop {
       // Repeating a request whose reply was lost is safe, because the claim stays the same (G3).
       const isLost = result.is === 'failed' && mayHaveBeenApplied(result.error) && this.#claim.pendingAcquires > 0
       if (isLost) result = await this.#request()
+      if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
       // A quorum ends a claim that wins no majority. The repeated request has a new claim.
-      if (result.is === 'held' && result.because === 'ended') result = await this.#request()
+      if (result.is === 'held' && result.because === 'ended') {
+        result = await this.#request()
+        if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
+      }
       if (result.is === 'failed') return this.#attemptFailed(result.error)
       if (result.is === 'granted' || result.because !== 'new' || waits === NEW_RECORD_WAITS_MAX) return result
       await this.#pause(result.remainingMs)
     }
   }
 
-  /** Sends one acquire request to the store and evaluates the answer. */
-  async #request(): Promise<Result> {
+  /** A caller that waits gets a late answer in a later attempt. A caller with a single attempt has to wait for it. */
+  #awaitsLateAnswer(result: Result): result is Failure {
+    const { waitMs, retry } = this.waiter.settings
+    return result.is === 'failed' && (waitMs === 0 || retry === noRetry) && !isPermanent(result.error)
+  }
+
+  /**
+   * Extends the first attempt while the holder looks dead, until its lease has expired or it sends a heartbeat. A store
+   * without a clock counts the ttl from this process's first read, so a shorter wait would never get the key.
+   */
+  async #watchHolder(first: Refused): Promise<Result> {
+    if (this.#isStopped) return first
+    const { timeline } = this.#context
+    const untilMs = timeline.now() + first.remainingMs
+    let result: Result = first
+    this.waiter.announce(first)
+    this.#sleeper.watch(this.#claim.id)
+    for (let isLast = false; !isLast && result.is === 'held' && result.looksAbandoned === true; ) {
+      this.lastRefusal = result
+      await this.#sleeper.sleep(Math.min(WATCH_POLL_MS, Math.max(1, result.remainingMs)))
+      isLast = timeline.now() > untilMs + WATCH_POLL_MS
+      result = await this.#attempt()
+    }
+    return result
+  }
+
+  /** Sends one acquire request to the store, unless an earlier request has been granted meanwhile. */
+  #request(): Promise<Result> | Result {
     if (this.#isStopped) return { is: 'failed', error: undefined }
-    const { store, caller, timeline, holder, acquires, releases } = this.#context
-    const { ttlMs, shares, meta, limit, callTimeoutMs } = this.waiter.settings
+    const { store, holder, acquires, releases } = this.#context
+    const { ttlMs, shares, meta, limit } = this.waiter.settings
     const claim = this.#claim
     const request: Writable<AcquireRequest> = { key: this.#fullKey, claim: claim.id, holder, ttlMs, shares }
     if (this.#joinsQueue) request.queue = QUEUE_REQUEST
@@ -107,24 +147,32 @@ export class AcquireLoop {
     if (meta !== undefined) request.meta = meta
     if (limit > 1) request.limit = limit
 
-    let sentMs = 0
-    const send = (call: CallOptions, nowMs: number) => {
-      sentMs = nowMs
+    const send = (call: CallOptions) => {
       claim.pendingAcquires++
       this.#isAwaitingAnswer = true
       return store.acquire(request, call)
     }
+    const answered = this.#repeats.ask(send, {
+      key: this.#key,
+      limit: this.#previous === undefined ? acquires : releases,
+      onSettled: () => claim.pendingAcquires--,
+      // A refusal is out of date by the next request.
+      keeps: ({ is }) => {
+        claim.isStored ||= is === 'granted' || this.#joinsQueue
+        if (is === 'granted') this.#sleeper.wake()
+        return is === 'granted'
+      },
+    })
+    return this.#receive(answered)
+  }
+
+  /** Evaluates the next answer to a request of the current claim. */
+  async #receive(answered: Promise<Answered<Granted | Refused>>): Promise<Result> {
+    const { timeline } = this.#context
+    const claim = this.#claim
+    this.#isAwaitingAnswer ||= claim.pendingAcquires > 0
     try {
-      const answer = await caller.run('an acquire', callTimeoutMs, send, {
-        key: this.#key,
-        limit: this.#previous === undefined ? acquires : releases,
-        isWanted: () => !this.#isStopped,
-        onSettled: () => claim.pendingAcquires--,
-        onLate: (late) => {
-          claim.isStored ||= late.is === 'granted' || this.#joinsQueue
-          claim.wasGrantedLate ||= late.is === 'granted'
-        },
-      })
+      const { answer, sentMs } = await answered
       const receivedMs = timeline.now()
       claim.isStored ||= answer.is === 'granted' || this.#joinsQueue
       this.#finishPrevious(answer)
@@ -169,8 +217,7 @@ export class AcquireLoop {
   /** `none` covers only the last request. If an earlier request may have been applied, reports `unknown` (G13). */
   #attemptFailed(cause: unknown): Failure {
     let error = cause
-    const { pendingAcquires, wasGrantedLate } = this.#claim
-    if (cause instanceof StoreError && cause.outcome === 'none' && (pendingAcquires > 0 || wasGrantedLate)) {
+    if (cause instanceof StoreError && cause.outcome === 'none' && this.#claim.pendingAcquires > 0) {
       const message = `${cause.message}; an earlier request of this acquire may have been applied`
       error = new StoreError(message, { outcome: 'unknown', permanent: cause.permanent, cause })
     }
@@ -211,6 +258,8 @@ export class AcquireLoop {
 
   #changeClaim(): void {
     this.#claim = new Claim(this.#context.newClaim())
+    this.#repeats.end()
+    this.#repeats = new Repeats(this.#context, 'an acquire', this.waiter.settings)
     // A store with a queue addresses its wake-ups to a claim, so the old subscription is useless.
     if (this.#context.store.capabilities.fair) this.#sleeper.stop()
   }

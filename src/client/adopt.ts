@@ -24,7 +24,8 @@ export async function adopt(context: Context, grant: Grant, settings: LeaseSetti
     sentMs = nowMs
     return store.renew([{ key: prefix + key, claim: claim.id, ttlMs: settings.ttlMs, shares: settings.shares }], call)
   }
-  const [outcome] = await caller.run('a renewal', settings.callTimeoutMs, send, { limit: releases })
+  const options = { limit: releases, lateMs: settings.lateMs, awaitsLate: true }
+  const [outcome] = await caller.run('a renewal', settings.callTimeoutMs, send, options)
   if (context.closing) throw new ClosedError()
   if (outcome?.is === 'lost') throw new LeaseLostError(key, token, outcome.reason)
   if (outcome?.is !== 'renewed') {

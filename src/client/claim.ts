@@ -7,8 +7,6 @@ export class Claim {
   pendingRenewals = 0
   /** The store has granted or queued this claim. */
   isStored = false
-  /** The store granted this claim in an answer that arrived after its timeout. */
-  wasGrantedLate = false
 
   constructor(id: string) {
     this.id = id

@@ -4,6 +4,7 @@
 // lease is over before it sends anything, even if no timer has fired yet (G5).
 
 import { LeaseLostError, type LostReason } from '../core/errors.js'
+import { lateMsIfSlow } from '../core/repeats.js'
 import type { Alarm } from '../core/timers.js'
 import type { CallOptions, Grant, RenewRequest } from '../protocol/contract.js'
 import type { Acquired, Claim } from './claim.js'
@@ -75,7 +76,7 @@ export class LeaseHandle implements Lease {
     this.#maxHoldEndsMs = sentMs + settings.maxHoldMs
     context.held.add(this)
     context.alarms.startClockChecks(settings.marginMs / 2, receivedMs)
-    this.#renewAt(renewalDueMs(settings, receivedMs, 0, context.random.unit()))
+    this.#renewAt(renewalDueMs(settings, sentMs, 0, context.random.unit()))
     const { signal } = settings
     if (signal?.aborted === true) this.#abort(signal.reason)
     else this.#stopListening = signal && context.aborts.on(signal, () => this.#abort(signal.reason))
@@ -215,6 +216,8 @@ export class LeaseHandle implements Lease {
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
+      // An earlier renewal has been confirmed since this one was sent. Retries would never end on a slow store.
+      if (this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
       events.emit({ type: 'renewal-failed', key, token, remainingMs: this.#endsMs - nowMs, cause: outcome.cause })
@@ -245,7 +248,8 @@ export class LeaseHandle implements Lease {
     let released: Released
     try {
       const send = (call: CallOptions) => store.release(this.grant, call)
-      released = await caller.run('a release', this.settings.callTimeoutMs, send, { limit: releases })
+      const options = { limit: releases, lateMs: lateMsIfSlow(caller, this.settings), awaitsLate: true }
+      released = await caller.run('a release', this.settings.callTimeoutMs, send, options)
     } catch (cause) {
       released = { is: 'unknown', cause }
     }

@@ -3,9 +3,10 @@
 
 import { backoffMs } from '../core/backoff.js'
 import { isPermanent, StoreError } from '../core/errors.js'
+import { lateMsIfSlow, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { Alarm } from '../core/timers.js'
-import type { CallOptions } from '../protocol/contract.js'
+import type { CallOptions, RenewOutcome } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { HeldLease } from './held-leases.js'
 import type { Released } from './lease.js'
@@ -22,12 +23,12 @@ interface ReleasedLease extends HeldLease, RenewableLease {
   reportRelease(released: Released): void
 }
 
-/** Retries the last renewal until the lease expires. `release()` waits one call timeout; `close()` waits for all. */
+/** Retries the last renewal until the lease expires. `release()` waits as for one call; `close()` waits for all. */
 export async function keepTaken(context: Context, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
   const { key, token, grant, settings } = lease
-  const timeoutMs = Math.round(settings.callTimeoutMs)
-  const message = `the store has not confirmed within ${timeoutMs} ms that "${key}" stays taken`
+  const timeoutMs = settings.callTimeoutMs + lateMsIfSlow(caller, settings)
+  const message = `the store has not confirmed within ${Math.round(timeoutMs)} ms that "${key}" stays taken`
   let cause: unknown = new StoreError(message, { outcome: 'unknown' })
   let timeout: Alarm | undefined
   let isReported = false
@@ -36,7 +37,7 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
     lease.reportRelease({ is: 'unknown', cause })
   }
   const startTimeout = () => {
-    timeout ??= alarms.set(timeline.now() + settings.callTimeoutMs, reportFailure)
+    timeout ??= alarms.set(timeline.now() + timeoutMs, reportFailure)
   }
   const send = (call: CallOptions, nowMs: number) => {
     startTimeout()
@@ -46,9 +47,10 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
 
   // A regular renewal that is in flight could arrive after the last renewal and extend the lease.
   await renewals.pending(lease)
+  const repeats = new Repeats<RenewOutcome[]>(context, 'the last renewal', settings)
   for (let attempt = 1; !context.closed; attempt++) {
     try {
-      const [outcome] = await caller.run('the last renewal', settings.callTimeoutMs, send, { limit: releases })
+      const [outcome] = (await repeats.ask(send, { limit: releases })).answer
       if (outcome?.is !== 'renewed' && outcome?.is !== 'lost') throw unknownOutcomeError(store.name, outcome)
       alarms.cancel(timeout)
       if (outcome.is === 'lost')

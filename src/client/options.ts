@@ -7,6 +7,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
 import { checkHolder } from '../core/keys.js'
 import type { Random } from '../core/random.js'
+import { lateMsOf } from '../core/repeats.js'
 import { type Json, type LeaseStore, LIMIT_MAX } from '../protocol/contract.js'
 import type { RetryPolicy } from './retry.js'
 
@@ -20,7 +21,10 @@ export interface LeaseOptions {
   renewEveryMs?: number | undefined
   /** Whether the client renews by itself. Default true. */
   renew?: boolean | undefined
-  /** The timeout of one call to the store. Default: an eighth of the ttl, at most 2,000. */
+  /**
+   * The timeout of one call to the store, after which the call is repeated. Default: an eighth of the ttl, at most
+   * 2,000, and the first call runs on for up to half of the ttl, at most 15,000. With a value of your own it is aborted.
+   */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
@@ -131,6 +135,8 @@ export interface LeaseSettings {
   readonly renewEveryMs: number
   readonly renew: boolean
   readonly callTimeoutMs: number
+  /** How long after `callTimeoutMs` a request runs on. */
+  readonly lateMs: number
   readonly maxHoldMs: number
   readonly minHoldMs: number
   /** The lease is renewed until it is released, so the store may let it share an expiry with other leases. */
@@ -196,6 +202,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
     renewEveryMs,
     renew,
     callTimeoutMs,
+    lateMs: pick('callTimeoutMs') === undefined ? lateMsOf(ttlMs, callTimeoutMs) : 0,
     maxHoldMs,
     minHoldMs,
     shares: renew && maxHoldMs === Number.POSITIVE_INFINITY,

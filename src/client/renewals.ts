@@ -3,6 +3,7 @@
 
 import { backoffMs } from '../core/backoff.js'
 import { type LeaseLostError, StoreError } from '../core/errors.js'
+import { lateMsIfSlow } from '../core/repeats.js'
 import type { RequestLimit } from '../core/request-limit.js'
 import type { Caller } from '../core/store-call.js'
 import type { Timeline } from '../core/timeline.js'
@@ -86,6 +87,7 @@ export class Renewals {
     const { caller, store, timeline } = this.#context
     const leases = batch.map(({ lease }) => lease)
     const requests = batch.map(({ request }) => request)
+    const lateMs = Math.max(...leases.map(({ settings }) => settings.lateMs))
     const sentMs = timeline.now()
     const send = (call: CallOptions) => store.renew(requests, call)
     const onSettled = () => {
@@ -98,7 +100,10 @@ export class Renewals {
     }
     for (const { claim } of leases) claim.pendingRenewals++
     try {
-      const outcomes = await caller.run('a renewal', timeoutMs, send, { key: leases[0]?.key, onSettled, onLate })
+      // With `renew: false` the client never repeats a renewal, and the application waits for the outcome.
+      const awaitsLate = caller.isSlow && leases.every(({ settings }) => !settings.renew)
+      const options = { key: leases[0]?.key, lateMs, awaitsLate, onSettled, onLate }
+      const outcomes = await caller.run('a renewal', timeoutMs, send, options)
       for (const [i, lease] of leases.entries())
         this.#interpret(lease, outcomes[i], (result) => this.#finish(lease, result, sentMs))
     } catch (cause) {
@@ -120,9 +125,8 @@ export class Renewals {
   async #isStillStored(lease: RenewableLease): Promise<boolean> {
     const { caller, store, releases } = this.#context
     const send = (call: CallOptions) => store.inspect(lease.grant.key, call)
-    const record = await caller
-      .run('an inspect', lease.settings.callTimeoutMs, send, { limit: releases })
-      .catch(() => null)
+    const options = { limit: releases, lateMs: lateMsIfSlow(caller, lease.settings), awaitsLate: true }
+    const record = await caller.run('an inspect', lease.settings.callTimeoutMs, send, options).catch(() => null)
     return record?.state === 'held' && (record.holders ?? [record]).some(({ claim }) => lease.claims.includes(claim))
   }
 

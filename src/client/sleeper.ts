@@ -39,6 +39,12 @@ export class Sleeper {
     this.#isPending = false
   }
 
+  /** Ends the current sleep, or else the next one. */
+  wake(): void {
+    this.#isPending = true
+    this.#endSleep?.()
+  }
+
   /** Subscribes to the store's wake-ups for this claim, unless a subscription exists. */
   watch(claim: string): void {
     if (this.#watch !== undefined) return
@@ -59,8 +65,7 @@ export class Sleeper {
     try {
       for await (const _ of store.watch(prefix + this.#key, { claim, signal })) {
         if (signal.aborted) return
-        this.#isPending = true
-        this.#endSleep?.()
+        this.wake()
       }
     } catch (cause) {
       if (signal.aborted) return

@@ -6,6 +6,7 @@ import { isPermanent } from '../core/errors.js'
 import type { Events } from '../core/events.js'
 import { JobQueue } from '../core/job-queue.js'
 import type { Random } from '../core/random.js'
+import { Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { Caller } from '../core/store-call.js'
 import type { Timeline } from '../core/timeline.js'
@@ -52,12 +53,14 @@ export class Withdrawals {
     })
   }
 
-  async #withdraw(key: string, claim: string, { ttlMs, callTimeoutMs }: LeaseSettings): Promise<void> {
+  async #withdraw(key: string, claim: string, settings: LeaseSettings): Promise<void> {
     const { alarms, timeline, events, random, store } = this.#context
-    const untilMs = timeline.now() + Math.max(TRY_FOR_MS_MIN, 2 * ttlMs)
+    const untilMs = timeline.now() + Math.max(TRY_FOR_MS_MIN, 2 * settings.ttlMs)
+    const repeats = new Repeats<void>(this.#context, 'a withdrawal', settings)
     for (let attempt = 1; ; attempt++) {
       try {
-        return await this.#send(callTimeoutMs, (call) => store.withdraw(key, claim, call))
+        await this.#send(repeats, (call) => store.withdraw(key, claim, call))
+        return
       } catch (cause) {
         const nowMs = timeline.now()
         if (nowMs >= untilMs || this.#context.closed) return events.emit({ type: 'withdrawal-failed', key, cause })
@@ -69,10 +72,9 @@ export class Withdrawals {
     }
   }
 
-  #send(timeoutMs: number, send: (call: CallOptions) => Promise<void>): Promise<void> {
-    const { caller } = this.#context
+  #send(repeats: Repeats<void>, send: (call: CallOptions) => Promise<void>): Promise<unknown> {
     return new Promise((resolve, reject) =>
-      this.#jobs.add(() => caller.run('a withdrawal', timeoutMs, send, { keepAlive: false }).then(resolve, reject)),
+      this.#jobs.add(() => repeats.ask(send, { keepAlive: false }).then(resolve, reject)),
     )
   }
 

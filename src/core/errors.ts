@@ -69,8 +69,7 @@ export class InvalidArgumentError extends HoldfastError {
   }
 }
 
-const OBSERVED_EXPIRY_ADVICE =
-  ', as far as this process has seen: one that lives shorter than a ttl cannot take over from a dead holder on this store'
+const OBSERVED_EXPIRY_ADVICE = ', as far as this process has seen'
 
 /** Another caller held the lease at the last attempt. `remainingMs` is an upper bound. */
 export class LeaseHeldError extends HoldfastError {

@@ -10,9 +10,18 @@ import type { Alarm, Alarms } from './timers.js'
 export interface CallOptions {
   /** The timeout of this call in ms. */
   readonly timeoutMs?: number
-  /** Aborts when the caller has stopped waiting for the answer. */
+  /**
+   * How long after the timeout an answer is still of use. The caller repeats the request at the timeout, and the store
+   * should let this one run on. Default 0.
+   */
+  readonly lateMs?: number
+  /** Aborts when the caller has no more use for the answer. */
   readonly signal?: AbortSignal
 }
+
+/** The time after which a store gives up a call. Undefined if the call has no timeout. */
+export const giveUpMsOf = (call: CallOptions | undefined): number | undefined =>
+  call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0)
 
 /** Learns how the calls of a `Caller` end. */
 export interface CallObserver {
@@ -25,23 +34,48 @@ export interface RunOptions<T> {
   /** The key that the call is about, or one of its keys. */
   readonly key?: string | undefined
   /** With `false`, the process may exit before the answer arrives. */
-  readonly keepAlive?: boolean
+  readonly keepAlive?: boolean | undefined
   /** Delays the request while too many others are in flight. */
-  readonly limit?: RequestLimit
-  /** Checked before a delayed request is sent. If it returns false, the request is dropped. */
+  readonly limit?: RequestLimit | undefined
+  /** See `CallOptions.lateMs`. A late answer goes to `onLate`. */
+  readonly lateMs?: number
+  /** The caller waits through `lateMs` too, because it does not repeat the request. */
+  readonly awaitsLate?: boolean
+  /** Checked before a delayed request is sent. If it returns false, the request is dropped, or its signal aborts. */
   isWanted?(): boolean
   /** Called once it is certain that the request cannot be applied later. This can be after the timeout, or never. */
-  onSettled?(): void
+  readonly onSettled?: (() => void) | undefined
   /** Receives an answer that arrives after the timeout. */
   onLate?(answer: T): void
+  /** Receives the store's own error, also after the timeout. */
+  onFailure?(error: HoldfastError): void
 }
 
 type Send<T> = (call: CallOptions, nowMs: number) => Promise<T>
+
+/** After a late answer, the store counts as slow for this long. */
+const SLOW_FOR_MS = 60_000
+
+/** What a `Caller` has learned from requests that ended after their timeout. */
+interface LateEnds {
+  /** The store's latest error, unless it has answered since. It may explain why later requests time out. */
+  error: HoldfastError | undefined
+  /** Takes the instant of the answered request's timeout. */
+  onAnswer(timeoutAtMs: number): void
+}
 
 export class Caller {
   readonly #alarms: Alarms
   readonly #timeline: Timeline
   readonly #observer: CallObserver | undefined
+  #slowUntilMs = Number.NEGATIVE_INFINITY
+  readonly #late: LateEnds = {
+    error: undefined,
+    onAnswer: (timeoutAtMs) => {
+      const nowMs = this.#timeline.now()
+      if (nowMs >= timeoutAtMs) this.#slowUntilMs = nowMs + SLOW_FOR_MS
+    },
+  }
 
   constructor(alarms: Alarms, timeline: Timeline, observer?: CallObserver) {
     this.#observer = observer
@@ -49,9 +83,14 @@ export class Caller {
     this.#timeline = timeline
   }
 
+  /** Whether an answer has recently arrived after its timeout. */
+  get isSlow(): boolean {
+    return this.#slowUntilMs > Number.NEGATIVE_INFINITY && this.#timeline.now() < this.#slowUntilMs
+  }
+
   /** Calls `send` and waits at most `timeoutMs` for its answer. `what` names the request in error messages. */
   run<T>(what: string, timeoutMs: number, send: Send<T>, options: RunOptions<T> = {}): Promise<T> {
-    const call = new Call(this.#alarms, this.#observer, what, timeoutMs, send, options)
+    const call = new Call(this.#alarms, this.#observer, this.#late, what, timeoutMs, send, options)
     if (options.limit === undefined) call.send(this.#timeline.now())
     else options.limit.start(call, this.#timeline.now())
     return call.answer
@@ -61,6 +100,7 @@ export class Caller {
 /** Every operation makes a call, so one object serves both as the store's options and as the timeout's alarm. */
 class Call<T> implements CallOptions, Alarm, LimitedRequest {
   readonly timeoutMs: number
+  readonly lateMs: number
   readonly keepAlive: boolean
   readonly answer: Promise<T>
   atMs = 0
@@ -69,15 +109,20 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   #resolve!: (answer: T) => void
   readonly #alarms: Alarms
   readonly #observer: CallObserver | undefined
+  readonly #late: LateEnds
   readonly #what: string
   readonly #send: Send<T>
   readonly #options: RunOptions<T>
   #controller: AbortController | undefined
   #timeout: StoreError | undefined
+  /** Fires when `lateMs` is over. */
+  #lateAlarm: Alarm | undefined
+  #isOver = false
 
   constructor(
     alarms: Alarms,
     observer: CallObserver | undefined,
+    late: LateEnds,
     what: string,
     timeoutMs: number,
     send: Send<T>,
@@ -85,10 +130,12 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   ) {
     this.#alarms = alarms
     this.#observer = observer
+    this.#late = late
     this.#what = what
     this.#send = send
     this.#options = options
     this.timeoutMs = timeoutMs
+    this.lateMs = options.lateMs ?? 0
     this.keepAlive = options.keepAlive ?? true
     this.answer = new Promise((resolve, reject) => {
       this.#resolve = resolve
@@ -99,7 +146,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   /** Created on first use, because a signal is expensive and most stores never read it. */
   get signal(): AbortSignal {
     this.#controller ??= new AbortController()
-    if (this.#timeout !== undefined) this.#controller.abort(this.#timeout)
+    if (this.#isOver || !this.isWanted) this.#controller.abort(this.#timeout)
     return this.#controller.signal
   }
 
@@ -107,10 +154,14 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     return this.#options.isWanted?.() ?? true
   }
 
+  get #waitMs(): number {
+    return this.#options.awaitsLate === true ? this.timeoutMs + this.lateMs : this.timeoutMs
+  }
+
   send(nowMs: number): void {
     try {
       this.#send(this, nowMs).then(this.#answered.bind(this), this.#failed.bind(this))
-      this.#alarms.reset(this, nowMs + this.timeoutMs)
+      this.#alarms.reset(this, nowMs + this.#waitMs)
     } catch (thrown) {
       this.#failed(thrown)
     }
@@ -118,27 +169,43 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
 
   /** The timeout has passed. */
   fire(): void {
-    const message = `the store did not answer ${this.#what} within ${Math.round(this.timeoutMs)} ms`
-    this.#timeout = new StoreError(message, { outcome: 'unknown' })
+    const message = `the store did not answer ${this.#what} within ${Math.round(this.#waitMs)} ms`
+    const cause = this.#options.key === undefined ? undefined : this.#late.error
+    this.#timeout = new StoreError(message, { outcome: 'unknown', ...(cause && { cause }) })
     this.#fail(this.#timeout)
+    if (this.lateMs === 0 || this.#options.awaitsLate === true) this.#giveUp()
+    else this.#lateAlarm = this.#alarms.set(this.atMs + this.lateMs, () => this.#giveUp(), false)
+  }
+
+  #giveUp(): void {
+    this.#isOver = true
     this.#controller?.abort(this.#timeout)
   }
 
   #answered(answer: T): void {
     this.#alarms.cancel(this)
     this.#options.onSettled?.()
+    this.#observer?.answered()
+    this.#late.error = undefined
     if (this.#timeout === undefined) {
+      if (this.#waitMs > this.timeoutMs) this.#late.onAnswer(this.atMs - this.lateMs)
       this.#resolve(answer)
-      this.#observer?.answered()
       this.#options.limit?.answered()
-    } else this.#options.onLate?.(answer)
+    } else {
+      this.#alarms.cancel(this.#lateAlarm)
+      this.#late.onAnswer(this.atMs)
+      this.#options.onLate?.(answer)
+    }
   }
 
   #failed(thrown: unknown): void {
     this.#alarms.cancel(this)
+    this.#alarms.cancel(this.#lateAlarm)
     const error = asHoldfastError(this.#what, thrown)
     if (!mayHaveBeenApplied(error)) this.#options.onSettled?.()
     if (this.#timeout === undefined) this.#fail(error)
+    else if (!this.#isOver) this.#late.error = error
+    this.#options.onFailure?.(error)
   }
 
   #fail(error: HoldfastError): void {

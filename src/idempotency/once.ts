@@ -4,6 +4,7 @@
 import { backoffMs } from '../core/backoff.js'
 import { checkFunction } from '../core/checks.js'
 import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
+import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { CallOptions } from '../core/store-call.js'
 import type { BeginRequest, Begun, End, Records, RunId, StoredEnd } from './contract.js'
@@ -116,30 +117,28 @@ export async function onceResult<T>(
 /** Claims the key, with one retry after a lost response. If that fails too, withdraws the possibly orphaned claim. */
 async function begin<T>(
   records: Records,
-  { callTimeoutMs }: OnceSettings<T>,
+  settings: OnceSettings<T>,
   request: BeginRequest,
   time: Time,
 ): Promise<{ begun: Begun; sentAtMs: number }> {
-  const { caller } = time
+  const repeats = new Repeats<Begun>(time, 'a claim', settings)
   const { claims } = limitsOf(records, time)
   let sentAtMs: number | undefined
   const send = (call: CallOptions, nowMs: number) => {
     sentAtMs ??= nowMs
     return records.begin(request, call)
   }
-  const ask = async () => {
-    const begun = await caller.run('a claim', callTimeoutMs, send, { limit: claims })
-    return { begun, sentAtMs: sentAtMs ?? 0 }
-  }
+  const ask = () => repeats.ask(send, { limit: claims })
+  const result = ({ answer }: { answer: Begun }) => ({ begun: answer, sentAtMs: sentAtMs ?? 0 })
   try {
-    return await ask()
+    return result(await ask())
   } catch (error) {
     if (!isUnknown(error)) throw error
   }
   try {
-    return await ask()
+    return result(await ask().catch((error) => repeats.late(error)))
   } catch (error) {
-    void withdraw(records, callTimeoutMs, request, time)
+    void withdraw(records, settings, request, time)
     if (!(error instanceof StoreError) || error.outcome === 'unknown') throw error
     // The retry was not applied, but the first request may have been (G13).
     throw new StoreError(`${error.message}; the same claim, sent before, may have been recorded`, {
@@ -154,15 +153,16 @@ async function begin<T>(
  * Withdraws a claim in the background, retrying for at least a minute. An orphaned claim would look like a run with an
  * unknown outcome.
  */
-async function withdraw(records: Records, callTimeoutMs: number, request: BeginRequest, time: Time): Promise<void> {
-  const { alarms, caller, timeline } = time
+async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: Time): Promise<void> {
+  const { alarms, timeline } = time
+  const repeats = new Repeats<unknown>(time, 'a withdrawal', times)
   const { ends } = limitsOf(records, time)
   const send = (call: CallOptions) => records.withdraw(request, call)
   const untilMs = timeline.now() + Math.max(WITHDRAW_FOR_MS_MIN, 2 * request.ttlMs)
   for (let attempt = 1; ; attempt++) {
     const pauseMs = backoffMs(attempt, WITHDRAW_BACKOFF)
     try {
-      await caller.run('a withdrawal', callTimeoutMs, send, { keepAlive: false, limit: ends })
+      await repeats.ask(send, { keepAlive: false, limit: ends })
       return
     } catch {
       if (timeline.now() + pauseMs >= untilMs) return
@@ -297,15 +297,16 @@ class OneRun<T> {
    * meanwhile. `forgotten` and `unknown` get only `FINISH_TRIES_MIN` attempts, so the caller receives its error soon.
    */
   async #finish(end: End): Promise<'recorded' | 'lost'> {
-    const { callTimeoutMs, retentionMs, clock, ttlMs } = this.#settings
+    const { retentionMs, clock, ttlMs } = this.#settings
     const time = timeOf(clock)
-    const { caller, timeline } = time
+    const { timeline } = time
+    const repeats = new Repeats<'recorded' | 'lost'>(time, 'a record', this.#settings)
     const { ends } = limitsOf(this.#records, time)
     const giveUpMs = 'text' in end ? timeline.now() + ttlMs : 0
     for (let tries = 1; ; tries++) {
       try {
         const send = (call: CallOptions) => this.#records.finish(this.#id, end, retentionMs, call)
-        return await caller.run('a record', callTimeoutMs, send, { limit: ends })
+        return (await repeats.ask(send, { limit: ends })).answer
       } catch (error) {
         if (!(error instanceof HoldfastError)) throw error
         const retryMs = backoffMs(tries, FINISH_BACKOFF)

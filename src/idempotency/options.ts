@@ -7,6 +7,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import { type Random, systemRandom } from '../core/random.js'
+import { lateMsOf } from '../core/repeats.js'
 import { type Codec, failureCodec, plainCodec } from './codec.js'
 import { FINGERPRINT_LENGTH_MAX, type Records } from './contract.js'
 
@@ -106,6 +107,8 @@ export interface OnceSettings<T> extends RecordSettings<T> {
   readonly ttlMs: number
   readonly marginMs: number
   readonly callTimeoutMs: number
+  /** How long after `callTimeoutMs` a request runs on. */
+  readonly lateMs: number
   readonly onUnknown: NonNullable<OnceOptions<T>['onUnknown']>
   readonly onFailure: NonNullable<OnceOptions<T>['onFailure']>
   readonly failureCodec: Codec<unknown>
@@ -201,6 +204,7 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
     ttlMs,
     marginMs,
     callTimeoutMs,
+    lateMs: options.callTimeoutMs === undefined ? lateMsOf(ttlMs, callTimeoutMs) : 0,
     onUnknown,
     onFailure,
     failureCodec: failures,

@@ -128,22 +128,28 @@ export class RunLease {
 
   async #renew(): Promise<void> {
     const { timeline, alarms, caller } = this.#time
-    const { ttlMs, marginMs, retentionMs, callTimeoutMs } = this.#settings
+    const { ttlMs, marginMs, retentionMs, callTimeoutMs, lateMs } = this.#settings
     let sentAtMs = 0
     const send = (call: CallOptions, nowMs: number) => {
       sentAtMs = nowMs
       return this.#records.extend(this.#run, ttlMs, retentionMs, call)
     }
-    try {
-      const { renewals } = limitsOf(this.#records, this.#time)
-      const answer = await caller.run('a renewal', callTimeoutMs, send, { keepAlive: false, limit: renewals })
+    const apply = (answer: 'extended' | 'lost') => {
       if (this.#isStopped) return
       if (answer === 'lost') return this.#lose('taken')
       this.#failures = 0
-      alarms.reset(this.#deadline, sentAtMs + ttlMs - marginMs)
-      alarms.reset(this.#renewal, sentAtMs + ttlMs / 2)
+      // A late answer may arrive after the answer to a later renewal.
+      const deadlineMs = Math.max(this.#deadline.atMs, sentAtMs + ttlMs - marginMs)
+      alarms.reset(this.#deadline, deadlineMs)
+      alarms.reset(this.#renewal, deadlineMs + marginMs - ttlMs / 2)
+    }
+    try {
+      const { renewals } = limitsOf(this.#records, this.#time)
+      const options = { keepAlive: false, limit: renewals, lateMs, onLate: apply }
+      apply(await caller.run('a renewal', callTimeoutMs, send, options))
     } catch {
-      if (this.#isStopped) return
+      // If a late answer has arrived meanwhile, the next renewal is already planned.
+      if (this.#isStopped || this.#renewal.place >= 0) return
       const maxMs = ++this.#failures === 1 ? RETRY_MS_MIN : ttlMs / 8
       alarms.reset(this.#renewal, timeline.now() + backoffMs(this.#failures, { minMs: RETRY_MS_MIN, maxMs }))
     }

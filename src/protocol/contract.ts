@@ -103,6 +103,11 @@ export interface Refused {
   readonly token: number
   /** The time until the first holder expires (unless it renews), or until the reservation ends. An upper bound. */
   readonly remainingMs: number
+  /**
+   * On a store without a clock: the holder seems to have sent no heartbeat for its ttl. This is only a guess from wall
+   * clocks. The client repeats its request for `remainingMs`, as part of the same attempt.
+   */
+  readonly looksAbandoned?: boolean
   /** With `replaces`: whether the replaced claim still held the key. It has ended despite the refusal. */
   readonly replaced?: boolean
 }

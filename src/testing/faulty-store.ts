@@ -4,6 +4,7 @@ import { type Clock, systemClock } from '../core/clock.js'
 import { StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { sleep } from '../core/sleep.js'
+import { giveUpMsOf } from '../core/store-call.js'
 import type {
   AcquireRequest,
   CallOptions,
@@ -95,8 +96,9 @@ export interface FaultyStore extends LeaseStore {
 
 /**
  * Puts a faulty network in front of a store. The inner store is called without the caller's timeout and signal, because
- * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown` at its timeout
- * or signal. Without both, the call never ends. `serverId`, `keptForMs` and `timeMs` pass through without faults.
+ * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown` after its timeout
+ * and `lateMs`, or at its signal. Without both, the call never ends.
+ * `serverId`, `keptForMs` and `timeMs` pass through without faults.
  *
  * @example
  * ```ts
@@ -197,9 +199,10 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
   /** The answer, or `unknown` at the caller's timeout or signal. */
   function orGiveUp<Answer>(
     operation: FaultyOperation,
-    { timeoutMs, signal }: CallOptions = {},
+    call: CallOptions | undefined,
     answer: Promise<Answer>,
   ): Promise<Answer> {
+    const [timeoutMs, signal] = [giveUpMsOf(call), call?.signal]
     if (timeoutMs === undefined && signal === undefined) return answer
     return new Promise<Answer>((resolve, reject) => {
       const giveUp = (why: string) => {
@@ -209,6 +212,7 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
       const onAbort = () => giveUp('aborted while it was under way')
       const onTimeout = () => giveUp(`no answer within ${timeoutMs} ms`)
       const timer = timeoutMs === undefined ? undefined : clock.setTimer(timeoutMs, onTimeout)
+      if (call?.lateMs) timer?.keepAlive(false) // The client has timers of its own while it waits.
       signal?.addEventListener('abort', onAbort)
       const tidy = () => {
         timer?.cancel()

@@ -103,9 +103,9 @@ describe('acquire and tryAcquire', () => {
     expect(waited.error()).toMatchObject({ outcome: 'unknown', permanent: true, cause: { outcome: 'none' } })
   })
 
-  it('a grant that arrives after its timeout makes the outcome unknown (G13)', async () => {
+  it('a grant that arrives after the attempt has ended leaves the outcome unknown (G13)', async () => {
     const { clock, net, client } = setUp({ givesUp: false })
-    net.next('acquire', { delayAfterMs: 600 }, { delayBeforeMs: 300, dropBefore: 'error' })
+    net.next('acquire', { delayAfterMs: 900 }, { delayBeforeMs: 300, dropBefore: 'error' })
     const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
     await clock.advanceUntil(() => tried.is() !== 'waiting')
     expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })

@@ -60,7 +60,7 @@ describe('adopt', () => {
     const { clock, net, client, holder } = setUp()
     const { grant } = await client().acquire('k')
     net.next('renew', { dropBefore: true })
-    const adopting = track(client().adopt(grant))
+    const adopting = track(client().adopt(grant, { callTimeoutMs: 2_000 }))
     await clock.advance(2_000)
     expect(adopting.error()).toBeInstanceOf(StoreError)
     await clock.advance(60_000)

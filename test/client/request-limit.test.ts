@@ -79,12 +79,15 @@ describe('2,000 acquires at once on a store that needs ten seconds for them', ()
 })
 
 describe('2,000 acquires at once', () => {
-  it('all acquires fail within seconds if the store does not answer', async () => {
+  it.each([
+    [8_000, { callTimeoutMs: 2_000 }],
+    [17_000, {}],
+  ])('all acquires fail within %i ms if the store does not answer, with the options %j', async (withinMs, options) => {
     const { clock, net, client } = setUp()
-    const leases = client()
+    const leases = client(options)
     net.hang()
     const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
-    await clock.advance(8_000)
+    await clock.advance(withinMs)
     expect(waits.filter(({ is }) => is() === 'rejected')).toHaveLength(KEYS.length)
     expect(waits.at(-1)?.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })

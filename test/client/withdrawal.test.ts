@@ -118,7 +118,7 @@ describe('an abandoned acquire', () => {
     expect(net.calls.map(({ operation }) => operation)).toEqual(['acquire'])
   })
 
-  it('a claim is withdrawn if its grant arrived after the timeout', async () => {
+  it('a claim is withdrawn if its caller aborts between the timeout and the grant', async () => {
     const world = setUp({ givesUp: false })
     const { clock, memory, net, client } = world
     net.always('acquire', { delayAfterMs: 500 })
@@ -127,7 +127,7 @@ describe('an abandoned acquire', () => {
       client().acquire('k', { callTimeoutMs: 100, ttlMs: 60_000, signal: controller.signal, retry: () => 60_000 }),
     )
     net.dropWakeUps = true
-    await clock.advance(5_000)
+    await clock.advance(499)
     expect(waiting.is()).toBe('waiting')
     expect((await memory.inspect('k'))?.state).toBe('held')
     controller.abort()

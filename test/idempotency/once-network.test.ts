@@ -31,6 +31,27 @@ it('1,000 keys at once run once each on records that need five seconds to claim 
   expect(runs).toBe(1_000)
 })
 
+it.each([2_300, 9_000])(
+  'with answers %i ms late, a run is claimed, kept beyond its ttl and recorded',
+  async (lateMs) => {
+    const { clock, memory } = setUp()
+    const pass = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
+    const late = <Answer>(answer: Promise<Answer>) => pass(lateMs).then(() => answer)
+    let renewals = 0
+    const records: Records = {
+      ...memory,
+      begin: (request) => late(memory.begin(request)),
+      extend: (run, ttlMs, retentionMs) => late(memory.extend(run, ttlMs, retentionMs)).finally(() => renewals++),
+      finish: (run, end, retentionMs) => late(memory.finish(run, end, retentionMs)),
+    }
+    const options = { key: 'k', fingerprint: FINGERPRINT, clock }
+    const work = ({ signal }: { signal: AbortSignal }) => pass(150_000).then(() => signal.aborted)
+    expect(await clock.advanceUntil(once(records, options, work), 200_000)).toBe(false)
+    expect(renewals).toBeLessThanOrEqual(12 * Math.ceil(lateMs / 2_000))
+    expect(await clock.advanceUntil(once(records, options, never))).toBe(false)
+  },
+)
+
 describe('a network that loses things', () => {
   it('a claim whose reply was lost is asked for once more, and runs once', async () => {
     const world = setUp()
@@ -44,7 +65,7 @@ describe('a network that loses things', () => {
     const world = setUp()
     world.fate = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
     const result = watched(world.run(never))
-    await world.clock.advance(5_000)
+    await world.clock.advance(17_000)
     expect(result.error).toBeInstanceOf(StoreError)
     world.fate = () => 'passes'
     expect(await world.run(() => 1)).toBe(1)
@@ -53,7 +74,7 @@ describe('a network that loses things', () => {
   it('a failed withdrawal is retried, so that the claim does not look like an unknown run', async () => {
     const world = setUp()
     world.fate = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
-    const result = watched(world.run(never))
+    const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(10_000)
     expect(result.error).toBeInstanceOf(StoreError)
     world.fate = () => 'passes'
@@ -65,7 +86,7 @@ describe('a network that loses things', () => {
   it('a claim whose reply was lost stays unknown when the repeat certainly did nothing (G13)', async () => {
     const world = setUp()
     world.fate = (operation, call) => (operation !== 'begin' ? 'passes' : call === 1 ? 'reply lost' : 'refused')
-    const result = watched(world.run(never))
+    const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(5_000)
     expect(result.error).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
     expect(world.sent.withdraw).toBe(1)

@@ -10,7 +10,7 @@ import { type Job, type JobOptions, readJob, splitWords, withJobOptions } from '
 import { CLOSE_MS, Runner } from '../run/runner.js'
 import { exitCodeOf } from '../run/signals.js'
 import { WaitingLine } from '../run/waiting-line.js'
-import { exactDuration, log, parseDuration, quote } from '../text.js'
+import { log, parseDuration, quote } from '../text.js'
 
 const USAGE = 'holdfast run KEY -- COMMAND…'
 
@@ -72,10 +72,6 @@ async function run(job: Job, options: RunOptions): Promise<number> {
   const minHoldMs = parseDuration('--min-hold', minHold)
   const limit = parseLimit(options.limit ?? '1')
   const { store } = await connectAs(options)
-  if (store.capabilities.clock === 'observed' && waitMs < ttlMs && !options.quiet) {
-    const given = `--wait ${exactDuration(waitMs)} below --ttl ${exactDuration(ttlMs)}`
-    log(`this store has no clock: with ${given} it cannot take over from a holder that has died`)
-  }
   const runner = new Runner(job)
   const waitingLine = new WaitingLine(store, waitMs)
   const onEvent = (event: LeaseEvent) => {

@@ -140,6 +140,7 @@ class Mount {
 
 class InCluster implements InClusterLeases {
   readonly namespace: string
+  serverTimeMs: number | undefined
   readonly #address: Address
   readonly #mount: Mount
   readonly #agent = new Agent({ keepAlive: true })
@@ -248,6 +249,7 @@ class InCluster implements InClusterLeases {
     return new Promise<Answer>((resolve, reject) => {
       const sent = request(options, (response) => {
         const { statusCode = 0, headers } = response
+        this.serverTimeMs = Date.parse(headers.date ?? '') || undefined
         response.on('error', reject)
         const answer =
           statusCode >= 200 && statusCode < 300

@@ -4,6 +4,7 @@
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
+import { statementMsOf } from './call-options.js'
 
 const BATCH_MAX = 500
 
@@ -80,7 +81,8 @@ export class Batcher<Op, Answer> {
   run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
   run(op: Op, call?: CallOptions, read: (answer: Answer) => unknown = unchanged): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const giveUpMonoMs = call?.timeoutMs === undefined ? Infinity : this.#clock.monoMs() + call.timeoutMs
+      const timeoutMs = statementMsOf(call)
+      const giveUpMonoMs = timeoutMs === undefined ? Infinity : this.#clock.monoMs() + timeoutMs
       this.#pending.push({ op, giveUpMonoMs, call, read, resolve, reject })
       this.#scheduleFlush()
     })

@@ -1,6 +1,13 @@
-// Refuses unknown options of list, revoke and prune, the methods of a store that applications call directly.
+// Reads the options of calls. Applications call list, revoke and prune directly, so their unknown options are refused.
 import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
+
+/**
+ * How long a statement of this call may keep a connection of a pool. It gets only half of `lateMs`: on a broken
+ * connection it must leave time for the repeat, which may be waiting for that connection.
+ */
+export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
+  call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 interface Prunable {
   prune?(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>

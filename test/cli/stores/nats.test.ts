@@ -6,6 +6,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { NatsServer } from '../../servers/nats.js'
+import { pass } from '../../servers/waiting.js'
 import { hold, type Place, place, waitUntil } from '../harness.js'
 
 describe('nats:', () => {
@@ -48,16 +49,16 @@ describe('nats:', () => {
     expect((await watching.ended).code).toBe(0)
   }, 60_000)
 
-  it('says at the start that a short wait cannot take over from a dead holder, and again when it could not', async () => {
+  it('--wait 0s skips beside a live holder, and a run long after a crash gets the key', async () => {
     const at = here()
     const held = at.start('run', 'busy', '--ttl', '6s', '--', 'sh', '-c', 'echo held; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
     const { code, stderr } = await at.holdfast('run', 'busy', '--ttl', '6s', '--wait', '0s', '--', 'true')
     expect(code).toBe(75)
-    expect(stderr).toMatch(/^holdfast: this store has no clock: with --wait 0ms below --ttl 6s it cannot take over/)
-    expect(stderr).toMatch(/one that lives shorter than a ttl cannot take over from a dead holder/)
-    held.write('go\n')
-    expect((await held.ended).code).toBe(0)
+    expect(stderr).toMatch(/^holdfast: "busy" is held by /)
+    held.kill('SIGKILL')
+    await pass(6_500)
+    expect((await at.holdfast('run', 'busy', '--ttl', '6s', '--wait', '0s', '--', 'true')).code).toBe(0)
   }, 60_000)
 
   it('revoke --wait returns when the lease of a killed holder has expired, although this store has no clock', async () => {

@@ -17,12 +17,16 @@ export function virtualApi() {
   const objects = new LeaseObjects(() => clock.wallMs())
   const refuse: Refuse = {}
   const requests: string[] = []
+  /** How late a successful answer arrives. */
+  const delay = { afterMs: 0 }
   const later = async <T>(verb: NonNullable<Refuse['verb']>, answer: () => T): Promise<T> => {
     requests.push(verb)
     await new Promise<void>((resolve) => clock.setTimer(ROUND_TRIP_MS, resolve))
     if (refuse.code !== undefined && (refuse.verb ?? verb) === verb)
       throw Object.assign(new Error(`HTTP ${refuse.code}`), { code: refuse.code, body: '{"message":"forbidden"}' })
-    return answer()
+    const answered = answer()
+    if (delay.afterMs > 0) await new Promise<void>((resolve) => clock.setTimer(delay.afterMs, resolve))
+    return answered
   }
   const api: KubernetesLeases = {
     readNamespacedLease: ({ name }) => later('get', () => objects.read(name)),
@@ -30,7 +34,7 @@ export function virtualApi() {
     replaceNamespacedLease: ({ name, body }) => later('update', () => objects.replace(name, body)),
     listNamespacedLease: async () => ({ items: [] }),
   }
-  return { clock, objects, api, refuse, requests }
+  return { clock, objects, api, refuse, requests, delay }
 }
 
 /** The clock of a machine whose time of day is wrong. `aheadMs` may change at any time. */

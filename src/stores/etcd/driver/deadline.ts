@@ -2,6 +2,8 @@
 
 export interface Deadline {
   readonly untilMonoMs: number
+  /** A request that takes this long runs on, but later requests go to the next endpoint. Default: never. */
+  readonly overdueMs?: number | undefined
   /** Ends the operation before `untilMonoMs`. */
   readonly signal: AbortSignal | undefined
 }

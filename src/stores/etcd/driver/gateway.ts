@@ -1,13 +1,15 @@
-// Sends requests to etcd's JSON gateway, each with a timeout. Requests go to one endpoint until it fails, then to the
-// next. A write is resent only if it was certainly not applied.
+// Sends requests to etcd's JSON gateway, each with a timeout. Requests go to one endpoint until it fails or is slow,
+// then to the next. A write is resent only if it was certainly not applied.
 
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { giveUpMsOf } from '../../../core/store-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { closedError } from '../../shared/common.js'
 import { type Connection, checkConnection, type EtcdConnection } from './client.js'
 import type { Deadline } from './deadline.js'
 import { asNotApplied, connectionError, EtcdError, refused, SetupError } from './failure.js'
+import { firstToAnswer } from './probe.js'
 import { SharedCall } from './shared-call.js'
 import { type Header, parsed } from './wire.js'
 
@@ -30,24 +32,30 @@ export class Gateway {
   /** For each endpoint that keeps failing with SetupError, the times of the first and the latest failure. */
   readonly #unusable = new Map<string, { readonly sinceMs: number; readonly latestMs: number }>()
   #current = 0
+  /** The search for the first endpoint to use. */
+  #choice: Promise<void> | undefined
+  #hasChosen: boolean
   #raftTerm: string | undefined
   #token: SharedCall<string> | undefined
 
   constructor(connection: EtcdConnection, clock: Clock) {
     this.#connection = checkConnection(connection)
     this.#clock = clock
+    this.#hasChosen = this.#connection.urls.length === 1
   }
 
   deadline(call: CallOptions | undefined): Deadline {
     // The client creates signals lazily in a getter. Only a plain property is read, to avoid that cost.
     const signal = call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
-    return { untilMonoMs: this.#clock.monoMs() + (call?.timeoutMs ?? TIMEOUT_MS), signal }
+    // The caller repeats the call at its timeout. By then the endpoint must have changed.
+    const overdueMs = call?.lateMs && call.timeoutMs !== undefined ? call.timeoutMs / 2 : undefined
+    return { untilMonoMs: this.#clock.monoMs() + (giveUpMsOf(call) ?? TIMEOUT_MS), overdueMs, signal }
   }
 
   /** Starts a call that other operations may join. It gets at least the default timeout. */
   sharedCall<Value>(deadline: Deadline, work: (deadline: Deadline) => Promise<Value>): SharedCall<Value> {
     const untilMonoMs = Math.max(deadline.untilMonoMs, this.#clock.monoMs() + TIMEOUT_MS)
-    return new SharedCall(work({ untilMonoMs, signal: undefined }))
+    return new SharedCall(work({ untilMonoMs, overdueMs: deadline.overdueMs, signal: undefined }))
   }
 
   /**
@@ -142,6 +150,7 @@ export class Gateway {
 
   /** Yields one JSON value per line, until the stream ends or `signal` aborts. Throws StoreError. */
   async *stream(what: string, path: string, body: string, signal: AbortSignal): AsyncGenerator<unknown> {
+    if (!this.#hasChosen) await this.#choose(this.deadline(undefined))
     const token = await this.#login(this.deadline(undefined))
     const { endpoint } = this
     const headers = { ...headersFor(token), 'grpc-metadata-hasleader': 'true' }
@@ -181,6 +190,7 @@ export class Gateway {
     deadline: Deadline,
     token: string | undefined,
   ): Promise<string> {
+    if (!this.#hasChosen && this.#hasTime(deadline)) await this.#choose(deadline)
     if (this.closed) throw closedError('etcd')
     if (!this.#hasTime(deadline)) throw abortedError(what)
     const ending = new AbortController()
@@ -189,6 +199,9 @@ export class Gateway {
     deadline.signal?.addEventListener('abort', end, { once: true })
     this.#open.add(end)
     const { endpoint } = this
+    const { overdueMs } = deadline
+    const overdue =
+      overdueMs === undefined ? undefined : this.#clock.setTimer(overdueMs, () => this.#failOver(endpoint))
     try {
       const init = { method: 'POST', headers: headersFor(token), body, signal: ending.signal } as const
       const response = await this.#connection.fetch(endpoint + path, init)
@@ -205,9 +218,20 @@ export class Gateway {
       throw this.#escalate(endpoint, failure)
     } finally {
       timer.cancel()
+      overdue?.cancel()
       deadline.signal?.removeEventListener('abort', end)
       this.#open.delete(end)
     }
+  }
+
+  /** Starts with an endpoint that answers. A short-lived process has no time to find a silent one by its timeout. */
+  #choose({ untilMonoMs }: Deadline): Promise<void> {
+    const withinMs = (untilMonoMs - this.#clock.monoMs()) / 2
+    this.#choice ??= firstToAnswer(this.#connection, this.#clock, withinMs, this.#closing.signal).then((index) => {
+      this.#current = index ?? this.#current
+      this.#hasChosen = true
+    })
+    return this.#choice
   }
 
   /** Switches to the next endpoint, unless another request has already done so. */

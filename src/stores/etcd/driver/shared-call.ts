@@ -8,7 +8,7 @@ import type { Deadline } from './deadline.js'
 export class SharedCall<Value> {
   /** The result, once the call has succeeded. */
   value: Value | undefined
-  /** The call has failed or a caller has timed out on it, so later callers must start a new one. */
+  /** The call has failed or a caller has waited too long for it, so later callers must start a new one. */
   hasFailed = false
   readonly #work: Promise<Value>
 
@@ -17,6 +17,7 @@ export class SharedCall<Value> {
     work.then(
       (value) => {
         this.value = value
+        this.hasFailed = false
       },
       () => {
         this.hasFailed = true
@@ -25,7 +26,7 @@ export class SharedCall<Value> {
   }
 
   /** Waits for the result. Rejects with `late()` at the caller's deadline or when its signal aborts. */
-  within({ untilMonoMs, signal }: Deadline, clock: Clock, timeoutError: () => StoreError): Promise<Value> {
+  within({ untilMonoMs, overdueMs, signal }: Deadline, clock: Clock, timeoutError: () => StoreError): Promise<Value> {
     return new Promise((resolve, reject) => {
       const end = () => {
         if (signal?.aborted !== true) this.hasFailed = true
@@ -33,7 +34,9 @@ export class SharedCall<Value> {
         reject(timeoutError())
       }
       const timer = clock.setTimer(Math.max(0, untilMonoMs - clock.monoMs()), end)
+      const overdue = overdueMs === undefined ? undefined : clock.setTimer(overdueMs, () => (this.hasFailed = true))
       const done = () => {
+        overdue?.cancel()
         timer.cancel()
         signal?.removeEventListener('abort', end)
       }

@@ -83,7 +83,7 @@ export class TxnBatcher {
     const done = this.#timeOutMembers(open, untilMonoMs)
     try {
       const body = JSON.stringify({ success: [...batch.map(({ txn }) => nested(txn)), ...this.#permissionCheck] })
-      const text = await this.#gateway.postOnce(what, TXN, body, { untilMonoMs, signal: undefined })
+      const text = await this.#gateway.postOnce(what, TXN, body, { ...first.deadline, untilMonoMs })
       const { header, responses = [] } = this.#gateway.parse<TxnAnswer>(text, what)
       for (const [i, { resolve, reject }] of batch.entries()) {
         const answer = responses[i]?.response_txn

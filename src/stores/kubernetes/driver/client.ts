@@ -47,6 +47,8 @@ export interface KubernetesLeases {
   createNamespacedLease(what: KubernetesCall & { body: KubernetesLease }): Promise<KubernetesLease>
   replaceNamespacedLease(what: KubernetesCall & { name: string; body: KubernetesLease }): Promise<KubernetesLease>
   listNamespacedLease(what: KubernetesCall & { limit?: number; _continue?: string }): Promise<KubernetesLeaseList>
+  /** The API server's time in its latest response, in ms since 1970. */
+  readonly serverTimeMs?: number | undefined
 }
 
 /** A source of change events, such as `new Watch(kubeConfig)` of @kubernetes/client-node. */

@@ -3,6 +3,7 @@
 
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
+import { giveUpMsOf } from '../../../core/store-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { EMPTY_RECORD, NotYet, type VersionedRecords } from '../../shared/versioned/entries.js'
@@ -36,7 +37,7 @@ export function kubernetesRecords(
     call: CallOptions | undefined,
     send: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    const untilMs = clock.monoMs() + Math.min(call?.timeoutMs ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
+    const untilMs = clock.monoMs() + Math.min(giveUpMsOf(call) ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
     for (;;) {
       try {
         const answer = await withTimeout(send, untilMs - clock.monoMs())
@@ -120,6 +121,8 @@ export function kubernetesRecords(
 
   return {
     read,
+
+    serverTimeMs: async () => api.serverTimeMs,
 
     async write(key, record, over, kind, call) {
       const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)

@@ -107,6 +107,7 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
       ended: annotation.ended ?? [],
     },
     version: `${uid} ${resourceVersion}`,
+    writtenAtMs: writtenAtMsOf(lease),
     beat: JSON.stringify([
       uid,
       identity,
@@ -116,6 +117,12 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
       spec.leaseDurationSeconds ?? '',
     ]),
   }
+}
+
+/** The API server notes each manager's last write in `managedFields`. `renewTime` is by the holder's clock. */
+function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
+  const managers: readonly { time?: unknown }[] = Array.isArray(metadata?.managedFields) ? metadata.managedFields : []
+  return Math.max(0, ...managers.map(({ time }) => toWholeMs(time) ?? 0)) || (toWholeMs(spec?.renewTime) ?? 0)
 }
 
 /**

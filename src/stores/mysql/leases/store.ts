@@ -18,7 +18,7 @@ import type {
   WatchOptions,
 } from '../../../protocol/contract.js'
 import { exactToken } from '../../shared/answer-codes.js'
-import { checkingOptions } from '../../shared/call-options.js'
+import { checkingOptions, statementMsOf } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs, type RowLocks, runSingle } from '../../shared/sql/batches.js'
@@ -183,7 +183,8 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   })
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
-    if (lease.last === true && (await renewLast(lease, call?.timeoutMs))) return { is: 'renewed', ttlMs: lease.ttlMs }
+    if (lease.last === true && (await renewLast(lease, statementMsOf(call))))
+      return { is: 'renewed', ttlMs: lease.ttlMs }
     return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
   }
 

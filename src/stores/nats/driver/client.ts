@@ -6,6 +6,8 @@ export interface NatsEntry {
   readonly value: Uint8Array
   /** The sequence of the stream at which it was written. */
   readonly revision: number
+  /** When it was written, by the server's clock. */
+  readonly created?: Date
   /** PUT, DEL or PURGE. */
   readonly operation: string
 }
@@ -19,6 +21,8 @@ export interface NatsIterator<T> extends AsyncIterable<T> {
 export interface NatsStatus {
   readonly bucket: string
   readonly streamInfo: {
+    /** The server's time, from version 2.10 on. */
+    readonly ts?: string
     readonly config: {
       readonly max_age?: number
       readonly max_msg_size?: number

@@ -50,6 +50,11 @@ export function natsRecords(kv: NatsKv, bucket: BucketCheck): VersionedRecords {
       return versioned(stored, revision)
     },
 
+    async serverTimeMs() {
+      const { ts } = (await kv.status()).streamInfo
+      return ts === undefined ? undefined : Date.parse(ts)
+    },
+
     async *list(prefix) {
       const names: string[] = []
       try {
@@ -103,7 +108,7 @@ function readEntry(entry: NatsEntry, key: string): Versioned {
       `"${key}" has a value in the bucket that Holdfast did not write, and leaves alone: give the store a bucket of its own, or remove it`,
       { outcome: 'none', permanent: true },
     )
-  return versioned(stored as Stored, entry.revision)
+  return { ...versioned(stored as Stored, entry.revision), writtenAtMs: entry.created?.getTime() }
 }
 
 function versioned({ holdfast: _, ...record }: Stored, revision: number): Versioned {

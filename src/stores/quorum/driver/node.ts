@@ -21,34 +21,57 @@ export interface Listener<T> {
 /** Whether a failed request may have been applied, or may still be on its way. */
 export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
 
+/** Extends a time limit while so many nodes are slow that the others cannot decide without them. */
+export interface Extension {
+  /** The longest time that is added. */
+  readonly ms: number
+  /** How many nodes a majority can do without. */
+  readonly spareNodes: number
+}
+
+type OnTimeout = (waitedMs: number) => void
+
 /** The timeout of requests that are sent to several nodes together. They share one timer. */
 export class TimeLimit {
   readonly ms: number
+  readonly extension: Extension | undefined
   readonly #clock: Clock
   readonly #keepAlive: boolean
-  readonly #open = new Set<() => void>()
+  readonly #open = new Set<OnTimeout>()
   #timer: Timer | undefined
+  #failures = 0
 
   /** With `keepAlive`, the timer keeps the process alive. */
-  constructor(clock: Clock, ms: number, keepAlive = true) {
+  constructor(clock: Clock, ms: number, keepAlive = true, extension?: Extension) {
     this.ms = ms
+    this.extension = extension
     this.#clock = clock
     this.#keepAlive = keepAlive
   }
 
   /** Calls `onTimeout` at the timeout, unless `end` is called before. */
-  begin(onTimeout: () => void): void {
+  begin(onTimeout: OnTimeout): void {
     this.#open.add(onTimeout)
     if (this.#timer !== undefined) return
-    this.#timer = this.#clock.setTimer(this.ms, () => {
-      const late = [...this.#open]
-      this.#open.clear()
-      for (const onTimeout of late) onTimeout()
-    })
+    this.#timer = this.#clock.setTimer(this.ms, () => this.#expire(this.extension?.ms ?? 0))
     if (!this.#keepAlive) this.#timer.keepAlive(false)
   }
 
-  end(onTimeout: () => void): void {
+  #expire(extensionLeftMs: number): void {
+    const spare = (this.extension?.spareNodes ?? 0) - this.#failures
+    if (extensionLeftMs > 0 && spare >= 0 && this.#open.size > spare) {
+      const ms = Math.min(this.ms, extensionLeftMs)
+      this.#timer = this.#clock.setTimer(ms, () => this.#expire(extensionLeftMs - ms))
+      this.#timer.keepAlive(false) // The client has timers of its own while it waits.
+      return
+    }
+    const late = [...this.#open]
+    this.#open.clear()
+    for (const onTimeout of late) onTimeout(this.ms + (this.extension?.ms ?? 0) - extensionLeftMs)
+  }
+
+  end(onTimeout: OnTimeout, hasFailed = false): void {
+    if (hasFailed) this.#failures++
     if (!this.#open.delete(onTimeout) || this.#open.size > 0) return
     this.#timer?.cancel()
     this.#timer = undefined
@@ -125,18 +148,18 @@ export class Node {
     let hasTimedOut = false
     let sent = false
     const idChecks = this.#idChecks
-    const onTimeout = () => {
+    const onTimeout = (waitedMs: number) => {
       hasTimedOut = true
       this.isSilent = true
       this.#requireIdCheck(idChecks)
-      const text = `${this.label} did not answer ${what} within ${Math.round(limit.ms)} ms`
+      const text = `${this.label} did not answer ${what} within ${Math.round(waitedMs)} ms`
       listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
       this.#countReply()
     }
     this.#requestsInFlight++
     limit.begin(onTimeout)
     const settle = (reply: Reply<T>) => {
-      limit.end(onTimeout)
+      limit.end(onTimeout, reply.is === 'failed')
       if (!hasTimedOut) {
         this.isSilent = reply.is === 'failed'
         if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecks)
@@ -144,7 +167,7 @@ export class Node {
         this.#countReply()
       } else if (sent) listener.late?.(reply)
     }
-    const call = { timeoutMs: limit.ms }
+    const call = { timeoutMs: limit.ms, ...(limit.extension && { lateMs: limit.extension.ms }) }
     const go = (): Promise<T> => {
       if (hasTimedOut) return Promise.reject(new Error('too late to be sent'))
       sent = true

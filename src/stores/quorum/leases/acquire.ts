@@ -10,10 +10,10 @@
 // A vote that arrives after the decision is undone, unless the lease was granted.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
-import { isUnknown, type Reply, TimeLimit } from '../driver/node.js'
+import { type Extension, isUnknown, type Reply, TimeLimit } from '../driver/node.js'
 import { type Answer, askForVote, ENDED, PENDING, voteOf } from './answers.js'
 import { type ClaimState, idOf } from './claims.js'
-import { checkCall, nodeMs, noMajority, type Quorum } from './quorum.js'
+import { checkCall, extensionOf, nodeMs, noMajority, type Quorum } from './quorum.js'
 import { Undo } from './undo.js'
 import {
   count,
@@ -61,6 +61,7 @@ export class Attempt {
   readonly #startedMs: number
   readonly #endsMs: number
   readonly #nodeMs: number
+  readonly #extension: Extension | undefined
   readonly #state: ClaimState
   readonly #undo: Undo
   #tries = 0
@@ -82,6 +83,7 @@ export class Attempt {
     this.#votes = nodes.map(() => PENDING)
     this.#startedMs = clock.monoMs()
     this.#nodeMs = nodeMs(quorum, call, ROUNDS)
+    this.#extension = extensionOf(quorum, call)
     this.#endsMs = this.#startedMs + (call?.timeoutMs ?? ROUNDS * this.#nodeMs)
     const replaced = request.replaces === undefined ? undefined : claims.get(idOf(request.key, request.replaces))
     const hasReplacedExpired = replaced?.token !== undefined && replaced.untilMs <= this.#startedMs
@@ -140,7 +142,7 @@ export class Attempt {
     const { nodes, clock } = this.#quorum
     const { queue: _, ...rest } = this.#request
     const request = { ...rest, tokenFloor }
-    const limit = new TimeLimit(clock, this.#nodeMs)
+    const limit = new TimeLimit(clock, this.#nodeMs, true, this.#extension)
     for (const index of indexes) {
       const queues = joinsQueue && request.replaces === undefined && nodes[index]?.store.capabilities.fair === true
       const sent = queues ? { ...request, queue: { pollMs: Math.ceil(this.#nodeMs) } } : request

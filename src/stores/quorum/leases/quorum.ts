@@ -5,7 +5,7 @@ import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import type { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
-import { type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
+import { type Extension, type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
 import type { Attempts } from './attempts.js'
 import type { Ballots, Claims } from './claims.js'
 import type { Healing } from './healing.js'
@@ -17,6 +17,8 @@ export interface Quorum {
   readonly clock: Clock
   readonly random: Random
   readonly nodeTimeoutMs: number
+  /** Whether a call may wait longer than `nodeTimeoutMs` for a slow majority. */
+  readonly waitsForMajority: boolean
   /** A node that may have lost data within this time has no vote. 0 turns the check off. */
   readonly waitAfterLossMs: number
   readonly servers: Servers
@@ -35,9 +37,15 @@ export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: nu
   return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
 }
 
+/** Lets the requests of a call run on for as long as the client has use for a late answer. */
+export function extensionOf(quorum: Quorum, call: CallOptions | undefined): Extension | undefined {
+  const { nodes, majority, waitsForMajority } = quorum
+  return waitsForMajority && call?.lateMs ? { ms: call.lateMs, spareNodes: nodes.length - majority } : undefined
+}
+
 /** The time limit of a call that takes one round. */
 export const limitOf = (quorum: Quorum, call: CallOptions | undefined): TimeLimit =>
-  new TimeLimit(quorum.clock, nodeMs(quorum, call, 1))
+  new TimeLimit(quorum.clock, nodeMs(quorum, call, 1), true, extensionOf(quorum, call))
 
 /** The nodes' replies so far, by index. */
 export type Replies<T> = readonly (Reply<T> | undefined)[]

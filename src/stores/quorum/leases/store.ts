@@ -28,7 +28,8 @@ import { Withdrawals } from './withdrawals.js'
 /** Options of `quorumStore`. */
 export interface QuorumStoreOptions {
   /**
-   * The timeout of one request to a node, in ms. Default 500. An acquire caps it at a third of the caller's timeout.
+   * The timeout of one request to a node, in ms. An acquire caps it at a third of the caller's timeout. Default 500,
+   * and longer while a majority is slow: see the client's `callTimeoutMs`.
    */
   nodeTimeoutMs?: number
   /**
@@ -89,6 +90,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     clock,
     random,
     nodeTimeoutMs,
+    waitsForMajority: options.nodeTimeoutMs === undefined,
     waitAfterLossMs,
     servers,
     claims,

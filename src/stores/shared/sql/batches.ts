@@ -4,6 +4,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Batcher } from '../batcher.js'
+import { statementMsOf } from '../call-options.js'
 import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
@@ -75,7 +76,7 @@ export async function runSingle<Reply>(
 ): Promise<Reply> {
   const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
   const endMonoMs = locks.clock.monoMs() + timeoutMs
-  const reply = await send(timeoutMs)
+  const reply = await send(statementMsOf(call) ?? timeoutMs)
   return locks.isLocked(reply) ? retryLocked(locks, label, endMonoMs, send) : reply
 }
 

@@ -4,6 +4,7 @@
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
+import { statementMsOf } from '../call-options.js'
 
 /** The version that this library creates. It is part of the names of functions and procedures. */
 export const VERSION = 2
@@ -68,7 +69,7 @@ export class SchemaVersion {
     if (this.#isPinned) return send(call)
     const { storeName, clock, migrate, read, upgrade } = this.#options
     const startMonoMs = clock.monoMs()
-    if ((await read(call?.timeoutMs)) === 1) {
+    if ((await read(statementMsOf(call))) === 1) {
       const advice = `limit needs version ${VERSION} of the tables: run the SQL of ${storeName}Schema() as their owner`
       if (!migrate) throw new StoreError(advice, { outcome: 'none', permanent: true })
       await upgrade().catch((cause: StoreError) => {

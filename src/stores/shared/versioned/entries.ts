@@ -54,6 +54,8 @@ export interface Versioned {
    * A withdrawal or a revocation leaves the value unchanged, and so does not extend the lease.
    */
   readonly beat: string
+  /** When the record was written, by the server's wall clock if it tells. It never decides that a lease has expired. */
+  readonly writtenAtMs?: number | undefined
 }
 
 /** The record is too new to be granted. The acquire can be retried after `leftMs`. */
@@ -86,6 +88,8 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
     kind: WriteKind,
     call?: CallOptions,
   ): Promise<Read | NotYet<Read> | undefined>
+  /** The server's wall clock, if it tells. */
+  serverTimeMs?(): Promise<number | undefined>
   /** Yields all records whose key has this prefix, in any order. */
   list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
   /** Yields the record when the watch starts and after each write. After undefined, the caller must read it. */

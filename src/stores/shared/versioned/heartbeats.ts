@@ -10,6 +10,10 @@ const KEYS_MAX = 20_000
 interface FirstSeen {
   readonly beat: string
   readonly sinceMs: number
+  /** When the record was last read. */
+  readonly readMs: number
+  /** When an earlier heartbeat was last read. This heartbeat was sent later. */
+  readonly afterMs: number
   /** When each withdrawn claim was first seen. */
   readonly ended: Map<string, number>
 }
@@ -22,13 +26,20 @@ export class Heartbeats {
     this.#clock = clock
   }
 
+  /** Whether this process has seen the key's heartbeat change within the last `ms`. */
+  hasBeatWithin(key: string, ms: number): boolean {
+    return this.#clock.monoMs() - (this.#keys.get(key)?.afterMs ?? Number.NEGATIVE_INFINITY) <= ms
+  }
+
   /** Takes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
   see(key: string, beat: string, ended: readonly { readonly claim: string }[]): FirstSeen {
     const known = this.#keys.get(key)
     const nowMs = this.#clock.monoMs()
     const seen = new Map<string, number>()
     for (const { claim } of ended) seen.set(claim, known?.ended.get(claim) ?? nowMs)
-    const firstSeen = { beat, sinceMs: known?.beat === beat ? known.sinceMs : nowMs, ended: seen }
+    const afterMs = (known?.beat === beat ? known.afterMs : known?.readMs) ?? Number.NEGATIVE_INFINITY
+    const sinceMs = known?.beat === beat ? known.sinceMs : nowMs
+    const firstSeen = { beat, sinceMs, readMs: nowMs, afterMs, ended: seen }
     this.#keys.set(key, firstSeen)
     return firstSeen
   }

@@ -65,6 +65,8 @@ interface Done<Answer> {
   readonly answer: Answer
   /** The token of the record after the operation. */
   readonly token: number
+  /** The record, if the operation has left it unchanged. */
+  readonly unchanged?: Versioned | null
 }
 
 /** A lease store on versioned records. */
@@ -103,11 +105,16 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     tooEarly?: (leftMs: number, state: protocol.KeyState) => Answer,
   ): Promise<Done<Answer>> {
     checkOpen()
-    const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+    const timeoutAtMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+    const untilMs = timeoutAtMs + (call?.lateMs ?? 0)
     const isOver = () => untilMs - clock.monoMs() <= OVER_MS
-    /** All requests of the call share its timeout. */
-    const remaining = (): CallOptions | undefined =>
-      call?.timeoutMs === undefined ? call : { ...call, timeoutMs: Math.max(1, untilMs - clock.monoMs()) }
+    /** All requests of the call share its time. */
+    const remaining = (): CallOptions | undefined => {
+      if (call?.timeoutMs === undefined) return call
+      const nowMs = clock.monoMs()
+      const timeoutMs = Math.max(1, timeoutAtMs - nowMs)
+      return { timeoutMs, lateMs: Math.max(0, untilMs - nowMs - timeoutMs) }
+    }
     /** The error of an earlier write of this call whose outcome is unknown. */
     let unknownWrite: unknown
     const failed = (error: unknown): never => {
@@ -123,10 +130,13 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       const { state, answer } = run(before, at.monoMs)
       if (state === before) {
         // Only a write verifies a cached record, so an answer without a write needs a fresh read.
-        if (!isCached) return { answer, token: state.token }
+        if (!isCached) return { answer, token: state.token, unchanged: read }
         cache.delete(key)
         continue
       }
+      // A repeat whose caller has its answer must not write: it could undo the last renewal of that lease.
+      if (!isCached && call?.signal?.aborted === true)
+        return failed(new StoreError(`"${key}" was not written: the caller has stopped waiting`, { outcome: 'none' }))
       const kind = kindOf(answer, before, state)
       const next = recordOf(state, read?.record, kind, at)
       let written: Read | NotYet<Read> | undefined
@@ -164,6 +174,18 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
   const kindOf = (answer: Granted | Refused, before: protocol.KeyState, after: protocol.KeyState): WriteKind =>
     answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
 
+  /**
+   * Whether the holder seems to have sent no heartbeat for its ttl. A time in the future is as suspicious as an old one.
+   * The server is asked for its time only if this machine's clock makes the record look so.
+   */
+  async function looksAbandoned(key: string, { record, writtenAtMs }: Versioned): Promise<boolean> {
+    const { ttlMs, keptUntilMs } = record
+    if (writtenAtMs === undefined || keptUntilMs !== undefined || heartbeats.hasBeatWithin(key, ttlMs)) return false
+    const isOldAt = (wallMs: number) => Math.abs(wallMs - writtenAtMs) > ttlMs
+    if (!isOldAt(clock.wallMs())) return false
+    return isOldAt((await records.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs())
+  }
+
   async function renewOne(
     { key, claim, ttlMs, last = false }: RenewRequest,
     call?: CallOptions,
@@ -189,7 +211,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
 
     async acquire(request, call) {
       const ttlMs = rounded(request.ttlMs)
-      const { answer, token } = await step<Granted | Refused>(
+      const { answer, token, unchanged } = await step<Granted | Refused>(
         request.key,
         call,
         kindOf,
@@ -197,7 +219,9 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
         (state, nowMs) => protocol.acquire(state, { ...request, ttlMs, limit: 1 }, nowMs, RULES),
         (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
       )
-      return answer.is === 'granted' ? { ...answer, token } : answer
+      if (answer.is === 'granted') return { ...answer, token }
+      const isWorthWatching = answer.because === 'held' && unchanged && (await looksAbandoned(request.key, unchanged))
+      return isWorthWatching ? { ...answer, looksAbandoned: true } : answer
     },
 
     async renew(leases, call) {

@@ -5,6 +5,7 @@ import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/in
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { askForUsers, EtcdServer, post, voidTokens } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
+import { useFirstEndpoint } from '../first-endpoint.js'
 
 const HOUR_MS = 3_600_000
 const MANY = 64
@@ -60,6 +61,7 @@ describe.concurrent('etcd: batches of operations', () => {
       ...options,
     })
     const key = fresh()
+    await useFirstEndpoint(store)
     await store.acquire(ask(key))
     await store.release(grant(key))
     sent.length = 0

@@ -4,6 +4,7 @@ import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseHeldError, StaleTokenError, StoreError } from '../../../../src/core/errors.js'
 import { etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, EtcdServer, etcdctl, waitUntil } from '../../../servers/etcd.js'
+import { useFirstEndpoint } from '../first-endpoint.js'
 
 describe('etcd, one member', () => {
   it('killed and started again with its data: the lease is held as before, and a waiter is woken by the release', async () => {
@@ -113,11 +114,12 @@ describe('etcd, three members', () => {
     await store.close()
   }, 120_000)
 
-  it('a minority that hangs costs one timeout: the next endpoint answers', async () => {
+  it('a minority that hangs costs one timeout, and none in a new process: the next endpoint answers', async () => {
     const leader = await cluster.leader()
     const hung = cluster.nodes.find((node) => node !== leader)
     if (hung === undefined) throw new Error('no follower')
     const store = etcdStore({ endpoints: [hung.url, ...cluster.urls.filter((url) => url !== hung.url)] })
+    await useFirstEndpoint(store)
     await hung.freeze()
     try {
       const request = { key: 'minority', claim: 'a', holder: 'h', ttlMs: 10_000 }
@@ -125,6 +127,10 @@ describe('etcd, three members', () => {
       expect(first).toMatchObject({ outcome: 'none' }) // the etcd lease was what it waited for
       expect(await store.acquire(request)).toMatchObject({ is: 'granted' })
       expect(await store.release({ ...request, token: 1 })).toEqual({ is: 'released' })
+      const endpoints = [hung.url, leader.url]
+      const newcomer = etcdStore({ endpoints })
+      expect(await newcomer.acquire({ ...request, claim: 'b' }, { timeoutMs: 20_000 })).toMatchObject({ is: 'granted' })
+      await newcomer.close()
     } finally {
       hung.thaw()
     }
@@ -176,6 +182,7 @@ describe('etcd, three members', () => {
       })
       for (const { seen, store } of waiting) {
         const { claim } = seen
+        await useFirstEndpoint(store)
         expect(await store.acquire(ask(claim))).toMatchObject({ is: 'held' })
         seen.watching = (async () => {
           for await (const _ of store.watch(key, { claim, signal: seen.ending.signal })) seen.wakeUps++

@@ -4,6 +4,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, type EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { useFirstEndpoint } from '../first-endpoint.js'
 import { naiveSharing } from './naive.js'
 
 const TTL_MS = 8_000
@@ -91,6 +92,7 @@ describe('etcd with a leader that was deposed while paused', () => {
     // Each store has an etcd lease of 30 s. What follows relies on it.
     const stores = { renewal: open(), grant: open(), move: open() }
     for (const [name, store] of Object.entries(stores)) {
+      await useFirstEndpoint(store)
       expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
     }
     expect(await stores.move.acquire(ask('moved', 20_000))).toMatchObject({ is: 'granted' })

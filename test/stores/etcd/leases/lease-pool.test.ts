@@ -4,6 +4,7 @@ import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { askForUsers, EtcdServer, pass, waitUntil } from '../../../servers/etcd.js'
+import { useFirstEndpoint } from '../first-endpoint.js'
 
 const SLEEP_MS = 5_000
 
@@ -125,8 +126,9 @@ describe.concurrent('etcd leases', () => {
   it('an etcd lease that one endpoint does not grant in time is requested from the next', async () => {
     const proxy = await tcpProxy({ port: server.port })
     proxies.push(proxy)
-    proxy.hang()
     const store = open({ endpoints: [`http://127.0.0.1:${proxy.port}`, server.url] })
+    await useFirstEndpoint(store)
+    proxy.hang()
     expect(await reported(store.acquire(ask(fresh()), { timeoutMs: 300 }))).toMatchObject({ outcome: 'none' })
     expect(await store.acquire(ask(fresh()), { timeoutMs: 4_000 })).toMatchObject({ is: 'granted' })
     await store.close()

@@ -4,6 +4,7 @@ import { createLeases } from '../../../../src/client/create-leases.js'
 import { StoreError } from '../../../../src/core/errors.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, waitUntil } from '../../../servers/etcd.js'
+import { useFirstEndpoint } from '../first-endpoint.js'
 
 describe('etcd, three members, some of them cut off', () => {
   let cluster: EtcdCluster
@@ -64,6 +65,7 @@ describe('etcd, three members, some of them cut off', () => {
     const follower = cluster.nodes.find((node) => node !== leader)
     if (follower === undefined) throw new Error('no follower')
     const store = at(follower.url, ...cluster.urls.filter((url) => url !== follower.url))
+    await useFirstEndpoint(store)
     cluster.cutOff(follower)
     expect(await errorOf(store.acquire(ask('follower', 'a'), { timeoutMs: 1_000 }))).toBeInstanceOf(StoreError)
     expect(await again('a grant', () => store.acquire(ask('follower', 'a')))).toMatchObject({ is: 'granted' })

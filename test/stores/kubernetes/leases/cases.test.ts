@@ -340,7 +340,7 @@ it.concurrent(
       body: { ...old, spec: { ...old.spec, renewTime: '2001-01-01T00:00:00.000000Z' } },
     })
     await expect(pod().client().acquire(key, { waitMs: 0 })).rejects.toThrow(
-      /one that lives shorter than a ttl cannot take over from a dead holder on this store$/,
+      /unless renewed, as far as this process has seen/,
     )
     expect(lease.held).toBe(true)
     expect(await new NaiveElector(api, key, 'naive').turn()).toBe(true) // two holders

@@ -1,0 +1,119 @@
+// An answer that arrives after the call timeout, but well before the lease's deadline, counts.
+import { describe, expect, it } from 'vitest'
+import { noRetry, StoreError } from '../../src/index.js'
+import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { quorumStore } from '../../src/stores/quorum/index.js'
+import { faultyStore, seededRandom } from '../../src/testing/index.js'
+import { virtualApi } from '../stores/kubernetes/virtual.js'
+import { setUp, track } from './world.js'
+
+describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfterMs) => {
+  const slowWorld = () => {
+    const world = setUp()
+    world.net.always('any', { delayAfterMs })
+    return world
+  }
+
+  it.each([{ waitMs: 0 }, {}, { retry: noRetry }])(
+    'grants a lease with the first answer, given %j',
+    async (options) => {
+      const { clock, client } = slowWorld()
+      const lease = await clock.advanceUntil(client().acquire('k', options))
+      expect(lease.remainingMs).toBe(27_000 - delayAfterMs)
+    },
+  )
+
+  it('keeps the lease with a bounded number of renewals, and confirms its release', async () => {
+    const { clock, client, net, holder } = slowWorld()
+    const leases = client()
+    const lease = await clock.advanceUntil(leases.acquire('k'))
+    await clock.advance(150_000)
+    expect([lease.held, await holder('k')]).toEqual([true, 'process-1'])
+    expect(net.callsOf('renew').length).toBeLessThanOrEqual(12 * Math.ceil(delayAfterMs / 2_000))
+    expect(await clock.advanceUntil(lease.release())).toEqual({ is: 'released' })
+  })
+
+  it('refuses a taken key, confirms the withdrawal, and lets a grant be adopted', async () => {
+    const { clock, client, memory, eventsOf } = slowWorld()
+    const grant = { key: 'k', claim: 'c', holder: 'elsewhere', token: 1 }
+    await memory.acquire({ ...grant, ttlMs: 600_000 })
+    expect(await clock.advanceUntil(client().tryAcquire('k'))).toBeNull()
+    await clock.advance(120_000)
+    expect(eventsOf('withdrawal-failed')).toEqual([])
+    expect((await clock.advanceUntil(client().adopt(grant))).held).toBe(true)
+  })
+
+  it('confirms every renewal that the application makes itself', async () => {
+    const { clock, client } = slowWorld()
+    const lease = await clock.advanceUntil(client().acquire('k', { renew: false }))
+    while (clock.monoMs() < 150_000) await clock.advanceUntil(lease.renew())
+    expect(lease.held).toBe(true)
+  })
+
+  it('confirms the last renewal of minHoldMs', async () => {
+    const { clock, client } = slowWorld()
+    const lease = await clock.advanceUntil(client().acquire('k', { minHoldMs: 600_000 }))
+    expect(await clock.advanceUntil(lease.release())).toEqual({ is: 'released' })
+  })
+
+  it('grants and keeps a lease as the nodes of a quorum, one of which hangs', async () => {
+    const { clock, client } = setUp()
+    const nodes = [1, 2, 3].map(() => faultyStore(memoryStore({ clock }), { clock }))
+    for (const node of nodes) node.always('any', { delayAfterMs })
+    nodes[0]?.hang()
+    const store = quorumStore(nodes, { clock, random: seededRandom(1) })
+    const lease = await clock.advanceUntil(client({ store }).tryAcquire('k'))
+    await clock.advance(100_000)
+    expect(lease?.held).toBe(true)
+  })
+})
+
+it('on Kubernetes with answers 3 s late, a new key is granted, kept and released', async () => {
+  const { clock, api, delay } = virtualApi()
+  delay.afterMs = 3_000
+  const store = kubernetesStore(api, { namespace: 'default', clock, random: seededRandom(1) })
+  const lease = await clock.advanceUntil(setUp().client({ store, clock }).tryAcquire('k'))
+  await clock.advance(200_000)
+  expect(lease?.held).toBe(true)
+  expect(await clock.advanceUntil(Promise.resolve(lease?.release()))).toEqual({ is: 'released' })
+})
+
+it('a grant that takes almost half of the ttl is renewed in time', async () => {
+  const { clock, client, net } = setUp()
+  net.always('acquire', { delayAfterMs: 14_000 })
+  const lease = await clock.advanceUntil(client().tryAcquire('k'))
+  await clock.advance(60_000)
+  expect(lease?.held).toBe(true)
+})
+
+it('a late grant ends the sleep of a waiting caller', async () => {
+  const { clock, client, net } = setUp()
+  net.always('acquire', { delayAfterMs: 5_000 })
+  net.dropWakeUps = true
+  const lease = await clock.advanceUntil(client().acquire('k', { retry: () => 60_000 }))
+  expect([lease.remainingMs, net.callsOf('acquire').length]).toEqual([22_000, 2])
+})
+
+it.each([
+  [{ waitMs: 0 }, 17_000],
+  [{ waitMs: 5_000 }, 5_000],
+  [{ waitMs: 0, callTimeoutMs: 2_000 }, 4_000],
+])('an acquire with %j on a silent store fails after %i ms', async (options, afterMs) => {
+  const { clock, client, net } = setUp({ givesUp: false })
+  net.hang()
+  const acquiring = track(client().acquire('k', options))
+  await clock.advance(afterMs - 1)
+  expect(acquiring.is()).toBe('waiting')
+  await clock.advance(1)
+  expect(acquiring.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+})
+
+it("an error that arrives late is a single attempt's error, and the cause of later timeouts", async () => {
+  const { clock, client, net, eventsOf } = setUp()
+  const fail = new StoreError('the pool has no free connection', { outcome: 'none' })
+  net.always('acquire', { delayBeforeMs: 5_000, fail })
+  await expect(clock.advanceUntil(client().tryAcquire('k'))).rejects.toBe(fail)
+  await expect(clock.advanceUntil(client().acquire('k'))).rejects.toBeInstanceOf(StoreError)
+  expect(eventsOf('store-failing').at(-1)?.cause).toMatchObject({ cause: fail })
+})
