@@ -22,9 +22,13 @@ export interface Settings {
   readonly hangs: boolean
   /** The process makes one call of each feature, and exits. */
   readonly shortLife: boolean
+  /** In a short life, the lock makes only its call that never waits. */
+  readonly triesOnly?: boolean
   /** Multiplies the number of keys. */
   readonly scale: number
   readonly clockOffsetMs: number
+  /** Disturbs the way to the store's first server before the process starts. */
+  disturb?(proxy: TcpProxy): void
   /** The login at the store's server, as `name:password`. */
   readonly user?: string
 }
@@ -51,6 +55,7 @@ export class Process {
     for (const server of new Set([postgres, redis, ...members])) {
       this.#proxies.set(server, await tcpProxy({ port: server.port }))
     }
+    this.settings.disturb?.(this.proxyTo(members[0] as Server))
     const { name, tenant, store, user } = this.settings
     const url = (kind: StoreKind, server: Server) =>
       urlOf(kind, this.proxyTo(server).port, kind === store ? user : undefined)

@@ -1,7 +1,8 @@
 // Every process makes one call of each feature and exits, as under cron or on a serverless platform.
 import { expect } from 'vitest'
+import { pass } from '../servers/waiting.js'
 import { now } from './feature.js'
-import { everyday } from './stage.js'
+import { everyday, everydayOf, storesOf, TTL_MS } from './stage.js'
 
 everyday(
   'short-lives',
@@ -13,5 +14,25 @@ everyday(
     const since = now()
     await live()
     expect(stage.idleJobs(since)).toEqual([])
+  },
+)
+
+everydayOf(
+  'lock',
+  'short-lives',
+  'a single attempt gets the key of a holder that crashed two ttls ago, and skips a holder that lives',
+  storesOf(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'etcd']),
+  async (stage) => {
+    const live = async () => {
+      const process = await stage.start({ shortLife: true })
+      await process.exited()
+      return process.lines.filter(({ type, job }) => type === 'done' && job === 'import').length
+    }
+    const holder = await stage.start()
+    await stage.goesOn()
+    expect(await live()).toBe(0)
+    await holder.kill()
+    await pass(2 * TTL_MS)
+    expect(await live()).toBe(1)
   },
 )

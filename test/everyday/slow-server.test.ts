@@ -1,6 +1,9 @@
 // Every answer of the store's server is 2.3 seconds late.
+import { expect } from 'vitest'
+import type { TcpProxy } from '../../src/testing/proxy.js'
 import { pass } from '../servers/waiting.js'
-import { everyday, TTL_MS } from './stage.js'
+import { now } from './feature.js'
+import { everyday, everydayOf, storesOf, TTL_MS } from './stage.js'
 
 everyday(
   'slow-server',
@@ -11,5 +14,29 @@ everyday(
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
     await pass(2 * TTL_MS)
     for (const proxy of proxies) proxy.heal()
+  },
+)
+
+everydayOf(
+  'lock',
+  'slow-server',
+  'a lease with the default ttl is kept, and a new process gets one in a single attempt',
+  storesOf(['postgres', 'etcd', 'nats', 'kubernetes'], ['redis', 'mysql']),
+  async (stage) => {
+    const ttlMs = 30_000
+    const disturb = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')
+    const holder = await stage.start({ ttlMs })
+    await stage.goesOn()
+    disturb(holder.proxyTo(stage.server))
+    const slowSince = now()
+    const brief = await stage.start({ ttlMs, tenant: 'cron', shortLife: true, triesOnly: true, disturb })
+    await brief.exited()
+    expect(brief.lines).toMatchObject([{ type: 'done', job: 'import' }])
+    await stage.goesOn(undefined, slowSince + ttlMs)
+    const imports = holder.lines.filter(({ job }) => job === 'import')
+    expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
+    expect([holder.stderr, brief.stderr]).toEqual(['', ''])
+    holder.proxyTo(stage.server).heal()
+    await holder.stop()
   },
 )

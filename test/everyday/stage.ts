@@ -36,11 +36,21 @@ export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'n
 
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
 export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {
-  // More than two stages at once overload a small machine.
-  const concurrent = stores.length <= 2
+  declare(event, title, stores, play, FEATURES)
+}
+
+/** Like `everyday`, for a scene that concerns only the named feature. */
+export function everydayOf(feature: string, ...args: Parameters<typeof everyday>): void {
+  const features = FEATURES.filter(([name]) => name === feature)
+  if (features.length > 0) declare(...args, features)
+}
+
+function declare(...[event, title, stores, play, features]: [...Parameters<typeof everyday>, typeof FEATURES]): void {
+  // More than two stages with all features overload a small machine.
+  const concurrent = stores.length <= 2 || features !== FEATURES
   for (const store of stores) {
     it(`on ${store}, ${title}`, { concurrent, timeout: 4 * WITHIN_MS }, async () => {
-      const stage = new Stage({ event, store }, await startServers({ event, store }))
+      const stage = new Stage({ event, store }, await startServers({ event, store }), features)
       try {
         await stage.prepare()
         await play(stage)
@@ -63,11 +73,11 @@ export class Stage {
   readonly #toStop: Server[]
   readonly #unsafe: { from: number; to: number }[] = []
 
-  constructor(scene: Scene, servers: Servers) {
+  constructor(scene: Scene, servers: Servers, features = FEATURES) {
     this.scene = scene
     this.servers = servers
     this.pool = poolOn(servers.postgres.url)
-    this.#features = FEATURES.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
+    this.#features = features.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
     this.#toStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
   }
 

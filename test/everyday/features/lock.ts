@@ -32,6 +32,9 @@ export default {
       case 'planned-failover':
       case 'slow-server':
         return { may: [LOST, FAILING] }
+      case 'silent-member':
+        // The NATS client leaves a silent server only after several pings.
+        return store === 'nats' ? { may: [FAILING] } : {}
       case 'migration':
         return { must: store === 'redis' ? [LOST] : [LOST, REPAIRED] }
       case 'changed-credentials':

@@ -26,5 +26,6 @@ export async function run(app) {
 
 export async function runOnce(app) {
   await app.leases.tryHold('import', (lease) => step(app, 'import', lease, 20))
+  if (app.settings.triesOnly) return
   await app.leases.hold('orders-0', { waitMs: 60_000 }, (lease) => step(app, 'orders', lease, 20))
 }
