@@ -7,22 +7,28 @@ import { type NatsKv, type NatsStatus, natsStore } from '../../../stores/nats/in
 import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
 import { type Open, owning } from '../scheme.js'
+import { GREETINGS, silentLast } from '../silent-hosts.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
-import { defined, fileParameter, readServerUrl, shownHosts, tlsParameters } from '../url.js'
+import { defined, fileParameter, type Host, readServerUrl, shownHosts, tlsParameters } from '../url.js'
 import { doctorOfNats } from './doctor.js'
 
 const PORT = 4_222
+/** The client leaves a server after two unanswered pings. That has to fit between a renewal and the lease's deadline. */
+const PING_MS = 3_000
 const BUCKET = 'holdfast'
 
 const PARAMETERS = ['creds', 'ca', 'cert', 'key']
 
 export const open: Open = async (url) => {
-  const { options, creds, bucket, shown } = readNatsUrl(url)
+  const { options, hosts, creds, bucket, shown } = readNatsUrl(url)
   const { module: kv, place } = await importClient('a nats: URL', ['@nats-io/kv'])
   // Both packages must come from the same project, so that their versions match.
   const { module: transport } = await importClient('a nats: URL', ['@nats-io/transport-node'], [place])
   const authenticator = creds && { authenticator: transport.credsAuthenticator(creds) }
-  const connect = () => transport.connect({ ...options, ...authenticator })
+  const connect = async () => {
+    const servers = (await silentLast(hosts, GREETINGS.nats)).map((host) => shownHosts([host]))
+    return transport.connect({ ...options, servers, noRandomize: true, pingInterval: PING_MS, ...authenticator })
+  }
   const lazy = new LazyBucket(connect, (connection) => new kv.Kvm(connection), bucket)
   const store = owning(natsStore(lazy), () => lazy.end())
   return {
@@ -130,6 +136,7 @@ class LazyBucket implements NatsKv {
 /** Throws `CliError` 64 for an invalid URL. */
 export function readNatsUrl(url: string): {
   options: ConnectionOptions
+  hosts: readonly Host[]
   creds: Uint8Array | undefined
   bucket: string
   shown: string
@@ -159,6 +166,7 @@ export function readNatsUrl(url: string): {
       ...(user === undefined ? {} : password === undefined ? { token: user } : { user, pass: password }),
       ...(Object.keys(tls).length === 0 ? {} : { tls }),
     },
+    hosts,
     creds,
     bucket,
     shown: `${scheme}://${shownHosts(hosts)}/${bucket}`,

@@ -5,6 +5,7 @@ import { driverOf } from '../../../stores/redis/driver/client.js'
 import type { Command } from '../../../stores/redis/driver/driver.js'
 import type { RedisClient } from '../../../stores/redis/index.js'
 import { importClient } from '../../clients.js'
+import { findSilent, GREETINGS } from '../silent-hosts.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
 import type { Host } from '../url.js'
 import type { Connector, RedisTarget } from './connector.js'
@@ -25,8 +26,9 @@ export interface RedisConnection {
   close(): void
 }
 
-export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
+export async function openRedis(given: RedisTarget): Promise<RedisConnection> {
   const found = await importClient('a redis: URL', ['ioredis', 'redis'])
+  const target = await avoidingSilent(given)
   const connector =
     found.name === 'ioredis' ? ioredisConnector(found.module, target) : nodeRedisConnector(found.module, target)
   const driver = driverOf(connector.client)
@@ -43,6 +45,14 @@ export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
     },
     close: () => connector.close(),
   }
+}
+
+/** Sentinels are asked in order. The seeds of a Cluster are picked at random, and any one of them names all nodes. */
+async function avoidingSilent(target: RedisTarget): Promise<RedisTarget> {
+  const { at, tls } = target
+  if (at.is !== 'sentinel' && at.is !== 'cluster') return target
+  const { others, silent } = await findSilent(at.hosts, GREETINGS.redis, tls)
+  return { ...target, at: { ...at, hosts: at.is === 'cluster' ? others : [...others, ...silent] } }
 }
 
 /**

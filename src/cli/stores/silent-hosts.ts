@@ -1,0 +1,55 @@
+// Finds the hosts of a URL that accept a connection and never answer. Database clients try a list in order, and spend
+// their whole timeout on such a host, or wait for ever.
+import { connect, type Socket } from 'node:net'
+import { type ConnectionOptions, connect as connectTls } from 'node:tls'
+import type { Host } from './url.js'
+
+/** How long the other hosts may take after the first has answered. */
+const GRACE_MS = 250
+/** If no host answers within this time, none counts as silent. */
+const WITHIN_MS = 2_000
+
+/** Bytes to which a server replies before any login. A NATS server speaks first. */
+export const GREETINGS = {
+  nats: new Uint8Array(),
+  redis: new TextEncoder().encode('PING\r\n'),
+  /** GSSENCRequest, which unlike SSLRequest leaves no error in the server's log. */
+  postgres: Uint8Array.of(0, 0, 0, 8, 4, 210, 22, 48),
+}
+
+/** Splits the hosts, and keeps their order. A host that refuses the connection costs no time, so it is not silent. */
+export async function findSilent(
+  hosts: readonly Host[],
+  greeting: Uint8Array,
+  tls?: ConnectionOptions,
+): Promise<{ others: Host[]; silent: Host[] }> {
+  const pending = new Set(hosts.length > 1 ? hosts : [])
+  const sockets: Socket[] = []
+  const timers: NodeJS.Timeout[] = []
+  let hasAnswer = false
+  await new Promise<void>((resolve) => {
+    if (pending.size === 0) return resolve()
+    timers.push(setTimeout(resolve, WITHIN_MS))
+    for (const host of pending) {
+      const ended = () => pending.delete(host) && pending.size === 0 && resolve()
+      const socket = tls === undefined ? connect(host) : connectTls({ ...tls, ...host })
+      sockets.push(socket.on('error', ended).on('end', ended))
+      socket.once('data', () => {
+        hasAnswer = true
+        timers.push(setTimeout(resolve, GRACE_MS))
+        ended()
+      })
+      socket.write(greeting)
+    }
+  })
+  const silent = hasAnswer ? [...pending] : []
+  for (const timer of timers) clearTimeout(timer)
+  for (const socket of sockets) socket.destroy()
+  return { others: hosts.filter((host) => !silent.includes(host)), silent }
+}
+
+/** Moves the silent hosts to the end. They stay in the list, since they may recover. */
+export async function silentLast(...args: Parameters<typeof findSilent>): Promise<Host[]> {
+  const { others, silent } = await findSilent(...args)
+  return [...others, ...silent]
+}
