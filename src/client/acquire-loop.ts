@@ -124,9 +124,10 @@ export class AcquireLoop {
     const { timeline } = this.#context
     const untilMs = timeline.now() + first.remainingMs
     let result: Result = first
+    let isLast = false
     this.waiter.announce(first)
     this.#sleeper.watch(this.#claim.id)
-    for (let isLast = false; !isLast && result.is === 'held' && result.looksAbandoned === true; ) {
+    while (!isLast && !this.#isStopped && result.is === 'held' && result.looksAbandoned === true) {
       this.lastRefusal = result
       await this.#sleeper.sleep(Math.min(WATCH_POLL_MS, Math.max(1, result.remainingMs)))
       isLast = timeline.now() > untilMs + WATCH_POLL_MS

@@ -49,6 +49,8 @@ export class LeaseHandle implements Lease {
   #revoked: LeaseLostError | undefined
   #renewalDueMs = NEVER
   #renewalLateMs = 0
+  /** When the latest confirmation of a renewal arrived. */
+  #confirmedMs = -NEVER
   #renewalFailures = 0
   /** The error of the last renewal, if it failed. */
   #renewalError: unknown
@@ -211,13 +213,14 @@ export class LeaseHandle implements Lease {
     if (outcome.is === 'renewed') {
       this.expiresMs = Math.max(this.expiresMs, sentMs + Math.min(settings.ttlMs, outcome.ttlMs))
       this.#renewAt(renewalDueMs(settings, sentMs, this.#renewalLateMs, random.unit()))
+      this.#confirmedMs = nowMs
       this.#renewalFailures = 0
       this.#renewalError = undefined
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
       // An earlier renewal has been confirmed since this one was sent. Retries would never end on a slow store.
-      if (this.#renewalDueMs !== NEVER) return
+      if (this.#confirmedMs > sentMs) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
       events.emit({ type: 'renewal-failed', key, token, remainingMs: this.#endsMs - nowMs, cause: outcome.cause })

@@ -39,7 +39,10 @@ export interface LeaseOptions {
 
 /** How long, and how, to wait for a lease. */
 export interface WaitOptions {
-  /** How long to wait. 0: one attempt. `Infinity`: until the signal aborts. Default 10,000. */
+  /**
+   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. Default 10,000. On NATS and Kubernetes the
+   * first attempt watches a holder that looks dead for its ttl, even if that takes longer.
+   */
   waitMs?: number | undefined
   /** Ends the wait, and aborts `lease.signal` once the lease is held. */
   signal?: AbortSignal | undefined

@@ -262,3 +262,12 @@ describe('local handover', () => {
     expect((await client({ ttlMs: TTL_MS }).adopt(grant)).held).toBe(true)
   })
 })
+
+it('a local handover whose report fails is reported again at once', async () => {
+  const world = setUp({ localHandover: true })
+  const { holder } = await withWaiters(world, {})
+  world.net.next('renew', { dropBefore: 'error' })
+  void holder.release()
+  await world.clock.advance(500)
+  expect(world.net.callsOf('renew').map(({ state }) => state)).toEqual(['failed', 'answered'])
+})
