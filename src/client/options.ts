@@ -22,8 +22,8 @@ export interface LeaseOptions {
   /** Whether the client renews by itself. Default true. */
   renew?: boolean | undefined
   /**
-   * The timeout of one call to the store, after which the call is repeated. Default: an eighth of the ttl, at most
-   * 2,000, and the first call runs on for up to half of the ttl, at most 15,000. With a value of your own it is aborted.
+   * When a call to the store is repeated. Unless you set it, the first call runs on for up to half of the ttl, at most
+   * 15 s, and its answer counts. Default: an eighth of the ttl, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */
@@ -40,8 +40,8 @@ export interface LeaseOptions {
 /** How long, and how, to wait for a lease. */
 export interface WaitOptions {
   /**
-   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. Default 10,000. On NATS and Kubernetes the
-   * first attempt watches a holder that looks dead for its ttl, even if that takes longer.
+   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. On NATS and Kubernetes an attempt
+   * watches a dead holder for its ttl. Default 10,000.
    */
   waitMs?: number | undefined
   /** Ends the wait, and aborts `lease.signal` once the lease is held. */
