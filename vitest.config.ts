@@ -46,8 +46,8 @@ export default defineConfig({
       project('stores'),
       mysql,
     ],
-    // Most tests wait for servers, processes and ttls, not for a core.
-    maxWorkers: Math.min(availableParallelism() + 3, 12),
+    // Most tests wait for servers, processes and ttls. With more workers, their bursts make leases run out.
+    maxWorkers: Math.min(availableParallelism() + 2, 12),
     sequence: { sequencer: LongestFirst },
     coverage: { include: ['src/**/*.ts'], reporter: ['text', 'html'], reportOnFailure: true, skipFull: true },
   },

@@ -229,11 +229,6 @@ export function registerError(errorClass: unknown, code: ErrorCode): void {
   CODES.set(errorClass, code)
 }
 
-/** Throws when `condition` is false. The check also runs in production. */
-export function invariant(condition: unknown, message: string): asserts condition {
-  if (!condition) throw new InvariantError(message)
-}
-
 /** A short description of a value for an error message. Never throws. */
 function describe(value: unknown): string {
   if (typeof value === 'string') return JSON.stringify(value.length > 80 ? `${value.slice(0, 77)}...` : value)

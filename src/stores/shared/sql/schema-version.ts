@@ -29,10 +29,6 @@ export class SchemaVersion {
     this.#options = options
   }
 
-  get inUse(): number {
-    return this.#inUse
-  }
-
   /** Uses the current version from now on. */
   pin(): void {
     this.#isPinned = true

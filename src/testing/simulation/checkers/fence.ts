@@ -32,7 +32,3 @@ export function fence({ facts }: History): Violation | undefined {
 
 const isStale = (fact: Wrote, before: Wrote) =>
   fact.token < before.token || (fact.token === before.token && fact.claim !== before.claim)
-
-/** Counts how often an older holder has overwritten a newer holder's write in the plain register. */
-export const overwrittenPlain = ({ facts }: History): number =>
-  facts.filter((fact) => fact.is === 'wrote' && fact.register === 'plain' && fact.token < fact.over).length

@@ -1,4 +1,6 @@
 // Records in memory under all cases, in virtual time.
+import { expect, it } from 'vitest'
+import { once } from '../../../../src/idempotency/index.js'
 import { memoryRecords } from '../../../../src/stores/memory/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
@@ -7,4 +9,11 @@ runRecordCases('memory', () => {
   const clock = new VirtualClock()
   const records = memoryRecords({ clock })
   return { records, other: records, unitMs: 80, passMs: (ms) => clock.advance(ms), close: () => records.close() }
+})
+
+it('closed records refuse a run, and say that it was not applied', async () => {
+  const records = memoryRecords()
+  await records.close()
+  const run = once(records, { key: 'k', fingerprint: 'f' }, () => expect.unreachable())
+  await expect(run).rejects.toMatchObject({ message: 'these records are closed', outcome: 'none' })
 })
