@@ -6,6 +6,7 @@ import { type Random, systemRandom } from '../core/random.js'
 import { Connection } from './backend/connection.js'
 import type { Backend } from './backend/contract.js'
 import { MemoryCacheStore } from './backend/memory-store.js'
+import { Freshness } from './follow/freshness.js'
 import { Copies } from './local/copies.js'
 import { InvalidationSubscriber } from './local/invalidation-subscriber.js'
 import { MemoryBudget } from './local/memory-budget.js'
@@ -38,6 +39,9 @@ export class Context {
   readonly invalidator: Invalidator = new Invalidator(this)
   readonly writeLocks: WriteLocks = new WriteLocks(this)
   readonly transactions: Transactions = new Transactions(this)
+  readonly freshness: Freshness = new Freshness(this)
+  /** The names of the namespaces that have been defined. */
+  readonly namespaces = new Set<string>()
   /** The running flights (loads that concurrent misses share), by entry name. */
   readonly flights = new Map<string, SharedLoad>()
   /** Counts the reads that have begun. A read's number shows whether it began before a given load or command. */

@@ -29,6 +29,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
   constructor(context: Context, name: string, options: NamespaceOptions<Key, Value>) {
     this.#context = context
+    context.namespaces.add(name)
     this.#source = new Source(context, name, options)
     this.#reader = new Reader(context, this.#source)
     this.#local = options.consistency === 'eventual' ? new LocalReader(context, this.#source, this.#reader) : undefined
@@ -47,7 +48,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     if (options !== undefined) return this.#getUntilAborted(key, load, options)
     try {
       this.#context.checkOpen()
-      const local = this.#context.transactions.isInside ? undefined : this.#local?.get(key)
+      const { transactions, freshness } = this.#context
+      const local = transactions.isInside || freshness.isBehind() ? undefined : this.#local?.get(key)
       return local ?? this.#read([this.#source.target(key)], this.#source.loaderForOne(load)).then(firstValue)
     } catch (error) {
       return Promise.reject(error)
@@ -167,8 +169,9 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
-    if (!this.#context.transactions.isInside) return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
-    return this.#reader.readInTransaction(targets, loader)
+    if (this.#context.transactions.isInside) return this.#reader.readInTransaction(targets, loader)
+    if (this.#context.freshness.isBehind()) return this.#reader.readUncached(targets, loader)
+    return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
   }
 
   #changesOf(keys: Key | readonly Key[], reloads = false): Change[] {

@@ -4,6 +4,7 @@ import type { Context } from '../context.js'
 import { checkpointName, Handlers } from './handlers.js'
 import { LogFollower } from './log-follower.js'
 import { StreamFollower } from './stream-follower.js'
+import { reportFailure } from './trouble.js'
 import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
 
 /** After its iterable has ended, a follower runs for this long to repeat invalidations and detect lost ones. */
@@ -14,7 +15,9 @@ export async function follow(context: Context, source: unknown, byTable: ChangeH
   const handlers = new Handlers(context, byTable)
   if (Symbol.asyncIterator in Object(source)) {
     const stream = new StreamFollower(context, source as AsyncIterable<unknown>, handlers)
-    return register(context, stream, stream, stream.run())
+    const end = stream.run()
+    end.catch((cause) => reportFailure(context.events, handlers.tables, cause))
+    return register(context, stream, stream, end)
   }
   if ((source as ChangeDatabase | undefined)?.kind !== 'change-source') {
     const expected = 'must be postgresChanges(pool), mysqlChanges(pool) or an async iterable'
@@ -26,7 +29,8 @@ export async function follow(context: Context, source: unknown, byTable: ChangeH
   if (context.tasks.has(name)) {
     throw new InvalidArgumentError('handlers', byTable, 'name tables that this cache follows already: merge the calls')
   }
-  const running = new LogFollower(context, log, handlers, name)
+  // Each release has its own position, so that no release consumes the changes of another with fewer invalidations.
+  const running = new LogFollower(context, log, handlers, `${name}:${handlers.release}`)
   const follower = register(context, name, running)
   await running.start()
   return follower
@@ -39,7 +43,7 @@ function register(context: Context, id: unknown, running: LogFollower | StreamFo
     onClosed = resolve
     end?.then(resolve, reject)
   })
-  done.catch((cause) => context.events.emit({ type: 'follow-failed', cause }))
+  done.catch(() => {}) // the application need not await it
   const close = (): Promise<void> => {
     closing ??= running.close().finally(() => {
       context.tasks.delete(id)

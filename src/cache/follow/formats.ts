@@ -1,34 +1,25 @@
 // Reads the rows out of change messages: plain ones, Canal's flat JSON, and Debezium's JSON with or without a schema.
 import { InvalidArgumentError } from '../../core/errors.js'
+import { debeziumRows, type Field } from './debezium.js'
+import { parseExactly } from './exact-json.js'
 import type { ChangedRow, RowChange } from './types.js'
 
 /** Canal's names for the statements that change rows without listing them. ERASE is DROP TABLE. */
-const CANAL_CLEARS = ['TRUNCATE', 'ERASE', 'RENAME']
+const CANAL_CLEARS = ['TRUNCATE', 'ERASE', 'RENAME', 'ALTER']
 const decoder = new TextDecoder()
 
-/** Like JSON.parse, but large integers become strings. A rounded id would invalidate the wrong key. */
-export function parseExactly(json: string): unknown {
-  if (!/\d{16}/.test(json)) return JSON.parse(json)
-  let isInString = false
-  const quoted = json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString
-    return !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token
-  })
-  return JSON.parse(quoted)
-}
-
 /** Each row is returned under `table` and under `database.table`, since a handler can have either name. */
-export function changesIn(message: unknown): RowChange[] {
+export function changesIn(message: unknown, schema?: Field): RowChange[] {
   if (message === null) return [] // Debezium sends this tombstone after each delete
   if (message instanceof Uint8Array) return changesIn(decoder.decode(message))
   if (typeof message === 'string') return message.trim() === '' ? [] : changesIn(parseExactly(message))
-  if (Array.isArray(message)) return message.flatMap(changesIn)
+  if (Array.isArray(message)) return message.flatMap((one) => changesIn(one))
   if (typeof message === 'object') {
     const { table, row, source, payload } = message as ChangedRow
     if (typeof table === 'string' && typeof row === 'object') return [{ table, row }]
     if ('isDdl' in message) return fromCanal(message)
-    if ('op' in message && typeof source === 'object') return fromDebezium(message)
-    if (payload !== undefined) return changesIn(payload)
+    if ('op' in message && typeof source === 'object') return fromDebezium(message, schema)
+    if (payload !== undefined) return changesIn(payload, (message as ChangedRow).schema)
     // Debezium's heartbeats, transaction boundaries and schema changes have no rows.
     if (Object.keys(message).join() === 'ts_ms' || 'event_count' in message || 'ddl' in message) return []
   }
@@ -37,13 +28,31 @@ export function changesIn(message: unknown): RowChange[] {
 
 function fromCanal({ database, table, type, data, old }: ChangedRow): RowChange[] {
   if (CANAL_CLEARS.includes(type)) return named(database, table, [null])
+  if (type === 'UPDATE' && !old) return withoutOldRow(database, table, 'set binlog_row_image = FULL')
   // `old` has only the columns that have changed.
   const rows = (data ?? []).flatMap((row: ChangedRow, i: number) => (old?.[i] ? [{ ...row, ...old[i] }, row] : [row]))
   return named(database, table, rows)
 }
 
-function fromDebezium({ source, op, before, after }: ChangedRow): RowChange[] {
-  return named(source.schema ?? source.db, source.table, op === 't' ? [null] : [before, after].filter(Boolean))
+function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange[] {
+  const { source, op } = message
+  const [database, table] = [source.schema ?? source.db, source.table ?? source.collection]
+  if (op === 't') return named(database, table, [null])
+  const [before, after] = debeziumRows(message, schema)
+  if ((op === 'u' || op === 'd') && before === undefined) {
+    return withoutOldRow(database, table, 'set REPLICA IDENTITY FULL in Postgres, or capture pre-images in MongoDB')
+  }
+  return named(
+    database,
+    table,
+    [before, after].filter((row) => row !== undefined),
+  )
+}
+
+/** The old row may have been cached under any key. */
+function withoutOldRow(database: string, table: string, advice: string): RowChange[] {
+  const lost = new Error(`a message for ${table} lacks the old row: ${advice}`)
+  return named(database, table, [null]).map((change) => ({ ...change, lost }))
 }
 
 const named = (database: string, table: string, rows: readonly (ChangedRow | null)[]): RowChange[] =>

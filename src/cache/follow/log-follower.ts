@@ -9,17 +9,28 @@ import type { Context } from '../context.js'
 import { Loop } from '../loop.js'
 import type { Change } from '../write/invalidator.js'
 import { CLEAR_ALL, type Handlers } from './handlers.js'
+import { reportFailure, reportLost } from './trouble.js'
 import type { ChangeLog } from './types.js'
 
 const POLL_MS = 200
 const RETRY_MS = 1_000
 const TAKEOVER_MS = 2_000
 const MAINTAIN_MS = 30_000
+/** While changes go unrecorded, the repair is tried and the cache is cleared this often. */
+const BLIND_MS = 5_000
+/** Shorter failures are events only, and print no warning. */
+const QUIET_MS = 5_000
 /** One Cluster node can lose invalidations while another keeps the position. A failover replays this much log. */
 const REPLAY_MS = 60_000
 
+/** The result of the last inspection. A difference means that changes may have left no record. */
+interface Stamp {
+  readonly structure: string
+  readonly partitions: string
+}
+
 /** Stored as these fields and a write counter, separated by spaces. */
-interface Checkpoint {
+interface Checkpoint extends Stamp {
   readonly position: string
   /** The id of the follower that reads the log. Empty after that follower has closed. */
   readonly reader: string
@@ -38,6 +49,8 @@ export class LogFollower {
   #text = ''
   #unchangedSinceMs: number
   #maintainAtMs: number
+  #failingSinceMs: number | undefined
+  #stamp: Stamp | undefined
   #writes = 0
 
   constructor(context: Context, log: ChangeLog, handlers: Handlers, name: string) {
@@ -49,11 +62,13 @@ export class LogFollower {
     this.#unchangedSinceMs = context.time.now()
     this.#maintainAtMs = context.time.now() + MAINTAIN_MS
     this.#loop = new Loop(context.time, () =>
-      this.#step().catch((cause) => {
-        context.events.emit({ type: 'follow-failed', cause })
-        if (context.connection.failure === undefined) this.#maintainAtMs = 0
-        return RETRY_MS
-      }),
+      this.#step().then(
+        (pauseMs) => {
+          this.#failingSinceMs = undefined
+          return pauseMs
+        },
+        (cause) => this.#failed(cause),
+      ),
     )
   }
 
@@ -62,39 +77,56 @@ export class LogFollower {
   }
 
   start(): Promise<void> {
+    this.#completeAt(Number.NEGATIVE_INFINITY)
     return this.#loop.start()
   }
 
   async close(): Promise<void> {
     await this.#loop.stop()
+    this.#context.freshness.remove(this.#handlers.tables)
+    await this.#log.release()
     if (this.#checkpoint.reader === this.#id) await this.#write([], { ...this.#checkpoint, reader: '' }).catch(() => {})
   }
 
   get #checkpoint(): Checkpoint {
-    const [position = '', reader = '', ageMs, clusterEpoch = ''] = this.#text.split(' ')
-    return { position, reader, ageMs: Number(ageMs) || 0, clusterEpoch }
+    const [position = '', reader = '', ageMs, clusterEpoch = '', structure = '', partitions = ''] =
+      this.#text.split(' ')
+    return { position, reader, ageMs: Number(ageMs) || 0, clusterEpoch, structure, partitions }
   }
 
   async #step(): Promise<number> {
     const { connection, events, invalidator, time } = this.#context
+    const { tables } = this.#handlers
     const hadCheckpoint = this.#text !== ''
     this.#remember((await connection.read([this.#name])).get(this.#name) ?? '')
     const { position, reader } = this.#checkpoint
-    if (reader !== '' && reader !== this.#id && time.now() - this.#unchangedSinceMs < TAKEOVER_MS) return POLL_MS
+    if (reader !== this.#id) this.#stamp = undefined
+    if (reader !== '' && reader !== this.#id && time.now() - this.#unchangedSinceMs < TAKEOVER_MS) {
+      await this.#log.release()
+      return POLL_MS
+    }
     if (time.now() >= this.#maintainAtMs) {
       this.#maintainAtMs = time.now() + MAINTAIN_MS
-      await this.#log.maintain().catch((cause) => events.emit({ type: 'follow-failed', cause }))
+      this.#stamp = undefined
+      await this.#log.maintain().catch((cause) => this.#report(cause))
     }
 
     const clusterEpoch = await connection.call((store) => store.clusterEpoch())
+    const askedMs = time.now()
     const batch = position === '' ? undefined : await this.#log.read(position)
-    const own = { reader: this.#id, ageMs: batch?.ageMs ?? 0, clusterEpoch }
     if (batch === undefined) {
-      await this.#write([CLEAR_ALL], { position: await this.#log.end(), ...own })
+      const end = await this.#log.end()
+      this.#stamp = await this.#inspect()
+      const clearedMs = time.now()
+      await this.#write([CLEAR_ALL], { position: end, reader: this.#id, ageMs: 0, clusterEpoch, ...this.#stamp })
+      this.#completeAt(clearedMs)
       const cause = new Error(`the follower's position is missing from the ${position === '' ? 'store' : 'change log'}`)
-      if (hadCheckpoint || position !== '') events.emit({ type: 'changes-lost', cause })
+      if (hadCheckpoint || position !== '') reportLost(events, tables, cause)
       return POLL_MS
     }
+    this.#stamp ??= await this.#inspect()
+    await this.#clearIfAltered(this.#stamp)
+    const own = { reader: this.#id, ageMs: batch.ageMs, clusterEpoch, ...this.#stamp }
     if (clusterEpoch !== this.#checkpoint.clusterEpoch) {
       await this.#write([], { position: await this.#log.rewind(position, REPLAY_MS), ...own })
       return 0
@@ -106,13 +138,52 @@ export class LogFollower {
     // Each part changes the checkpoint's text. If the store loses a part, the final compare-and-set therefore fails.
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
+    this.#completeAt(askedMs - batch.ageMs)
     if (!this.#loop.isStopped) await invalidator.reload(changes)
     return batch.position === position ? POLL_MS : 0
   }
 
+  async #inspect(): Promise<Stamp> {
+    const { time, random } = this.#context
+    const { structure, partitions, isBlind } = await this.#log.inspect()
+    if (!isBlind) return { structure, partitions }
+    this.#maintainAtMs = Math.min(this.#maintainAtMs, time.now() + BLIND_MS)
+    // A unique stamp clears the cache at once, and again at the next inspection.
+    return { structure: random.claim(), partitions }
+  }
+
+  async #clearIfAltered(stamp: Stamp): Promise<void> {
+    const before = this.#checkpoint
+    if (stamp.structure === before.structure && stamp.partitions === before.partitions) return
+    await this.#write([CLEAR_ALL], { ...before, ...stamp })
+    if (stamp.structure === before.structure) return
+    const cause = new Error('a table, a trigger or the replication slot was altered, or a write could not be recorded')
+    reportLost(this.#context.events, this.#handlers.tables, cause)
+  }
+
+  #completeAt(atMs: number): void {
+    if (!this.#context.isShared) this.#context.freshness.advance(this.#handlers.tables, atMs)
+  }
+
+  /** Returns the pause before the next step. */
+  #failed(cause: unknown): number {
+    this.#failingSinceMs ??= this.#context.time.now()
+    if (this.#context.connection.failure === undefined) this.#maintainAtMs = 0
+    this.#report(cause)
+    return RETRY_MS
+  }
+
+  #report(cause: unknown): void {
+    const { connection, events, time } = this.#context
+    const isBrief = this.#failingSinceMs !== undefined && time.now() - this.#failingSinceMs < QUIET_MS
+    // An outage of the store has its own warning.
+    if (isBrief || connection.failure !== undefined) events.emit({ type: 'follow-failed', cause })
+    else reportFailure(events, this.#handlers.tables, cause)
+  }
+
   async #write(changes: readonly Change[], checkpoint: Checkpoint): Promise<void> {
-    const { position, reader, ageMs, clusterEpoch } = checkpoint
-    const to = `${position} ${reader} ${Math.round(ageMs)} ${clusterEpoch} ${++this.#writes}`
+    const { position, reader, ageMs, clusterEpoch, structure, partitions } = checkpoint
+    const to = `${position} ${reader} ${Math.round(ageMs)} ${clusterEpoch} ${structure} ${partitions} ${++this.#writes}`
     await this.#context.invalidator.advance(changes, { name: this.#name, from: this.#text, to })
     this.#remember(to)
   }

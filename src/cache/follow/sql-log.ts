@@ -2,8 +2,8 @@
 // commits, so a reader that remembered the highest id would skip a transaction that commits late. Instead, a reader at
 // the end of the log moves the visible records of the inbox into the next numbered batch. No step holds a lock between
 // statements, and a reader that dies in the middle only causes duplicates.
-import { parseExactly } from './formats.js'
-import type { ChangeBatch, ChangeDatabase, ChangedRow, ChangeLog } from './types.js'
+import { parseExactly } from './exact-json.js'
+import type { ChangeBatch, ChangeDatabase, ChangedRow, ChangeLog, Inspection, RowChange } from './types.js'
 
 const RECORDS_MAX = 500
 const BATCH_BYTES = 2 ** 20
@@ -17,23 +17,40 @@ export interface ChangeTables {
   readonly log: string
   /** SQL for the time in microseconds. */
   readonly nowUs: string
-  /** Creates missing tables and triggers, and batch 0. Returns the names that the tables have in the records, in the same order. */
-  install(tables: readonly string[]): Promise<string[]>
+  /**
+   * Compares the tables and triggers with those that are wanted, and corrects them. A failure for one table does
+   * not keep the others from being repaired.
+   */
+  repair(when: 'start' | 'later'): Promise<void>
+  /** The name that a followed table has in the records, as of the last repair. */
+  recordedName(table: string): string | undefined
+  inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
   /** Returns false if the log has this number already. */
   append(number: number, atUs: string, records: string): Promise<boolean>
   deleteFromInbox(ids: readonly string[]): Promise<unknown>
-  /** Fills the inbox, if no triggers do. Returns whether it has added records. */
-  refill?(): Promise<boolean>
+  readonly feed?: Feed | undefined
 }
 
-export function sqlChanges(database: ChangeTables): ChangeDatabase {
+/** Fills the inbox in place of triggers. */
+export interface Feed {
+  /** An SQL expression that each poll evaluates for `observe` and `refill`. */
+  readonly stateSql: string
+  /** Returns an age in ms. All older changes were in the inbox before this poll began. */
+  observe(state: string): number
+  /** Returns whether it has added records. */
+  refill(state: string): Promise<boolean>
+  release(): Promise<void>
+}
+
+export function sqlChanges(databaseFor: (tables: readonly string[]) => ChangeTables): ChangeDatabase {
   return {
     kind: 'change-source',
     async open(tables) {
-      const recordedNames = await database.install(tables)
+      const database = databaseFor(tables)
+      await database.repair('start')
       const [first] = await database.query(`select at_us from ${database.log} where number = 0`)
-      return new SqlLog(database, String(first), tables, recordedNames)
+      return new SqlLog(database, String(first), tables)
     },
   }
 }
@@ -48,36 +65,41 @@ class SqlLog implements ChangeLog {
   readonly id: string
   readonly #database: ChangeTables
   readonly #tables: readonly string[]
-  readonly #recordedNames: readonly string[]
 
-  constructor(database: ChangeTables, id: string, tables: readonly string[], recordedNames: readonly string[]) {
+  constructor(database: ChangeTables, id: string, tables: readonly string[]) {
     this.id = id
     this.#database = database
     this.#tables = tables
-    this.#recordedNames = recordedNames
   }
 
   async end(): Promise<string> {
-    const { log, query, install } = this.#database
+    const { log, query } = this.#database
     const readLast = async () => (await query(`select number, at_us from ${log} order by number desc limit 1`))[0]
-    // The log is empty only if something has emptied it. The installation restores batch 0.
-    const last = (await readLast()) ?? (await install(this.#tables).then(readLast)) ?? []
+    // The log is empty only if something has emptied it. The repair restores batch 0.
+    const last = (await readLast()) ?? (await this.#database.repair('later').then(readLast)) ?? []
     // A new trigger leaves a record that clears the cache. The caller clears the cache anyway, so it is skipped.
     return (await this.#collect(Number(last[0]) + 1))?.position ?? last.join('@')
   }
 
+  /** An idle poll is one statement. */
   async read(position: string): Promise<ChangeBatch | undefined> {
-    const { log, nowUs, query, refill } = this.#database
+    const { inbox, log, nowUs, query, feed } = this.#database
     const [number] = partsOf(position)
-    const [current, next] = await query(
-      `select number, at_us, ${nowUs} - at_us as age_us, case when number > ${number} then records end as records
-      from ${log} where number >= ${number} order by number limit 2`,
-    )
-    if (current?.slice(0, 2).join('@') !== position) return undefined
-    if (next !== undefined) return Number(next[0]) === number + 1 ? this.#batch(next) : undefined
-    let batch = await this.#collect(number + 1)
-    if (batch === undefined && (await refill?.())) batch = await this.#collect(number + 1)
-    return batch ?? { changes: [], position, ageMs: 0 }
+    for (;;) {
+      const [current, next] = await query(
+        `select number, at_us, ${nowUs} - at_us as age_us, case when number > ${number} then records end as records,
+          coalesce((select min(id) from ${inbox}), 0) as waiting, ${feed?.stateSql ?? "''"} as feed
+        from ${log} where number >= ${number} order by number limit 2`,
+      )
+      if (current?.slice(0, 2).join('@') !== position) return undefined
+      if (next !== undefined && Number(next[0]) !== number + 1) return undefined
+      const [waiting, state = ''] = current.slice(4)
+      const behindMs = feed?.observe(state) ?? 0
+      const isIdle = next === undefined && waiting === '0' && !(await feed?.refill(state))
+      if (isIdle) return { changes: [], position, ageMs: behindMs }
+      const batch = next === undefined ? await this.#collect(number + 1) : this.#batch(next)
+      if (batch !== undefined) return { ...batch, ageMs: Math.max(batch.ageMs, behindMs) }
+    }
   }
 
   async rewind(position: string, byMs: number): Promise<string> {
@@ -92,8 +114,19 @@ class SqlLog implements ChangeLog {
   }
 
   async maintain(): Promise<void> {
-    const { log, nowUs, query, install } = this.#database
-    await install(this.#tables)
+    await this.#database.repair('later').finally(() => this.#prune())
+  }
+
+  inspect(): Promise<Inspection> {
+    return this.#database.inspect()
+  }
+
+  async release(): Promise<void> {
+    await this.#database.feed?.release()
+  }
+
+  async #prune(): Promise<void> {
+    const { log, nowUs, query } = this.#database
     // The batch before the first recent one stays, because it can be the position of a reader that is up to date.
     const [recent] = await query(
       `select coalesce(
@@ -123,9 +156,20 @@ class SqlLog implements ChangeLog {
   }
 
   #batch([number, atUs, ageUs, records = '']: readonly string[]): ChangeBatch {
-    const changes = (parseExactly(records) as [string, ...(ChangedRow | null)[]][]).flatMap(([name, ...rows]) =>
-      this.#tables.flatMap((table, i) => (this.#recordedNames[i] === name ? rows.map((row) => ({ table, row })) : [])),
-    )
-    return { changes, position: `${number}@${atUs}`, ageMs: Math.max(0, Number(ageUs) / 1_000) }
+    const ageMs = Math.max(0, Number(ageUs) / 1_000)
+    return { changes: this.#changesIn(records), position: `${number}@${atUs}`, ageMs }
+  }
+
+  #changesIn(records: string): RowChange[] {
+    const names = this.#tables.map((table) => this.#database.recordedName(table))
+    try {
+      return (parseExactly(records) as [string, ...(ChangedRow | null)[]][]).flatMap(([name, ...rows]) =>
+        this.#tables.flatMap((table, i) => (names[i] === name ? rows.map((row) => ({ table, row })) : [])),
+      )
+    } catch {
+      // The parser's message would quote the application's data.
+      const lost = new Error('a record of the change log is not JSON, as after a column has changed its type')
+      return this.#tables.map((table) => ({ table, row: null, lost }))
+    }
   }
 }

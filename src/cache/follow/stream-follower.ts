@@ -11,6 +11,7 @@ import { Loop } from '../loop.js'
 import type { Change } from '../write/invalidator.js'
 import { changesIn } from './formats.js'
 import { CLEAR_ALL, checkpointName, type Handlers } from './handlers.js'
+import { reportLost } from './trouble.js'
 
 const RETRY_MS = 200
 /** A database logs a commit before queries can see it. So each invalidation is repeated, at least this much later. */
@@ -40,7 +41,14 @@ export class StreamFollower {
     return this.#waitingSinceMs === undefined ? 0 : this.#context.time.now() - this.#waitingSinceMs
   }
 
-  async run(): Promise<void> {
+  run(): Promise<void> {
+    return this.#read().catch((cause: unknown) => {
+      this.#waitingSinceMs ??= this.#context.time.now()
+      throw cause
+    })
+  }
+
+  async #read(): Promise<void> {
     const { time } = this.#context
     this.#loop.startAfter(REPEAT_MS)
     for (let count = 1; !this.#loop.isStopped; count++) {
@@ -70,7 +78,7 @@ export class StreamFollower {
     const stored = (await connection.read([this.#name])).get(this.#name) ?? ''
     const hasLostData = Number(stored) < Number(this.#count)
     await this.#advance(hasLostData ? [CLEAR_ALL] : [], stored)
-    if (hasLostData) events.emit({ type: 'changes-lost', cause: new Error('the store has lost recent commands') })
+    if (hasLostData) reportLost(events, this.#handlers.tables, new Error('the store has lost recent commands'))
     await this.#send(this.#toRepeat.flat())
     this.#toRepeat = this.#recent
     this.#recent = []

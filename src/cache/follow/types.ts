@@ -19,7 +19,7 @@ export type ChangeMessage = object | string | null
 
 /** A running `cache.follow`. `cache.close()` closes it too. */
 export interface Follower {
-  /** How far the cache is behind the database. For an iterable: how long the current message has been waiting. */
+  /** How far the cache is behind the database. For an iterable: how long the current message has been waiting, or the time since it threw. */
   readonly lagMs: number
   /** Resolves when the follower is closed or its iterable has ended. Rejects if the iterable throws. */
   readonly done: Promise<void>
@@ -33,6 +33,8 @@ export interface RowChange {
   readonly table: string
   /** Null if any row may have changed, as after TRUNCATE. */
   readonly row: ChangedRow | null
+  /** Why the changed rows are unknown, if that is trouble. */
+  readonly lost?: unknown
 }
 
 export interface ChangeDatabase extends ChangeSource {
@@ -48,13 +50,27 @@ export interface ChangeLog {
   read(position: string): Promise<ChangeBatch | undefined>
   /** Returns the position `byMs` earlier, or the oldest position of the log if that is later. */
   rewind(position: string, byMs: number): Promise<string>
-  /** Deletes old batches, and restores triggers that a migration has removed. */
+  /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
+  inspect(): Promise<Inspection>
+  /** Frees what only a reader needs, so that another process can read. A later `read` takes it again. */
+  release(): Promise<void>
+}
+
+/** What a database's catalog reveals of changes that left no record. The texts have no spaces. */
+export interface Inspection {
+  /** Changes when columns or triggers are altered, or when a write could not be recorded. */
+  readonly structure: string
+  /** Changes when a partition is added, emptied or removed, which is routine. */
+  readonly partitions: string
+  /** Whether changes go unrecorded at this moment. */
+  readonly isBlind: boolean
 }
 
 export interface ChangeBatch {
   readonly changes: readonly RowChange[]
   /** The position after these changes. At the end of the log, it equals the requested position. */
   readonly position: string
+  /** All changes that are older than this are in the batch, or in earlier ones. */
   readonly ageMs: number
 }

@@ -61,9 +61,19 @@ export class Reader<Key extends CacheKey, Value> {
   }
 
   /** A transaction sees uncommitted rows. Its loads therefore stay out of the cache and away from other callers. */
-  async readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+  readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const mayHit = this.#source.options.hitsInTransactions === true && !this.#context.freshness.isBehind()
+    return this.readUncached(targets, loader, mayHit)
+  }
+
+  /** Loads for this caller alone, and caches nothing. */
+  async readUncached(
+    targets: readonly Target<Key>[],
+    loader: Loader<Key, Value>,
+    mayHit = false,
+  ): Promise<Answer<Value>[]> {
     const source = this.#source
-    const found = source.options.hitsInTransactions ? await this.#lookup.find(targets).catch(() => {}) : undefined
+    const found = mayHit ? await this.#lookup.find(targets).catch(() => {}) : undefined
     const answers = targets.map(({ name }, i): Answer<Value> | undefined => {
       const hit = found?.hits[i]
       if (!isFresh(hit)) return undefined

@@ -2,9 +2,10 @@ import { Readable } from 'node:stream'
 import { describe, expect, it, vi } from 'vitest'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import type { ChangeDatabase, RowChange } from '../../../src/cache/follow/types.js'
-import type { ChangedRow, ChangeMessage } from '../../../src/cache/index.js'
+import { type ChangedRow, type ChangeMessage, createCache } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { VirtualClock } from '../../../src/testing/index.js'
+import { printedWarnings } from '../../core/printed.js'
 import { openCache, range, Table, versionOf } from '../helpers.js'
 
 async function* streamOf(...messages: ChangeMessage[]) {
@@ -53,6 +54,22 @@ describe('following an iterable', () => {
       debezium('c', 'null', '{"id":1,"org":7}', '"db":"app","schema":"shop"'),
       '1/7',
     ],
+    ['a Debezium tombstone with a schema', '{"schema":null,"payload":null}', ''],
+    ['a Debezium date without a schema', debezium('c', 'null', '{"id":1,"org":20454}'), '1/20454'],
+    [
+      'a Debezium update of a row with an unchanged large value',
+      debezium('u', '{"id":1,"org":"large"}', '{"id":2,"org":"__debezium_unavailable_value"}'),
+      '1/large 2/large',
+    ],
+    [
+      'a Debezium insert from MongoDB',
+      {
+        op: 'c',
+        source: { connector: 'mongodb', db: 'shop', collection: 'users' },
+        after: '{"id": {"$oid": "596e275826f08b2730779e1f"}, "org": {"$numberLong": "7"}}',
+      },
+      '596e275826f08b2730779e1f/7',
+    ],
     ['a Debezium heartbeat', '{"ts_ms":1767225600798}', ''],
     ['a table without a handler', { table: 'toString', row: {} }, ''],
   ])('calls the handler with the rows of %s', async (_, message, expected) => {
@@ -67,6 +84,11 @@ describe('following an iterable', () => {
   it.each<[string, ChangeMessage, string[]]>([
     ["Canal's TRUNCATE", canal('TRUNCATE', 'null'), []],
     ["Debezium's truncate", debezium('t'), []],
+    ["Canal's ALTER", canal('ALTER', 'null'), []],
+    ['a Canal update without the old values', canal('UPDATE', '[{"id":"2"}]'), ['changes-lost']],
+    ['a Debezium update without the old row', debezium('u', 'null', '{"id":2}'), ['changes-lost']],
+    ['a Debezium delete without rows', debezium('d'), ['changes-lost']],
+    ['an update from MongoDB', { op: 'u', source: { collection: 'users' }, after: '{"id":2}' }, ['changes-lost']],
     ['damaged JSON', '{"table', ['changes-lost']],
     ['an unknown format', { id: 1 }, ['changes-lost']],
     ['a row that makes the handler throw', { table: 'users', row: {} }, ['changes-lost']],
@@ -75,6 +97,40 @@ describe('following an iterable', () => {
     table.write(1)
     await (await cache.follow(streamOf(message), handlers)).done
     expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, events])
+  })
+
+  it.each([
+    ['org.apache.kafka.connect.data.Decimal', 'B1g=', 18.8],
+    ['org.apache.kafka.connect.data.Decimal', '/w==', -0.01],
+    ['io.debezium.data.VariableScaleDecimal', { scale: 0, value: 'IAAAAAAAAQ==' }, '9007199254740993'],
+    ['io.debezium.time.Date', 20_454, '2026-01-01'],
+    ['io.debezium.time.Date', null, null],
+    ['io.debezium.time.Timestamp', 1_767_225_600_000, '2026-01-01T00:00:00'],
+    ['io.debezium.time.MicroTimestamp', -500, '1969-12-31T23:59:59.9995'],
+    ['io.debezium.time.NanoTimestamp', '1767225600000000001', '2026-01-01T00:00:00.000000001'],
+  ])("decodes Debezium's %s %j", async (name, value, expected) => {
+    const fields = [{ field: 'after', type: 'struct', fields: [{ field: 'value', name, parameters: { scale: '2' } }] }]
+    const message = `{"schema":${JSON.stringify({ fields })},"payload":${debezium('c', 'null', JSON.stringify({ value }))}}`
+    const rows: ChangedRow[] = []
+    await (await openCache().follow(streamOf(message), { users: (row) => rows.push(row) })).done
+    expect(rows).toEqual([{ value: expected }])
+  })
+
+  it('warns without a listener, but not of a table without a handler', async () => {
+    const printed = printedWarnings()
+    await using cache = createCache({ clock: new VirtualClock() })
+    await (await cache.follow(streamOf(debezium('d')), { others() {} })).done
+    await (await cache.follow(streamOf(debezium('d')), { users() {} })).done
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CHANGES_LOST: .* users .*REPLICA IDENTITY FULL/)])
+  })
+
+  it('has a growing lag after its iterable has thrown', async () => {
+    const { clock, cache, handlers } = await setup()
+    const stream = new Readable({ read: () => stream.destroy(new Error('disconnected')) })
+    const follower = await cache.follow(stream, handlers)
+    await follower.done.catch(() => {})
+    await clock.advance(3_000)
+    expect(Math.round(follower.lagMs)).toBe(3_000)
   })
 
   it('repeats an invalidation that arrived before its commit was visible', async () => {
@@ -140,7 +196,17 @@ describe('following a log', () => {
   function sourceOf(changes: RowChange[]) {
     const read = vi.fn(async (at: string) => ({ changes: changes.slice(+at), position: `${changes.length}`, ageMs: 0 }))
     const maintain = vi.fn(async () => {})
-    const log = { id: 'log', end: async () => `${changes.length}`, read, rewind: async () => '0', maintain }
+    const inspect = async () => ({ structure: '', partitions: '', isBlind: false })
+    const release = async () => {}
+    const log = {
+      id: 'log',
+      end: async () => `${changes.length}`,
+      read,
+      rewind: async () => '0',
+      maintain,
+      inspect,
+      release,
+    }
     return { kind: 'change-source', open: async () => log, ...log } satisfies ChangeDatabase
   }
 
@@ -148,7 +214,9 @@ describe('following a log', () => {
     const { clock, store, cache, handlers } = await setup()
     const [first, second] = [sourceOf([]), sourceOf([])]
     await cache.follow(first, handlers)
-    const standby = await openCache({ clock, store }).follow(second, handlers)
+    const other = openCache({ clock, store })
+    other.namespace('users')
+    const standby = await other.follow(second, handlers)
     await clock.advance(31_000)
     expect([first.maintain.mock.calls.length, second.read.mock.calls.length]).toEqual([1, 0])
     expect(standby.lagMs).toBeLessThan(500)
@@ -163,6 +231,90 @@ describe('following a log', () => {
     await clock.advance(200)
     expect(first.read).toHaveBeenCalled()
   })
+
+  it('invalidates a namespace that a new release adds, while the old release still reads', async () => {
+    const { clock, store, cache, table, handlers } = await setup()
+    const changes: RowChange[] = []
+    await cache.follow(sourceOf(changes), handlers)
+    const next = openCache({ clock, store })
+    const profiles = next.namespace('profiles', { load: table.load })
+    await next.follow(sourceOf(changes), { users: (row) => profiles.invalidate(row.id) })
+    await profiles.get(1)
+    changes.push({ table: 'users', row: table.write(1) })
+    await clock.advance(200)
+    expect(await versionOf(profiles.get(1))).toBe(2)
+  })
+
+  it('tells releases apart by their handlers, and by their namespaces', async () => {
+    const { clock, store } = await setup()
+    const start = async (namespace: string, users: () => unknown) => {
+      const [cache, source] = [openCache({ clock, store }), sourceOf([])]
+      cache.namespace(namespace)
+      await cache.follow(source, { users })
+      await clock.advance(200)
+      return source.read.mock.calls.length > 0
+    }
+    const reads = [
+      await start('a', () => 1),
+      await start('a', () => 1),
+      await start('b', () => 1),
+      await start('a', () => 2),
+    ]
+    expect(reads).toEqual([true, false, true, true])
+  })
+
+  it('clears the cache and goes on when a handler hangs, but lets slow handlers finish', async () => {
+    const { clock, cache, table, users } = await setup()
+    const changes: RowChange[] = []
+    const wait = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
+    await cache.follow(sourceOf(changes), { users: (row) => wait(row.ms) })
+    changes.push(...range(5).map(() => ({ table: 'users', row: { ms: 6_000 } })))
+    await clock.advance(31_000)
+    expect(cache.types()).toEqual([])
+    await users.get(1)
+    table.write(1)
+    changes.push({ table: 'users', row: { ms: 3_600_000 } })
+    await clock.advance(10_500)
+    expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, ['changes-lost']])
+  })
+
+  it('warns of failures that last five seconds', async () => {
+    const printed = printedWarnings()
+    const { clock, store } = await setup()
+    await using cache = createCache({ clock, store })
+    const source = sourceOf([])
+    await cache.follow(source, { users() {} })
+    source.read.mockRejectedValue(new Error('no connection'))
+    await clock.advance(4_000)
+    expect(printed).toEqual([])
+    await clock.advance(9_000)
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_FOLLOW_FAILING: .*users.*no connection/)])
+  })
+
+  it.each(['eventual', 'read-after-write'] as const)(
+    'keeps a cache without a store from serving %s values while it is five seconds behind',
+    async (consistency) => {
+      const [clock, table, source] = [new VirtualClock(), new Table(), sourceOf([])]
+      const cache = openCache({ clock })
+      const users = cache.namespace('users', { load: table.load, consistency })
+      await cache.follow(source, { users: (row) => users.invalidate(row.id) })
+      await clock.advance(10_000)
+      await users.get(1)
+      let answer = () => {}
+      const batch = { changes: [{ table: 'users', row: table.write(1) }], position: '0', ageMs: 0 }
+      source.read.mockReturnValueOnce(new Promise((resolve) => (answer = () => resolve(batch))))
+      await clock.advance(4_700)
+      expect(await versionOf(users.get(1))).toBe(1)
+      await clock.advance(300)
+      expect([await versionOf(users.get(1)), await versionOf(users.get(1))]).toEqual([2, 2])
+      expect(cache.types()).toEqual(['follow-failed'])
+      answer()
+      await clock.advance(400)
+      await users.get(1)
+      table.write(1)
+      expect(await versionOf(users.get(1))).toBe(2)
+    },
+  )
 
   it('reloads the cached keys of a large batch within 200 ms, and no others', async () => {
     const { clock, cache, table, users } = await setup()

@@ -1,7 +1,7 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
-import { inspectLog } from '../../../stores/mysql/changes/sql.js'
+import { inspectLog } from '../../../stores/mysql/changes/catalog.js'
 import { inspectMarked } from '../../../stores/mysql/driver/catalog.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { namesOf } from '../../../stores/mysql/driver/names.js'
@@ -12,6 +12,7 @@ import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+import { changeLogFinding } from './doctor-changes.js'
 
 /** Server variables by name. */
 type Settings = ReadonlyMap<string, string>
@@ -26,6 +27,7 @@ export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlN
     versionFinding(settings),
     finding('read_only', readOnly ? 'ON' : 'OFF', ['G1'], readOnly && problem('only the primary can grant leases')),
     tables,
+    await changeLogFinding(pool),
     readOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),

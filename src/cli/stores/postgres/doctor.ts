@@ -15,6 +15,7 @@ import { type Finding, finding, isOlder, note, problem, type Rating, warning } f
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import type { PostgresPool, Row } from './client.js'
+import { changeLogFindings } from './doctor-changes.js'
 
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>
@@ -42,6 +43,8 @@ export async function doctorOfPostgres(
     await tablesFinding(catalog, names, leases),
     ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
+    // This role may lack the right to use the log's schema.
+    ...(await changeLogFindings(pool.client).catch(() => [])),
     ...sessionFindings(settings),
     fsyncFinding(settings),
     await replicasFinding(pool, settings),

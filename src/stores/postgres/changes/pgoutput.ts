@@ -1,10 +1,12 @@
 // Turns the messages of Postgres's logical replication protocol, version 1, into records of the change log.
 import { Buffer } from 'node:buffer'
-import { parseExactly } from '../../../cache/follow/formats.js'
+import { parseExactly } from '../../../cache/follow/exact-json.js'
 
 const BOOLEAN = 16
 /** The types whose text is JSON: int8, int2, int4, json, float4, float8, numeric and jsonb. */
 const JSON_TYPES = new Set([20, 21, 23, 114, 700, 701, 1700, 3802])
+/** The types whose text is also their JSON string: bytea, name, text, bpchar, varchar and uuid. */
+const TEXT_TYPES = new Set([17, 19, 25, 1042, 1043, 2950])
 /** Postgres counts time from the year 2000. */
 const EPOCH_US = 946_684_800_000_000n
 
@@ -15,30 +17,50 @@ interface Relation {
 
 type Row = Record<string, unknown>
 
+/** The name of a table, followed by its changed rows or by null. */
+export type ChangeRecord = readonly [table: string, ...rows: (Row | null)[]]
+
+/** A value whose JSON only the server knows. `value` is its text until it is replaced. */
+export interface TypedText {
+  readonly type: number
+  value: unknown
+  toJSON(): unknown
+}
+
 export class PgOutput {
+  /** The id of the current transaction. */
+  xid = 0
+  /** The values in the returned records that still have to be converted. */
+  readonly typed: TypedText[] = []
   /** When the current transaction was committed. */
   commitUs = 0n
   /** The server describes each table before its first change. */
   readonly #relations = new Map<number, Relation>()
-  #bytes = Buffer.alloc(0)
+  #bytes: Buffer = Buffer.alloc(0)
   #offset = 0
 
+  /** Returns the records of a message as JSON, without converting values. */
   recordsOf(hex: string): string[] {
-    this.#bytes = Buffer.from(hex, 'hex')
+    return this.changesOf(Buffer.from(hex, 'hex')).map((record) => JSON.stringify(record))
+  }
+
+  changesOf(message: Buffer): ChangeRecord[] {
+    this.#bytes = message
     this.#offset = 0
     const kind = this.#text(1)
     if (kind === 'B') this.commitUs = this.#bytes.readBigInt64BE(9) + EPOCH_US
+    if (kind === 'B') this.xid = this.#bytes.readUInt32BE(17)
     if (kind === 'R') this.#relations.set(this.#integer(4), this.#description())
     if (kind === 'T') {
       const length = this.#integer(4)
       this.#offset += 1 // options
-      return Array.from({ length }, () => JSON.stringify([this.#relation().name, null]))
+      return Array.from({ length }, () => [this.#relation().name, null])
     }
     if (!['I', 'U', 'D'].includes(kind)) return []
     const relation = this.#relation()
     const rows: Row[] = []
     while (this.#offset < this.#bytes.length) rows.push(this.#row(relation, rows[0]))
-    return [JSON.stringify([relation.name, ...rows])]
+    return [[relation.name, ...rows]]
   }
 
   #description(): Relation {
@@ -64,7 +86,11 @@ export class PgOutput {
     if (kind === 'u') return old // a large value that has not changed is not sent again
     const text = this.#text(this.#integer(4))
     if (type === BOOLEAN) return text === 't'
-    return JSON_TYPES.has(type) && !/^(NaN|-?Infinity)$/.test(text) ? parseExactly(text) : text
+    if (JSON_TYPES.has(type)) return /^(NaN|-?Infinity)$/.test(text) ? text : parseExactly(text)
+    if (TEXT_TYPES.has(type)) return text
+    const typed: TypedText = { type, value: text, toJSON: () => typed.value }
+    this.typed.push(typed)
+    return typed
   }
 
   #relation(): Relation {

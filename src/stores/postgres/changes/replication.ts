@@ -1,132 +1,210 @@
-// Copies changes from a logical replication slot into the change log's inbox, through the ordinary pool. A slot has
-// one reader and cannot go back. The log serves any number of caches, including one that was restored from a backup.
-import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+// Copies changes from a logical replication slot into the change log's inbox. A slot has one reader and cannot go back.
+// The log serves any number of caches, including one that was restored from a backup. The slot is streamed if a
+// replication connection can be opened, and is otherwise polled through the pool.
+import { Buffer } from 'node:buffer'
+import { parseExactly } from '../../../cache/follow/exact-json.js'
+import type { Feed } from '../../../cache/follow/sql-log.js'
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { groupBy } from '../../../core/lists.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { executorOf } from '../driver/application.js'
 import { type CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
+import type { PostgresClient } from '../driver/client.js'
+import { codeOf } from '../driver/failure.js'
 import { literal } from '../driver/names.js'
-import { PgOutput } from './pgoutput.js'
-import { type FollowedTable, recordGap } from './sql.js'
+import { PgOutput, type TypedText } from './pgoutput.js'
+import { slotNameSql, slotSql } from './publication.js'
+import { replicationClient, SlotStream } from './stream.js'
 
 /** The server stops decoding at the first commit after this many messages. */
 const MESSAGES_MAX = 50_000
 const FETCH_MAX = 500
 const VISIBILITY_POLLS_MAX = 100
+/** Each poll decodes open transactions again. A pause of this many times its duration bounds the server's load. */
+const PAUSE_FACTOR = 9
+const PAUSE_MAX_MS = 30_000
+const STREAM_RETRY_MS = 60_000
+const BUSY_RETRY_MS = 500
+const PAGE_BYTES = 8_192n
+const SLOT_IN_USE = '55006'
+/** The classes of SQLSTATE after a migration has dropped or restricted the type of a logged value. */
+const UNCONVERTIBLE = /^(22|23|3F|42|XX)/
 
-export class Replication {
+export class Replication implements Feed {
+  readonly stateSql: string
   readonly #own: CacheTables
-  /** SQL for the name of the slot. All databases of a server share these names. */
-  readonly #slot: string
+  readonly #client: PostgresClient
+  readonly #clock: Clock
+  #streaming: { readonly stream: SlotStream; readonly output: PgOutput } | undefined
+  #streamAtMs = 0
+  #pollAtMs = 0
+  /** Makes the next copy record only which tables have changed, to get past a value that cannot be converted. */
+  #omitsRows = false
+  /** The end of the write-ahead log at an earlier time, which the slot has yet to reach. */
+  #goal: { readonly lsn: bigint; readonly atMs: number } | undefined
+  #completeAtMs: number
 
-  constructor(own: CacheTables) {
+  constructor(own: CacheTables, client: PostgresClient, clock: Clock) {
     this.#own = own
-    this.#slot = `(select '${own.globalName}_' || oid from pg_database where datname = current_database())::name`
+    this.#client = client
+    this.#clock = clock
+    this.#completeAtMs = clock.monoMs()
+    this.stateSql = `(select concat_ws(' ', pg_current_wal_flush_lsn(), confirmed_flush_lsn, active::text) ${slotSql(own)}
+      and restart_lsn is not null and confirmed_flush_lsn is not null)`
   }
 
-  async check(tables: readonly FollowedTable[]): Promise<void> {
-    const [[level, mayReplicate] = []] = await this.#own.catalog(
-      `select current_setting('wal_level'), (rolsuper or rolreplication
-        or coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'member'), false))::text as allowed
-      from pg_roles where rolname = current_user`,
-    )
-    const refusal = (reason: string) => new InvalidArgumentError('from', 'replication', `${reason}; or use 'triggers'`)
-    if (level !== 'logical')
-      throw refusal(`needs wal_level = logical, and the server has ${level}: change and restart it`)
-    if (mayReplicate !== 'true') throw refusal('needs a role with the attribute REPLICATION: add it with alter role')
-    // A partition that is added later would not log its old rows.
-    const partitioned = tables.find(({ isPartitioned }) => isPartitioned)
-    if (partitioned) throw refusal(`cannot follow the partitioned table ${partitioned.quoted}: name its partitions`)
-    // With `replica identity full`, Postgres refuses updates of a table whose publications leave out a column.
-    const [incomplete] = await this.#own.catalog(
-      `select name from unnest(${linesOf('$1')}) name
-      where exists (select from pg_attribute where attrelid = name::regclass and attgenerated = 'v')
-        or exists (select from pg_publication_rel r where prrelid = name::regclass and to_json(r)->>'prattrs' <> '')`,
-      tables.map(({ quoted }) => quoted).join('\n'),
-    )
-    if (incomplete) throw refusal(`needs ${incomplete} to have no virtual column and no publication with a column list`)
+  observe(state: string): number {
+    const { end, confirmed } = parseState(state)
+    const atMs = this.#clock.monoMs()
+    const behindMs = atMs - this.#completeAtMs
+    // During an open transaction the log is flushed by pages, and a stream cannot pass a record that is cut off.
+    const lsn = end % PAGE_BYTES === 0n ? end - 2n * PAGE_BYTES : end
+    if (confirmed >= lsn) this.#goal = { lsn, atMs }
+    if (this.#goal !== undefined && confirmed >= this.#goal.lsn) {
+      this.#completeAtMs = this.#goal.atMs
+      this.#goal = undefined
+    }
+    if (confirmed < lsn) this.#goal ??= { lsn, atMs }
+    return behindMs
   }
 
-  /** By default Postgres logs only the primary key of an old row, and a handler may need any column. */
-  publishSql(table: FollowedTable): string {
-    const publication = this.#own.globalName
-    const oid = `${literal(table.quoted)}::regclass`
-    return `if not exists (select from pg_publication where pubname = '${publication}') then
-  create publication ${publication};
-  -- A slot cannot decode changes from before its publication.
-  perform pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = ${this.#slot};
-end if;
--- Postgres 18 refuses updates unless generated columns are published too.
-if (select to_json(p)->>'pubgencols' from pg_publication p where pubname = '${publication}') = 'n' then
-  alter publication ${publication} set (publish_generated_columns = stored);
-end if;
-if (select relreplident from pg_class where oid = ${oid}) <> 'f' then
-  alter table ${table.quoted} replica identity full;
-end if;
-if not exists (select from pg_publication_rel join pg_publication p on p.oid = prpubid
-  where pubname = '${publication}' and prrelid = ${oid}) then
-  alter publication ${publication} add table only ${table.quoted};
-  ${recordGap(this.#own, table)}
-end if;`
+  async refill(state: string): Promise<boolean> {
+    const { endLsn, end, confirmed, isActive } = parseState(state)
+    const nowMs = this.#clock.monoMs()
+    const isAtEnd = confirmed >= end
+    if (this.#streaming?.stream.isClosed) this.#streaming = undefined
+    if (this.#streaming === undefined) {
+      if (isAtEnd || isActive || nowMs < this.#pollAtMs) return false
+      if (nowMs < this.#streamAtMs || !(await this.#openStream())) return this.#poll(endLsn)
+    }
+    if (this.#streaming === undefined) return false
+    const { stream, output } = this.#streaming
+    const taken = await stream.peek(isAtEnd ? 0n : end)
+    const pool: Executor = { query: (text, values = []) => this.#own.driver.run({ text, values }, this.#own.call) }
+    // Reading the same messages again would start from the wrong state, so a failure needs a new stream.
+    const hasCopied = await this.#copy(pool, output, taken.messages).catch(async (error: unknown) => {
+      await stream.close()
+      throw error
+    })
+    stream.confirm(taken)
+    if (hasCopied) this.#omitsRows = false
+    return hasCopied
   }
 
-  /** Also replaces a slot that was lost in a failover or to `max_slot_wal_keep_size`. The followers then clear. */
-  async createSlot(): Promise<void> {
-    const slot = `from pg_replication_slots where slot_name = ${this.#slot}`
-    // A slot whose log the server has deleted has no restart_lsn.
-    const usable = `select 1 ${slot} and restart_lsn is not null and confirmed_flush_lsn is not null`
-    if ((await this.#own.catalog(usable)).length > 0) return
-    await this.#own.runLocked(
-      'slot',
-      `if exists (${usable}) then return; end if;
-perform pg_drop_replication_slot(slot_name) ${slot};
-perform pg_create_logical_replication_slot(${this.#slot}, 'pgoutput');
-insert into ${this.#own.name()} (record) select json_build_array(schemaname || '.' || tablename, null)
-  from pg_publication_tables where pubname = '${this.#own.globalName}';`,
-    )
+  async release(): Promise<void> {
+    // The next reader measures its lag anew.
+    this.#completeAtMs = this.#clock.monoMs()
+    await this.#streaming?.stream.close()
+  }
+
+  /** Returns false if no replication connection can be had. If another process has the slot, it returns true. */
+  async #openStream(): Promise<boolean> {
+    const client = replicationClient(this.#client)
+    const stream = client && new SlotStream(client, this.#clock)
+    const isOpen = await stream?.open(this.#own).catch((error) => (codeOf(error) === SLOT_IN_USE ? false : undefined))
+    if (stream !== undefined && isOpen) this.#streaming = { stream, output: new PgOutput() }
+    else await stream?.close()
+    if (isOpen === false) this.#pollAtMs = this.#clock.monoMs() + BUSY_RETRY_MS
+    if (isOpen === undefined) this.#streamAtMs = this.#clock.monoMs() + STREAM_RETRY_MS
+    return isOpen !== undefined
   }
 
   /** The slot moves after the copy has been committed, so a crash between the two only causes duplicates. */
-  async copyToInbox(): Promise<boolean> {
-    const [[endLsn = '', isAtEnd] = []] = await this.#own.catalog(
-      `select lsn::text, exists (select from pg_replication_slots
-        where slot_name = ${this.#slot} and confirmed_flush_lsn >= lsn)::text as at_end
-      from pg_current_wal_flush_lsn() lsn`,
-    )
-    if (isAtEnd === 'true') return false
-    const copied = await this.#own.driver.transaction((tx) => this.#copy(executorOf(tx), endLsn))
+  async #poll(endLsn: string): Promise<boolean> {
+    const own = this.#own
+    const copied = await own.driver.transaction((tx) => this.#peekAndCopy(executorOf(tx), endLsn))
     if (copied === undefined) return false
-    await this.#own.runLocked(
-      'slot',
-      `perform pg_replication_slot_advance(slot_name, ${literal(copied.lsn)}) from pg_replication_slots
-      where slot_name = ${this.#slot} and confirmed_flush_lsn < ${literal(copied.lsn)};`,
+    this.#omitsRows = false
+    const startMs = this.#clock.monoMs()
+    await own.catalog(
+      `select pg_replication_slot_advance(slot_name, ${literal(copied.lsn)})::text ${slotSql(own)} and case
+        when confirmed_flush_lsn < ${literal(copied.lsn)} then pg_try_advisory_xact_lock(${own.lockKey('slot')}) end`,
     )
-    return copied.messages > 0
+    // The move decodes as much as the copy did, and its time does not include the copying of rows.
+    const pauseMs = Math.min(PAUSE_MAX_MS, PAUSE_FACTOR * (this.#clock.monoMs() - startMs))
+    if (copied.lsn === endLsn) this.#pollAtMs = this.#clock.monoMs() + pauseMs
+    return copied.hasCopied
   }
 
   /** Returns undefined if another process is using the slot. The cursor keeps a large transaction on the server. */
-  async #copy(tx: Executor, endLsn: string): Promise<{ lsn: string; messages: number } | undefined> {
+  async #peekAndCopy(tx: Executor, endLsn: string): Promise<{ lsn: string; hasCopied: boolean } | undefined> {
     const own = this.#own
     if ((await textRows(tx, `select 1 where pg_try_advisory_xact_lock(${own.lockKey('slot')})`)).length === 0) return
     await textRows(
       tx,
-      `declare changes no scroll cursor for select lsn::text, xid::text, encode(data, 'hex')
-      from pg_logical_slot_peek_binary_changes(${this.#slot}, ${literal(endLsn)}, ${MESSAGES_MAX},
+      `declare changes no scroll cursor for select lsn::text, encode(data, 'hex')
+      from pg_logical_slot_peek_binary_changes(${slotNameSql(own)}, ${literal(endLsn)}, ${MESSAGES_MAX},
         'proto_version', '1', 'publication_names', '${own.globalName}')`,
     )
     const output = new PgOutput()
-    for (let messages = 0, lastLsn = ''; ; ) {
+    for (let count = 0, lastLsn = '', hasCopied = false; ; ) {
       const rows = await textRows(tx, `fetch ${FETCH_MAX} from changes`)
-      if (rows.length === 0) return { lsn: messages < MESSAGES_MAX ? endLsn : lastLsn, messages }
-      messages += rows.length
+      if (rows.length === 0) return { lsn: count < MESSAGES_MAX ? endLsn : lastLsn, hasCopied }
+      count += rows.length
       lastLsn = rows.at(-1)?.[0] as string
-      await untilVisible(tx, new Set(rows.map(([, xid = '']) => xid)))
-      const records = rows.flatMap(([, , hex = '']) => output.recordsOf(hex)).join('\n')
-      await textRows(
-        tx,
-        `insert into ${own.name()} (at_us, record) select ${output.commitUs}, unnest(${linesOf('$1')})`,
-        records,
-      )
+      const messages = rows.map(([, hex = '']) => Buffer.from(hex, 'hex'))
+      if (await this.#copy(tx, output, messages)) hasCopied = true
     }
+  }
+
+  /** Returns whether the messages had any changes. */
+  async #copy(executor: Executor, output: PgOutput, messages: readonly Buffer[]): Promise<boolean> {
+    const xids = new Set<number>()
+    let oldestUs: bigint | undefined
+    let records = messages.flatMap((message) => {
+      const found = output.changesOf(message)
+      if (found.length === 0) return found
+      xids.add(output.xid)
+      oldestUs ??= output.commitUs
+      return found
+    })
+    if (records.length === 0) return false
+    await untilVisible(executor, xids)
+    const typed = output.typed.splice(0)
+    if (this.#omitsRows) records = [...new Set(records.map(([table]) => table))].map((table) => [table, null])
+    else {
+      await convert(executor, typed).catch((cause: unknown) => {
+        if (!UNCONVERTIBLE.test(codeOf(cause) ?? '')) throw cause
+        this.#omitsRows = true
+        throw new StoreError('a changed value does not fit its type any more, so the cache will be cleared', {
+          outcome: 'none',
+          cause,
+        })
+      })
+    }
+    await textRows(
+      executor,
+      `insert into ${this.#own.name()} (at_us, record) select ${oldestUs}, unnest(${linesOf('$1')})`,
+      records.map((record) => JSON.stringify(record)).join('\n'),
+    )
+    return true
+  }
+}
+
+function parseState(state: string): { endLsn: string; end: bigint; confirmed: bigint; isActive: boolean } {
+  const [endLsn = '', confirmedLsn, active] = state.split(' ')
+  if (confirmedLsn === undefined) throw new StoreError('the replication slot is missing or lost', { outcome: 'none' })
+  return { endLsn, end: lsnOf(endLsn), confirmed: lsnOf(confirmedLsn), isActive: active === 'true' }
+}
+
+function lsnOf(text: string): bigint {
+  const [high, low] = text.split('/')
+  return (BigInt(`0x${high}`) << 32n) + BigInt(`0x${low}`)
+}
+
+/** Lets the server turn the text of arrays, times and other types into the JSON that a trigger would record. */
+async function convert(executor: Executor, typed: readonly TypedText[]): Promise<void> {
+  for (const [type, group] of groupBy(typed, (one) => one.type)) {
+    const [[name] = []] = await textRows(executor, `select format_type(${type}, -1)`)
+    const [[json = ''] = []] = await textRows(
+      executor,
+      `select json_agg(given::${name} order by place)::text
+      from json_array_elements_text($1::text::json) with ordinality texts(given, place)`,
+      JSON.stringify(group.map(({ value }) => value)),
+    )
+    const values = parseExactly(json) as unknown[]
+    for (const [i, one] of group.entries()) one.value = values[i]
   }
 }
 
@@ -134,11 +212,11 @@ insert into ${this.#own.name()} (record) select json_build_array(schemaname || '
  * A commit is in the write-ahead log before queries can see it, for as long as it waits for a synchronous standby. An
  * invalidation in that time would let the old row be cached again. A transaction locks its own id until it is visible.
  */
-async function untilVisible(tx: Executor, xids: ReadonlySet<string>): Promise<void> {
+async function untilVisible(executor: Executor, xids: ReadonlySet<number>): Promise<void> {
   const sleepIfRunning = `select pg_sleep(0.01)::text where exists (select from pg_locks
     where mode = 'ExclusiveLock' and transactionid::text = any(${linesOf('$1')}))`
   for (let poll = 0; poll < VISIBILITY_POLLS_MAX; poll++) {
-    if ((await textRows(tx, sleepIfRunning, [...xids].join('\n'))).length === 0) return
+    if ((await textRows(executor, sleepIfRunning, [...xids].join('\n'))).length === 0) return
   }
   throw new StoreError('a commit is not visible yet: check the synchronous standbys', { outcome: 'none' })
 }

@@ -1,13 +1,16 @@
 // The PL/pgSQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
+// Each step checks first, so it needs no rights and no locks if there is nothing to do.
+import { digest } from '../../../cache/follow/digest.js'
 import type { CacheTables } from '../driver/cache-tables.js'
 import type { Objects } from '../driver/catalog.js'
-import { literal, NOW } from '../driver/names.js'
+import { identifier, literal, NOW } from '../driver/names.js'
 
 export interface FollowedTable {
   readonly quoted: string
   /** `schema.table`, as the records have it. */
   readonly recordedName: string
-  readonly isPartitioned: boolean
+  /** Undefined for whole rows. */
+  readonly columns: readonly string[] | undefined
 }
 
 export const changeLogObjects = (inbox: string, log: string, triggerFunction: string): Objects => ({
@@ -16,45 +19,171 @@ export const changeLogObjects = (inbox: string, log: string, triggerFunction: st
   requiredRow: { table: log, where: 'number = 0' },
 })
 
-/** The trigger function has the rights of its owner, so that the roles that write need none on the inbox. */
 export function changeTablesSql(own: CacheTables): string {
-  const record = `begin
-  insert into ${own.name()} (record) values (case tg_op
-    when 'INSERT' then json_build_array(tg_argv[0], new)
-    when 'UPDATE' then json_build_array(tg_argv[0], old, new)
-    when 'DELETE' then json_build_array(tg_argv[0], old)
-    else json_build_array(tg_argv[0], null) end);
-  return null;
-end`
+  const [inbox, log] = [own.name(), own.name('_log')]
+  const create = (table: string, definition: string): string => `if to_regclass(${literal(table)}) is null then
+  create table ${table} ${definition};
+  -- Default privileges would show rows that the rights on the followed tables hide.
+  ${revokeSql(table, 'true')}
+  execute ${literal(`grant select, insert, delete on ${table} to `)}
+    || (select proowner::regrole::text from pg_proc where oid = ${functionOid(own)});
+end if;`
+  const inboxDefinition = `(
+    id bigint generated always as identity primary key, at_us bigint not null default ${NOW}, record text not null
+  ) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false)`
   return `-- Changes were lost with the inbox. Followers clear their caches when their position is missing from the log.
-if to_regclass(${literal(own.name('_log'))}) is not null then delete from ${own.name('_log')}; end if;
-create table if not exists ${own.name()} (
-  id bigint generated always as identity primary key,
-  at_us bigint not null default ${NOW},
-  record text not null
-) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
-create table if not exists ${own.name('_log')} (number bigint primary key, at_us bigint not null, records text not null);
-create or replace function ${own.name('_record')}() returns trigger language plpgsql
-  security definer set search_path = pg_catalog, pg_temp as ${literal(record)};
-revoke all on function ${own.name('_record')}() from public;`
+if to_regclass(${literal(log)}) is not null then delete from ${log}; end if;
+if ${functionOid(own)} is null then ${createFunctionSql(own)} end if;
+${create(inbox, inboxDefinition)}
+${create(log, '(number bigint primary key, at_us bigint not null, records text not null)')}`
 }
+
+/** Revokes all rights from those grantees of `table`, other than its owner, that meet `condition`. */
+const revokeSql = (table: string, condition: string): string => `declare role text; begin
+    for role in select distinct case grantee when 0 then 'public' else grantee::regrole::text end
+      from pg_class, aclexplode(relacl) acl where oid = to_regclass(${literal(table)}) and grantee <> relowner and ${condition}
+    loop execute ${literal(`revoke all on ${table} from `)} || role || ' cascade'; end loop;
+  end;`
 
 export const firstBatchSql = (log: string): string => `if not exists (select from ${log} where number = 0) then
   insert into ${log} values (0, ${NOW}, '[]') on conflict do nothing;
 end if;`
 
-/** The table's name is an argument of the triggers, so that its partitions report the same name. */
-export function addTriggers(own: CacheTables, table: FollowedTable): string {
-  const name = literal(table.recordedName)
-  const trigger = (suffix: string, events: string, each: string) => `if not exists (select from pg_trigger
-  where tgrelid = ${literal(table.quoted)}::regclass and tgname = '${own.globalName}${suffix}'
-  and tgargs = convert_to(${name}, getdatabaseencoding()) || decode('00', 'hex')) then
-  drop trigger if exists ${own.globalName}${suffix} on ${table.quoted};
-  create trigger ${own.globalName}${suffix} after ${events} on ${table.quoted}
-    for each ${each} execute function ${own.name('_record')}(${name});
-  ${recordGap(own, table)}
+/** Brings the trigger function up to date, and creates the sequence that counts unrecorded writes. */
+export function upgradeSql(own: CacheTables): string {
+  // An earlier release kept default privileges. A role that may insert can be a running follower, and keeps its rights.
+  const isReaderByDefault = `case grantee when 0 then true else not has_table_privilege(grantee, oid, 'insert')
+      and acl.grantee in (select given.grantee from pg_default_acl, aclexplode(defaclacl) given where defaclobjtype = 'r') end`
+  return `if ${isOutdatedSql(own)} then
+  ${createFunctionSql(own)}
+  ${revokeSql(own.name(), isReaderByDefault)}
+  ${revokeSql(own.name('_log'), isReaderByDefault)}
+end if;
+if to_regclass(${literal(own.name('_missed'))}) is null then
+  create sequence ${own.name('_missed')};
+  grant select, usage on sequence ${own.name('_missed')} to public;
 end if;`
-  return `${trigger('', 'insert or update or delete', 'row')}\n${trigger('_truncate', 'truncate', 'statement')}`
+}
+
+const functionName = (own: CacheTables, columns?: readonly string[]): string =>
+  own.name(columns === undefined ? '_record' : `_record_${digest(columns)}`)
+
+const functionOid = (own: CacheTables, columns?: readonly string[]): string =>
+  `to_regprocedure(${literal(`${functionName(own, columns)}()`)})`
+
+export const isOutdatedSql = (own: CacheTables, columns?: readonly string[]): string =>
+  `not exists (select from pg_proc where oid = ${functionOid(own, columns)} and strpos(prosrc, '${versionOf(own, columns)}') > 0)`
+
+const versionOf = (own: CacheTables, columns?: readonly string[]): string =>
+  `-- version ${digest(functionBody(own, columns))}`
+
+/** The function has the rights of its owner, so that the roles that write need none on the inbox. */
+function createFunctionSql(own: CacheTables, columns?: readonly string[]): string {
+  const body = `${versionOf(own, columns)}\n${functionBody(own, columns)}`
+  return `create or replace function ${functionName(own, columns)}() returns trigger language plpgsql
+  security definer set search_path = pg_catalog, pg_temp as ${literal(body)};
+revoke all on function ${functionName(own, columns)}() from public;`
+}
+
+/**
+ * The first row of a transaction locks and tries the inbox, and a setting remembers the success. No exception block
+ * writes a row, because that would use up a transaction id. If the inbox is missing or locked, the write goes on
+ * unrecorded: the sequence tells the followers, and the advisory lock shows them that the transaction is still open.
+ */
+function functionBody(own: CacheTables, columns?: readonly string[]): string {
+  const inbox = own.name()
+  const inboxOid = `to_regclass(${literal(inbox)})::oid::text`
+  const setting = `'holdfast.inbox_${digest(inbox)}'`
+  const recordOf = (row: (name: string) => string): string => `case tg_op
+    when 'INSERT' then json_build_array(tg_argv[0], ${row('new')})
+    when 'UPDATE' then json_build_array(tg_argv[0], ${row('old')}, ${row('new')})
+    when 'DELETE' then json_build_array(tg_argv[0], ${row('old')})
+    else json_build_array(tg_argv[0], null) end`
+  const chosen = (row: string): string =>
+    `json_build_object(${columns?.map((column) => `${literal(column)}, ${row}.${identifier('column', column)}`).join(', ')})`
+  const wholeRows = `changed := ${recordOf(String)};`
+  // After a migration has dropped or altered a chosen column, whole rows are recorded.
+  const chosenColumns = `begin changed := ${recordOf(chosen)};\n  exception when others then ${wholeRows} end;`
+  return `declare
+  tried text := coalesce(current_setting(${setting}, true), '');
+  timeout text;
+  changed json;
+begin
+  if (case tried when '' then true else tried is distinct from ${inboxOid} end) then
+    begin
+      lock table ${inbox} in row exclusive mode nowait;
+      insert into ${inbox} (record) select '' where false;
+      tried := set_config(${setting}, ${inboxOid}, true);
+    exception when others then
+      perform pg_try_advisory_xact_lock_shared(${own.lockKey('missed')});
+      timeout := current_setting('lock_timeout');
+      begin
+        perform set_config('lock_timeout', '10', true);
+        perform nextval(${literal(own.name('_missed'))});
+        perform set_config('lock_timeout', timeout, true);
+      exception when others then null;
+      end;
+      return null;
+    end;
+  end if;
+  ${columns === undefined ? wholeRows : chosenColumns}
+  insert into ${inbox} (record) values (changed);
+  return null;
+end`
+}
+
+/** A query for the oids of a table and of its partitions. It takes no lock on them. */
+export const treeSql = (oid: string): string => `with recursive tree(id) as (
+    select ${oid}::oid union all select inhrelid from pg_inherits join tree on inhparent = id) select id from tree`
+
+const oidOf = ({ quoted }: FollowedTable): string => `to_regclass(${literal(quoted)})`
+
+/** The table's name is the argument of the triggers, so that its partitions report the same name. */
+const ownTriggersSql = (table: FollowedTable, name: string): string => `from pg_trigger where tgname = '${name}'
+  and tgargs = convert_to(${literal(table.recordedName)}, getdatabaseencoding()) || decode('00', 'hex')`
+
+const DISABLED = "tgenabled not in ('O', 'A')"
+
+/** A condition: enabled triggers record all changes of the table, with at least the wanted columns. */
+export function hasTriggersSql(own: CacheTables, table: FollowedTable): string {
+  const works = (name: string): string => `exists (select ${ownTriggersSql(table, name)} and tgrelid = ${oidOf(table)}
+    and tgfoid in (${functionOid(own)}, ${functionOid(own, table.columns)}))
+  and not exists (select ${ownTriggersSql(table, name)} and ${DISABLED} and tgrelid in (${treeSql(oidOf(table))}))`
+  return `(${works(own.globalName)} and ${works(`${own.globalName}_truncate`)})`
+}
+
+/**
+ * Only a starting process narrows the columns. Later, a trigger with other columns is widened to whole rows, so that two
+ * releases do not undo each other's work again and again.
+ */
+export function triggersSql(own: CacheTables, table: FollowedTable, when: 'start' | 'later'): string {
+  const trigger = (name: string, events: string, each: string, columns?: readonly string[]): string => {
+    const ownTriggers = ownTriggersSql(table, name)
+    const inTree = `select tgrelid::regclass::text ${ownTriggers} and tgrelid in (${treeSql(oidOf(table))})`
+    const isInstalled = `exists (select ${ownTriggers} and tgrelid = ${oidOf(table)}`
+    const accepted = [functionOid(own, columns), ...(when === 'later' ? [functionOid(own)] : [])]
+    const create = (chosen?: readonly string[]): string => `create trigger ${name} after ${events} on ${table.quoted}
+      for each ${each} execute function ${functionName(own, chosen)}(${literal(table.recordedName)});`
+    const widens = when === 'later' && columns !== undefined
+    return `declare part text; existed boolean := ${isInstalled}); begin
+  if not ${isInstalled} and tgfoid in (${accepted.join(', ')})) then
+    drop trigger if exists ${name} on ${table.quoted};
+    -- A partition that once had the name of its table still has the trigger.
+    for part in ${inTree} loop execute 'drop trigger if exists ${name} on ' || part; end loop;
+    ${widens ? `if existed then ${create()} else ${create(columns)} end if;` : create(columns)}
+    ${recordGap(own, table)}
+  end if;
+  for part in ${inTree} and ${DISABLED} loop execute 'alter table ' || part || ' enable trigger ${name}'; end loop;
+end;`
+  }
+  const { columns } = table
+  return [
+    ...(columns === undefined
+      ? []
+      : [`if ${isOutdatedSql(own, columns)} then ${createFunctionSql(own, columns)} end if;`]),
+    trigger(own.globalName, 'insert or update or delete', 'row', columns),
+    trigger(`${own.globalName}_truncate`, 'truncate', 'statement'),
+  ].join('\n')
 }
 
 /** Tells the followers that changes of the table may have gone unrecorded. */

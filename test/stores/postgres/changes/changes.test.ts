@@ -74,15 +74,16 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
     await until(1, 1)
   })
 
-  it('repeats the lost invalidations, and only those, after Redis is restored from an older backup', async () => {
+  it('repeats the lost invalidations, and only those, after the keys in Redis are restored from an older backup', async () => {
     const world = await newWorld()
     const { items, until } = await following(world, from)
     await items.getMany([1, 2])
-    await world.client.save()
+    // A restart of Redis would clear the whole cache.
+    const keys = await world.client.keys(`${world.programArguments[2]}{*`)
+    const backup = (await world.client.mget(keys)).flatMap((text, i) => (text === null ? [] : [String(keys[i]), text]))
     await world.pool.query('update items set n = 1 where id = 1')
     await until(1, 1)
-    await world.redis.kill()
-    await world.redis.start()
+    await world.client.mset(backup)
     await waitUntil('a hit from the backup', async () => (await items.get(2, () => -1)) === 0)
     await until(1, 1)
     expect(await items.get(2, () => -1)).toBe(0)

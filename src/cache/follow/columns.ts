@@ -1,0 +1,26 @@
+// The option `columns` of `postgresChanges` and `mysqlChanges`.
+import { InvalidArgumentError } from '../../core/errors.js'
+import { isPlainObject } from '../../core/options.js'
+
+export type Columns = Readonly<Record<string, readonly string[]>>
+
+export function checkColumns(columns: Columns): void {
+  const isList = (list: unknown): boolean =>
+    Array.isArray(list) && list.length > 0 && list.every((name) => typeof name === 'string')
+  if (typeof columns === 'object' && columns !== null && isPlainObject(columns) && Object.values(columns).every(isList))
+    return
+  throw new InvalidArgumentError('columns', columns, "must have a list of columns for each table: { users: ['id'] }")
+}
+
+/** Returns the sorted columns of each table that has some. */
+export function columnsByTable(columns: Columns, tables: readonly string[]): ReadonlyMap<string, readonly string[]> {
+  const other = Object.keys(columns).find((table) => !tables.includes(table))
+  if (other !== undefined) throw new InvalidArgumentError('columns', columns, `names ${other}, which has no handler`)
+  return new Map(Object.entries(columns).map(([table, list]) => [table, [...new Set(list)].sort()]))
+}
+
+export function checkColumnsExist(table: string, wanted: readonly string[] = [], existing: readonly string[]): void {
+  const unknown = wanted.find((column) => !existing.includes(column))
+  if (unknown === undefined) return
+  throw new InvalidArgumentError('columns', unknown, `must be among those of ${table}: ${existing.join(', ')}`)
+}

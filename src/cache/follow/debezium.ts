@@ -1,0 +1,70 @@
+// Reads the rows of a Debezium message. If the message has a schema, dates and decimals are decoded.
+import { parseExactly } from './exact-json.js'
+import type { ChangedRow } from './types.js'
+
+/** A field in a schema of Kafka Connect. `name` is its logical type. */
+export interface Field {
+  readonly field?: string
+  readonly name?: string
+  readonly fields?: readonly Field[]
+  readonly parameters?: { readonly scale?: string }
+}
+
+/** Stands for a large value that an update has not changed. */
+const UNAVAILABLE = '__debezium_unavailable_value'
+const DAY_MS = 86_400_000
+const TICKS_PER_SECOND: Readonly<Record<string, bigint>> = {
+  Timestamp: 1_000n,
+  MicroTimestamp: 1_000_000n,
+  NanoTimestamp: 1_000_000_000n,
+}
+
+/** Returns the old row and the new row, as far as the message has them. */
+export function debeziumRows(message: ChangedRow, schema: Field | undefined): (ChangedRow | undefined)[] {
+  const rowOf = (side: string, old?: ChangedRow): ChangedRow | undefined => {
+    const row: unknown = message[side]
+    if (row === null || row === undefined) return undefined
+    if (typeof row === 'string') return mapValues(parseExactly(row) as ChangedRow, fromMongo)
+    const fields = schema?.fields?.find(({ field }) => field === side)?.fields
+    const byColumn = new Map(fields?.map((one) => [one.field, one]))
+    return mapValues(row, (value, column) =>
+      value === UNAVAILABLE ? old?.[column] : decode(value, byColumn.get(column)),
+    )
+  }
+  const before = rowOf('before')
+  return [before, rowOf('after', before)]
+}
+
+const mapValues = (row: object, map: (value: unknown, column: string) => unknown): ChangedRow =>
+  Object.fromEntries(Object.entries(row).map(([column, value]) => [column, map(value, column)]))
+
+/** MongoDB's documents are extended JSON, which wraps ids and long integers. */
+function fromMongo(value: unknown): unknown {
+  const { $oid, $numberLong } = Object(value) as ChangedRow
+  return $oid ?? ($numberLong === undefined ? value : parseExactly($numberLong))
+}
+
+function decode(value: unknown, { name = '', parameters }: Field = {}): unknown {
+  if (value === null) return null
+  const type = name.slice(name.lastIndexOf('.') + 1)
+  if (type === 'Decimal' && typeof value === 'string') return decimalOf(value, Number(parameters?.scale ?? 0))
+  if (type === 'VariableScaleDecimal') return decimalOf((value as ChangedRow).value, (value as ChangedRow).scale)
+  if (type === 'Date') return new Date(Number(value) * DAY_MS).toISOString().slice(0, 10)
+  const perSecond = TICKS_PER_SECOND[type]
+  return perSecond === undefined ? value : timestampOf(BigInt(value as number | string), perSecond)
+}
+
+/** `base64` has the digits as one integer in two's complement. */
+function decimalOf(base64: string, scale: number): unknown {
+  const bytes = Array.from(atob(base64), (character) => BigInt(character.charCodeAt(0)))
+  const unsigned = bytes.reduce((sum, byte) => (sum << 8n) + byte, 0n)
+  const digits = BigInt.asIntN(8 * bytes.length, unsigned)
+  return parseExactly(scale === 0 ? String(digits) : `${digits}e${-scale}`)
+}
+
+/** Formats a time without a zone as Postgres does in JSON. */
+function timestampOf(ticks: bigint, perSecond: bigint): string {
+  const rest = ((ticks % perSecond) + perSecond) % perSecond
+  const seconds = new Date(1_000 * Number((ticks - rest) / perSecond)).toISOString().slice(0, 19)
+  return `${seconds}.${String(perSecond + rest).slice(1)}`.replace(/\.?0*$/, '')
+}

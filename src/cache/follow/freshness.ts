@@ -1,0 +1,48 @@
+// Stops a cache without a store from serving while one of its followers is behind the database. Only the follower tells
+// such a cache of the writes of other processes. Reads check the time themselves, since a frozen process runs no timer.
+import type { Events } from '../../core/events.js'
+import type { Time } from '../time.js'
+import type { CacheEvent } from '../types.js'
+import { reportFailure } from './trouble.js'
+
+const BEHIND_MAX_MS = 5_000
+
+export class Freshness {
+  readonly #context: { readonly time: Time; readonly events: Events<CacheEvent> }
+  /** By the tables of each follower: the cache has all changes that were committed before this time. */
+  readonly #completeAtMs = new Map<readonly string[], number>()
+  #servesUntilMs: number | undefined
+  #hasReported = false
+
+  constructor(context: { readonly time: Time; readonly events: Events<CacheEvent> }) {
+    this.#context = context
+  }
+
+  /** Whether reads have to bypass the cache. The first such read reports it. */
+  isBehind(): boolean {
+    if (this.#servesUntilMs === undefined || this.#context.time.roughNow() < this.#servesUntilMs) return false
+    if (!this.#hasReported) {
+      this.#hasReported = true
+      const [tables = []] = [...this.#completeAtMs].sort(([, a], [, b]) => a - b)[0] ?? []
+      const cause = new Error(`the follower is over ${BEHIND_MAX_MS} ms behind the database, so reads bypass the cache`)
+      reportFailure(this.#context.events, tables, cause)
+    }
+    return true
+  }
+
+  advance(tables: readonly string[], completeAtMs: number): void {
+    this.#completeAtMs.set(tables, Math.max(completeAtMs, this.#completeAtMs.get(tables) ?? completeAtMs))
+    this.#update()
+  }
+
+  remove(tables: readonly string[]): void {
+    this.#completeAtMs.delete(tables)
+    this.#update()
+  }
+
+  #update(): void {
+    const times = [...this.#completeAtMs.values()]
+    this.#servesUntilMs = times.length === 0 ? undefined : Math.min(...times) + BEHIND_MAX_MS
+    if (this.#servesUntilMs === undefined || this.#context.time.now() < this.#servesUntilMs) this.#hasReported = false
+  }
+}

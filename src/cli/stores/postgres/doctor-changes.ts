@@ -1,0 +1,49 @@
+// `doctor` on a change log in Postgres, under its default name. It repairs nothing.
+import { isIncompleteSql, memberSql, slotSql } from '../../../stores/postgres/changes/publication.js'
+import { isOutdatedSql } from '../../../stores/postgres/changes/sql.js'
+import { CacheTables } from '../../../stores/postgres/driver/cache-tables.js'
+import type { PostgresClient } from '../../../stores/postgres/driver/client.js'
+import { type Finding, finding, problem, warning } from '../../doctor/finding.js'
+
+const WHAT = 'change log of follow'
+/** A slot that is further behind has no follower, or one that cannot keep up. */
+const BEHIND_BYTES = 2 ** 30
+
+/** Returns nothing if no table is followed. */
+export async function changeLogFindings(client: PostgresClient): Promise<Finding[]> {
+  const own = new CacheTables(client, 'public', 'holdfast_changes', 'a check of the change log')
+  const triggers = `from pg_trigger where tgname in ('${own.globalName}', '${own.globalName}_truncate')`
+  const published = `from pg_class c where exists (select ${memberSql(own.globalName, 'c.oid')})`
+  const [[isUsed, failing, disabled, isOutdated, isBehind] = []] = await own.catalog(
+    `select (exists (select ${triggers}) or exists (select ${published}) or exists (select ${slotSql(own)}))::text as used,
+      (select coalesce(string_agg(c.oid::regclass::text, ', '), '') ${published}
+        and relreplident = 'f' and ${isIncompleteSql('c.oid')}) as failing,
+      (select coalesce(string_agg(distinct tgrelid::regclass::text, ', '), '') ${triggers} and tgenabled in ('D', 'R')) as disabled,
+      (exists (select ${triggers}) and ${isOutdatedSql(own)})::text as outdated,
+      exists (select ${slotSql(own)} and case when not pg_is_in_recovery()
+        then pg_current_wal_lsn() - confirmed_flush_lsn > ${BEHIND_BYTES} end)::text as behind`,
+  )
+  if (isUsed !== 'true') return []
+  const repair = "call follow as the tables' owner"
+  const findings = [
+    failing !== '' &&
+      finding(
+        WHAT,
+        `updates fail on ${failing}`,
+        [],
+        problem(`a virtual column or a column list conflicts with replication: ${repair}`),
+      ),
+    disabled !== '' &&
+      finding(WHAT, `disabled triggers on ${disabled}`, [], problem(`changes go unrecorded: ${repair}`)),
+    isOutdated === 'true' &&
+      finding(WHAT, 'outdated triggers', [], warning(`writes fail if the log is dropped: ${repair}`)),
+    isBehind === 'true' &&
+      finding(
+        WHAT,
+        'the slot is over 1 GiB behind',
+        [],
+        warning('the disk fills up: start a follower, or drop the slot'),
+      ),
+  ].filter((found) => found !== false)
+  return findings.length > 0 ? findings : [finding(WHAT, 'in order')]
+}

@@ -1,0 +1,64 @@
+// Reads which tables and triggers of a change log are installed.
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Condition } from '../../shared/sql/schema.js'
+import { missingTables, namesIn } from '../driver/catalog.js'
+import { textOf } from '../driver/client.js'
+import { classify } from '../driver/failure.js'
+import type { OwnTables } from './sql.js'
+
+const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
+
+export interface InstalledTrigger {
+  readonly name: string
+  readonly table: string
+  readonly event: string
+  /** The account with whose rights it runs, as `user@host`. */
+  readonly definer: string
+  readonly created: string
+  readonly body: string
+  /** Names the version and the chosen columns. Empty for a trigger of the first version. */
+  readonly label: string
+}
+
+const isOwnTrigger = (name: string, trigger: string): boolean =>
+  trigger.startsWith(name) && TRIGGER_SUFFIX.test(trigger.slice(name.length))
+
+export async function textRows(executor: Executor, sql: string): Promise<string[][]> {
+  return (await executor.query(sql)).rows.map((row) => row.map(textOf))
+}
+
+/** Returns the triggers of the change log `logName`, on all tables. */
+export async function installedTriggers(executor: Executor, logName: string): Promise<InstalledTrigger[]> {
+  const rows = await textRows(
+    executor,
+    `SELECT trigger_name, event_object_table, LOWER(event_manipulation) AS event, definer,
+      CAST(UNIX_TIMESTAMP(created) AS CHAR) AS created, action_statement
+    FROM information_schema.triggers WHERE event_object_schema = DATABASE() ORDER BY trigger_name LIMIT 1000000`,
+  )
+  return rows.flatMap(([name = '', table = '', event = '', definer = '', created = '', body = '']) =>
+    isOwnTrigger(logName, name)
+      ? [{ name, table, event, definer, created, body, label: /^(\w+):/.exec(body)?.[1] ?? '' }]
+      : [],
+  )
+}
+
+/** Returns all accounts as `user@host`, or undefined if this user may not list them. */
+export function knownAccounts(executor: Executor): Promise<string[] | undefined> {
+  return textRows(executor, 'SELECT user, host FROM mysql.user LIMIT 1000000').then(
+    (rows) => rows.map((row) => row.join('@')),
+    (error) => (classify(error) === 'denied' ? undefined : Promise.reject(error)),
+  )
+}
+
+/** Reads in the reverse order of the creation, so that a concurrent first installation is not taken for a loss. */
+export async function inspectLog(executor: Executor, { name, log }: Omit<OwnTables, 'inbox'>): Promise<Condition> {
+  const triggers = await namesIn(executor, 'triggers', undefined, name)
+  const logName = `${name}_log`
+  const missing = await missingTables(executor, undefined, [name, logName])
+  const isEmptied =
+    !missing.includes(logName) && (await executor.query(`SELECT 1 FROM ${log} WHERE number = 0`)).rows.length === 0
+  return {
+    missing: isEmptied ? [...missing, logName] : missing,
+    wasInstalled: triggers.some((trigger) => isOwnTrigger(name.toLowerCase(), trigger)),
+  }
+}

@@ -1,0 +1,179 @@
+// The repair step of a change log in MySQL: it compares the installed triggers with those that are wanted.
+import { checkColumnsExist } from '../../../cache/follow/columns.js'
+import { digest } from '../../../cache/follow/digest.js'
+import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
+import type { Inspection } from '../../../cache/follow/types.js'
+import { systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Schema } from '../../shared/sql/schema.js'
+import { errnoOf } from '../driver/failure.js'
+import type { MysqlDriver } from '../driver/mysql2.js'
+import { identifier, textSql } from '../driver/names.js'
+import { type InstalledTrigger, inspectLog, installedTriggers, knownAccounts, textRows } from './catalog.js'
+import { type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
+
+export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
+/** The shortest wait that MySQL allows. The application's writes queue behind it. */
+const LOCK_WAIT_SECONDS = 1
+const LOCK_WAIT_TIMEOUT = 1205
+
+/** The difference between the installed and the wanted triggers of one table. */
+interface Plan {
+  readonly name: string
+  readonly table: FollowedTable
+  readonly triggers: readonly InstalledTrigger[]
+  readonly statements: readonly string[]
+  /** Whether the installed triggers record each change, even if they are outdated. */
+  readonly isRecorded: boolean
+}
+
+export class Installation {
+  readonly database: Database
+  readonly recordedNames = new Map<string, string>()
+  readonly #driver: MysqlDriver
+  readonly #catalog: Executor
+  readonly #own: OwnTables
+  readonly #tables: readonly string[]
+  readonly #columns: ReadonlyMap<string, readonly string[]>
+  #hasWarned = false
+
+  constructor(
+    driver: MysqlDriver,
+    own: OwnTables,
+    tables: readonly string[],
+    columns: ReadonlyMap<string, readonly string[]>,
+  ) {
+    this.#driver = driver
+    this.#catalog = { query: (text, values = []) => driver.run({ text, values }, CALL) }
+    this.#own = own
+    this.#tables = tables
+    this.#columns = columns
+    const schema: Schema = {
+      name: 'the tables of the change log',
+      loss: 'Recorded changes are gone, so the caches that follow this log are cleared',
+      inspect: (executor) => inspectLog(executor, own),
+      create: async () => {
+        const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
+        // The inbox may have held unread changes. Emptying the log makes every reader clear its cache.
+        await driver.define(CALL.label, tablesSql(own, { emptiesLog: wasInstalled && missing.includes(own.name) }))
+      },
+    }
+    this.database = new Database(driver, schema, { migrate: true, clock: systemClock })
+  }
+
+  async repair(when: 'start' | 'later'): Promise<void> {
+    const plans = await this.#plan(when)
+    const absent = this.#tables.find((name) => !plans.some((plan) => plan.name === name))
+    if (when === 'start' && absent !== undefined) throw notATable(absent)
+    for (const { name, table } of plans) {
+      const names = table.columns.filter(([, type = '']) => !LEFT_OUT.test(type)).map(([column = '']) => column)
+      if (when === 'start') checkColumnsExist(name, this.#columns.get(name), names)
+      this.recordedNames.set(name, table.name)
+    }
+
+    const script = plans.flatMap(({ statements }) => statements)
+    if ((await inspectLog(this.#catalog, this.#own)).missing.length > 0) {
+      await this.database.install().catch((error) => {
+        throw this.#explain(error, [...tablesSql(this.#own), ...script])
+      })
+    }
+    const failures: unknown[] = []
+    for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
+      const run = (): Promise<void> => this.#driver.define(CALL.label, statements, LOCK_WAIT_SECONDS)
+      const isLocked = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
+      await (when === 'start' ? whileLocked(systemClock, isLocked, run) : run()).catch((error) => failures.push(error))
+    }
+    if (failures.length > 0) {
+      const failure = this.#explain(failures[0], script)
+      if ((await this.inspect()).isBlind) throw failure
+      // A user who may not replace triggers leaves those of an administrator alone, and that is no trouble.
+      const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
+      if (isOutdated && !this.#hasWarned) warnOutdated(systemClock, this.#tables, failure)
+    }
+    this.#hasWarned = failures.length > 0
+    if (absent !== undefined) throw notATable(absent)
+  }
+
+  async inspect(): Promise<Inspection> {
+    const plans = await this.#plan('later')
+    const described = plans.map(({ table, triggers }) => [
+      table.columns,
+      triggers.map(({ name, created, definer }) => [name, created, definer]),
+    ])
+    return { structure: digest(described), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
+  }
+
+  /** Leaves out the names that are no table. */
+  async #plan(when: 'start' | 'later'): Promise<Plan[]> {
+    const catalog = this.#catalog
+    const [[database, user, ignoresCase] = []] = await textRows(
+      catalog,
+      'SELECT DATABASE() AS db, CURRENT_USER() AS account, @@lower_case_table_names > 0 AS ignores_case',
+    )
+    const fold = (name: string): string => (ignoresCase === '1' ? name.toLowerCase() : name)
+    const installed = await installedTriggers(catalog, this.#own.name)
+    const accounts = installed.some(({ definer }) => definer !== user) ? await knownAccounts(catalog) : undefined
+    const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
+    // Few users may list the accounts. A start then takes over the triggers, in case their definer is being retired.
+    const isInDoubt = (definer: string): boolean =>
+      when === 'start' && accounts === undefined && definer !== user && !definer.startsWith('root@')
+
+    const plans: Plan[] = []
+    for (const name of this.#tables) {
+      const isQualified = fold(name).startsWith(fold(`${database}.`))
+      const table =
+        (await this.#find(name)) ?? (isQualified ? await this.#find(name.slice(`${database}.`.length)) : undefined)
+      if (table === undefined) continue
+      const triggers = installed.filter((trigger) => fold(trigger.table) === fold(table.name))
+      const wanted = wantedTriggers(this.#own, table, this.#columns.get(name))
+      const whole = wantedTriggers(this.#own, table, undefined)
+      const drop = (trigger: string): string => `DROP TRIGGER IF EXISTS ${identifier('trigger', trigger)}`
+      const statements = wanted.flatMap((trigger, i) => {
+        // A renamed table keeps its triggers, so the name may exist on another table.
+        const namesake = installed.find((other) => other.name === trigger.name)
+        if (namesake === undefined) return [trigger.sql]
+        // Only a starting process narrows the columns, so that two releases do not undo each other's work.
+        const widened = when === 'later' && namesake.label !== trigger.label ? whole[i] : undefined
+        const { label, sql } = widened ?? trigger
+        const isSound = triggers.includes(namesake) && !isDropped(namesake.definer) && !isInDoubt(namesake.definer)
+        return isSound && namesake.label === label ? [] : [drop(trigger.name), sql]
+      })
+      if (statements.length > 0) statements.push(gapSql(this.#own, table.name))
+      const obsolete = triggers.filter((trigger) => !wanted.some((one) => one.name === trigger.name))
+      const records = ({ body, definer, label }: InstalledTrigger, i: number): boolean =>
+        body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
+        !isDropped(definer) &&
+        ['', wanted[i]?.label, whole[i]?.label].includes(label)
+      plans.push({
+        name,
+        table,
+        triggers,
+        statements: [...statements, ...obsolete.map((trigger) => drop(trigger.name))],
+        isRecorded: wanted.every(({ event }, i) => triggers.some((one) => one.event === event && records(one, i))),
+      })
+    }
+    return plans
+  }
+
+  async #find(name: string): Promise<FollowedTable | undefined> {
+    const columns = await textRows(
+      this.#catalog,
+      `SELECT column_name, data_type, column_type FROM information_schema.columns
+      WHERE table_schema = DATABASE() AND table_name = ${textSql(name)} ORDER BY ordinal_position`,
+    )
+    return columns.length === 0 ? undefined : { name, columns }
+  }
+
+  #explain(cause: unknown, statements: readonly string[]): unknown {
+    if (this.#driver.classify(cause) !== 'denied') return cause
+    const advice = 'Run this SQL as an administrator. The user needs SELECT, INSERT, DELETE and TRIGGER afterwards'
+    const script = `DELIMITER //\n${statements.join('//\n')}//`
+    const reason = ((cause as Error).cause as Error).message
+    return new StoreError(`${reason}. ${advice}:\n${script}`, { outcome: 'none', permanent: true, cause })
+  }
+}
+
+const notATable = (name: string): InvalidArgumentError =>
+  new InvalidArgumentError('table', name, "must be an existing table of the pool's database")

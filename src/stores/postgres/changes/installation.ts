@@ -1,0 +1,222 @@
+// The repair step of a change log in Postgres: it compares what is installed with what is wanted.
+import { checkColumnsExist } from '../../../cache/follow/columns.js'
+import { digest } from '../../../cache/follow/digest.js'
+import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
+import type { Inspection } from '../../../cache/follow/types.js'
+import { systemClock } from '../../../core/clock.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { Database } from '../../shared/sql/database.js'
+import type { Schema } from '../../shared/sql/schema.js'
+import type { CacheTables } from '../driver/cache-tables.js'
+import { inspectTables } from '../driver/catalog.js'
+import { codeOf } from '../driver/failure.js'
+import { identifier, literal } from '../driver/names.js'
+import {
+  checkServer,
+  createSlot,
+  isIncompleteSql,
+  memberSql,
+  publicationSql,
+  publishSql,
+  refusal,
+  unpublishSql,
+} from './publication.js'
+import {
+  changeLogObjects,
+  changeTablesSql,
+  type FollowedTable,
+  firstBatchSql,
+  hasTriggersSql,
+  treeSql,
+  triggersSql,
+  upgradeSql,
+} from './sql.js'
+
+/** The application's writes queue behind a statement that waits for a table lock. */
+const LIMIT_WAIT = "set local lock_timeout = '200ms';"
+
+export interface Wanted {
+  readonly from: 'triggers' | 'replication'
+  /** The names of the handlers. */
+  readonly tables: readonly string[]
+  readonly columns: ReadonlyMap<string, readonly string[]>
+}
+
+interface FoundTable extends FollowedTable {
+  readonly name: string
+  readonly allColumns: readonly string[]
+  /** Why replication cannot follow the table. */
+  readonly obstacle: string | undefined
+  /** Whether the table is in the publication, or has the log's triggers. */
+  readonly wasFollowed: boolean
+}
+
+export class Installation {
+  readonly database: Database
+  readonly recordedNames = new Map<string, string>()
+  readonly #own: CacheTables
+  readonly #wanted: Wanted
+  #hasWarned = false
+
+  constructor(own: CacheTables, wanted: Wanted) {
+    this.#own = own
+    this.#wanted = wanted
+    const objects = changeLogObjects(own.name(), own.name('_log'), own.name('_record'))
+    const schema: Schema = {
+      name: 'the tables of the change log',
+      loss: 'Caches that follow the log are cleared',
+      inspect: (executor) => inspectTables(executor, objects),
+      create: () => this.#create([]),
+    }
+    this.database = new Database(own.driver, schema, { migrate: true, clock: systemClock })
+  }
+
+  async repair(when: 'start' | 'later'): Promise<void> {
+    const own = this.#own
+    const replicates = this.#wanted.from === 'replication'
+    const tables = await this.#findTables()
+    const absent = this.#wanted.tables.find((name) => !tables.some((table) => table.name === name))
+    if (when === 'start') await this.#checkStart(tables, absent)
+    for (const { name, recordedName } of tables) this.recordedNames.set(name, recordedName)
+
+    const captures = tables.map((table) => this.#captureSql(table, when))
+    const steps = [upgradeSql(own), ...(replicates ? [publicationSql(own)] : []), ...captures]
+    await this.database.install().catch(async (error: unknown) => Promise.reject(await this.#explain(error, steps)))
+    const failures: unknown[] = []
+    for (const step of steps) {
+      const run = (): Promise<void> => own.runLocked('create', `${LIMIT_WAIT}\n${step}`)
+      const running = when === 'start' ? whileLocked(systemClock, (error) => codeOf(error) === '55P03', run) : run()
+      await running.catch((error: unknown) => failures.push(error))
+    }
+    if (failures.length > 0) {
+      const failure = await this.#explain(failures[0], steps)
+      if (!(await this.#describe(tables)).isRecorded) throw failure
+      if (!this.#hasWarned) warnOutdated(systemClock, this.#wanted.tables, failure)
+    }
+    this.#hasWarned = failures.length > 0
+    if (replicates) await createSlot(own)
+    if (absent !== undefined) throw notATable(absent)
+  }
+
+  async inspect(): Promise<Inspection> {
+    const { structure, partitions, isRecorded } = await this.#describe(await this.#findTables())
+    // A trigger takes this lock before it counts a write as missed, so the lock is read after the count.
+    const [open] = await this.#own.catalog(
+      `select 1 from pg_locks join pg_database d on d.oid = database where datname = current_database()
+      and locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = ${this.#own.lockKey('missed')} limit 1`,
+    )
+    return { structure, partitions, isBlind: !isRecorded || open !== undefined }
+  }
+
+  async #checkStart(tables: readonly FoundTable[], absent: string | undefined): Promise<void> {
+    if (absent !== undefined) throw notATable(absent)
+    for (const { name, columns, allColumns } of tables) checkColumnsExist(name, columns, allColumns)
+    if (this.#wanted.from !== 'replication') return
+    await checkServer(this.#own)
+    for (const { obstacle, wasFollowed } of tables) if (obstacle !== undefined && !wasFollowed) throw refusal(obstacle)
+  }
+
+  /** A table that a migration has made unfit for replication gets triggers. */
+  #usesTriggers({ obstacle }: FoundTable): boolean {
+    return this.#wanted.from === 'triggers' || obstacle !== undefined
+  }
+
+  #captureSql(table: FoundTable, when: 'start' | 'later'): string {
+    if (!this.#usesTriggers(table)) return publishSql(this.#own, table)
+    const triggers = triggersSql(this.#own, table, when)
+    return table.obstacle === undefined ? triggers : `${unpublishSql(this.#own, table)}\n${triggers}`
+  }
+
+  #create(steps: readonly string[]): Promise<void> {
+    const own = this.#own
+    const [inbox, log] = [own.name(), own.name('_log')]
+    return own.create([inbox, log], changeTablesSql(own), [LIMIT_WAIT, firstBatchSql(log), ...steps])
+  }
+
+  /** For a missing right, returns an error with the SQL of all steps, so that an administrator is needed only once. */
+  async #explain(error: unknown, steps: readonly string[]): Promise<unknown> {
+    const own = this.#own
+    if (own.driver.classify(error) !== 'denied') return error
+    const [[role = ''] = []] = await own.catalog('select current_user::text')
+    const grant = `grant select, insert, delete on ${own.name()}, ${own.name('_log')} to ${identifier('role', role)};`
+    return this.#create([...steps, grant]).then(
+      () => error,
+      (explained: unknown) => explained,
+    )
+  }
+
+  /** The `xmin` of a row of the catalog changes with each statement that alters it, even if a later one undoes that. */
+  async #describe(tables: readonly FoundTable[]): Promise<Omit<Inspection, 'isBlind'> & { isRecorded: boolean }> {
+    const own = this.#own
+    const triggers = (oid: string): string => `array(select xmin::text from pg_trigger where tgrelid = ${oid}
+      and tgname in ('${own.globalName}', '${own.globalName}_truncate') order by tgname)`
+    const selects = tables.map((table, i) => {
+      const member = memberSql(own.globalName, 'c.oid')
+      const [capture, isRecorded] = this.#usesTriggers(table)
+        ? [triggers('c.oid'), hasTriggersSql(own, table)]
+        : [`(select r.oid ${member})`, `(relreplident = 'f' and exists (select ${member}))`]
+      return `select ${i} as place, concat(c.oid, ${capture},
+          array(select xmin::text from pg_attribute where attrelid = c.oid and attnum > 0 order by attnum)) as structure,
+        (select md5(coalesce(string_agg(concat(part.relfilenode, ${triggers('part.oid')}), '' order by part.oid), ''))
+          from pg_class part where part.oid <> c.oid and part.oid in (${treeSql('c.oid')})) as partitions,
+        ${isRecorded}::text as recorded
+      from pg_class c where c.oid = to_regclass(${literal(table.quoted)})`
+    })
+    const ownObjects = `select -1 as place, concat_ws(' ', (select relfilenode from pg_class where oid = to_regclass(${literal(own.name())})),
+        missed::oid, case when has_sequence_privilege(missed, 'select') then pg_sequence_last_value(missed) end) as structure,
+        '' as partitions, 'true' as recorded
+      from to_regclass(${literal(own.name('_missed'))}) missed`
+    const rows = await own.catalog(`${[ownObjects, ...selects].join(' union all ')} order by place`)
+    return {
+      structure: digest(rows.map((row) => row[1])),
+      partitions: digest(rows.map((row) => row[2])),
+      isRecorded: rows.every((row) => row[3] === 'true'),
+    }
+  }
+
+  /** Leaves out the names that are no table. */
+  async #findTables(): Promise<FoundTable[]> {
+    const { globalName } = this.#own
+    const quote = (name: string): string =>
+      name
+        .split(/\.(.*)/s, 2)
+        .map((part) => identifier('table', part))
+        .join('.')
+    const rows = await this.#own.catalog(
+      `select place::text, nspname::text, relname::text, relkind::text, ${isIncompleteSql('c.oid')}::text as incomplete,
+        (exists (select ${memberSql(globalName, 'c.oid')})
+          or exists (select from pg_trigger where tgrelid = c.oid and tgname = '${globalName}'))::text as followed,
+        to_json(array(select attname from pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped))::text as columns
+      from json_array_elements_text($1::text::json) with ordinality wanted(name, place)
+      join pg_class c on c.oid = to_regclass(name) and relkind in ('r', 'p') join pg_namespace n on n.oid = relnamespace
+      order by wanted.place`,
+      JSON.stringify(this.#wanted.tables.map(quote)),
+    )
+    return rows.map(([place, schema, table, kind, isIncomplete, wasFollowed, allColumns = '']) => {
+      const name = this.#wanted.tables[Number(place) - 1] as string
+      const quoted = `${identifier('schema', schema)}.${identifier('table', table)}`
+      return {
+        name,
+        quoted,
+        recordedName: `${schema}.${table}`,
+        columns: this.#wanted.columns.get(name),
+        allColumns: JSON.parse(allColumns),
+        obstacle: obstacleOf(quoted, kind === 'p', isIncomplete === 'true'),
+        wasFollowed: wasFollowed === 'true',
+      }
+    })
+  }
+}
+
+function obstacleOf(table: string, isPartitioned: boolean, isIncomplete: boolean): string | undefined {
+  // A partition that is added later would not log its old rows.
+  if (isPartitioned) return `cannot follow the partitioned table ${table}: name its partitions`
+  return isIncomplete ? `needs ${table} to have no virtual column and no publication with a column list` : undefined
+}
+
+const notATable = (name: string): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'table',
+    name,
+    'must be an existing table, not a view: write users or app.users, in exact case',
+  )

@@ -1,0 +1,97 @@
+// The SQL that makes the write-ahead log carry the changes of a table: a publication, and a slot that reads it.
+import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import type { CacheTables } from '../driver/cache-tables.js'
+import { codeOf } from '../driver/failure.js'
+import { literal } from '../driver/names.js'
+import { type FollowedTable, recordGap } from './sql.js'
+
+export const refusal = (reason: string): InvalidArgumentError =>
+  new InvalidArgumentError('from', 'replication', `${reason}; or use 'triggers'`)
+
+/** SQL for the name of the slot. All databases of a server share these names. */
+export const slotNameSql = (own: CacheTables): string =>
+  `(select '${own.globalName}_' || oid from pg_database where datname = current_database())::name`
+
+export const slotSql = (own: CacheTables): string => `from pg_replication_slots where slot_name = ${slotNameSql(own)}`
+
+/** The row of a table in the publication. */
+export const memberSql = (publication: string, oid: string): string =>
+  `from pg_publication_rel r join pg_publication p on p.oid = prpubid where pubname = '${publication}' and prrelid = ${oid}`
+
+const hasColumnListSql = (oid: string): string =>
+  `exists (select from pg_publication_rel r where prrelid = ${oid} and to_json(r)->>'prattrs' <> '')`
+
+/** A condition: with `replica identity full`, Postgres refuses updates, because a publication leaves out a column. */
+export const isIncompleteSql = (oid: string): string =>
+  `(exists (select from pg_attribute where attrelid = ${oid} and attgenerated = 'v') or ${hasColumnListSql(oid)})`
+
+export async function checkServer(own: CacheTables): Promise<void> {
+  const [[level, mayReplicate] = []] = await own.catalog(
+    `select current_setting('wal_level'), (rolsuper or rolreplication
+      or coalesce(pg_has_role(to_regrole('rds_replication')::oid, 'member'), false))::text as allowed
+    from pg_roles where rolname = current_user`,
+  )
+  if (level !== 'logical')
+    throw refusal(`needs wal_level = logical, and the server has ${level}: change and restart it`)
+  if (mayReplicate !== 'true') throw refusal('needs a role with the attribute REPLICATION: add it with alter role')
+}
+
+export const publicationSql = (own: CacheTables): string =>
+  `if not exists (select from pg_publication where pubname = '${own.globalName}') then
+  create publication ${own.globalName};
+  -- A slot cannot decode changes from before its publication.
+  perform pg_drop_replication_slot(slot_name) ${slotSql(own)};
+end if;
+-- Postgres 18 refuses updates unless generated columns are published too.
+if (select to_json(p)->>'pubgencols' from pg_publication p where pubname = '${own.globalName}') = 'n' then
+  alter publication ${own.globalName} set (publish_generated_columns = stored);
+end if;`
+
+/** By default Postgres logs only the primary key of an old row, and a handler may need any column. */
+export function publishSql(own: CacheTables, table: FollowedTable): string {
+  const oid = `${literal(table.quoted)}::regclass`
+  return `if (select relreplident from pg_class where oid = ${oid}) <> 'f' then
+  alter table ${table.quoted} replica identity full;
+  ${recordGap(own, table)}
+end if;
+if not exists (select ${memberSql(own.globalName, oid)}) then
+  alter publication ${own.globalName} add table only ${table.quoted};
+  ${recordGap(own, table)}
+end if;`
+}
+
+/** Undoes `publishSql`, so that the updates of an incomplete table work again. */
+export function unpublishSql(own: CacheTables, table: FollowedTable): string {
+  const oid = `${literal(table.quoted)}::regclass`
+  return `if exists (select ${memberSql(own.globalName, oid)}) then
+  alter publication ${own.globalName} drop table only ${table.quoted};
+  if ${hasColumnListSql(oid)} then alter table ${table.quoted} replica identity default; end if;
+end if;`
+}
+
+/** Also replaces a slot that was lost in a failover or to `max_slot_wal_keep_size`. The followers then clear. */
+export async function createSlot(own: CacheTables): Promise<void> {
+  // A slot whose log the server has deleted has no restart_lsn.
+  const usable = `select 1 ${slotSql(own)} and restart_lsn is not null and confirmed_flush_lsn is not null`
+  if ((await own.catalog(usable)).length > 0) return
+  const creates = "current_setting('holdfast.new_slot') <> ''"
+  // On a busy database the creation fails if its statement has any table open, so a setting carries the slot's name.
+  // The creation waits for all open transactions that have written.
+  const script = `set transaction isolation level read committed;
+select set_config('lock_timeout', '25s', true) where current_setting('lock_timeout') = '0';
+select pg_advisory_xact_lock(${own.lockKey('slot')}) where not exists (${usable});
+select set_config('holdfast.new_slot', case when exists (${usable}) then '' else ${slotNameSql(own)} end, true);
+select pg_drop_replication_slot(slot_name) ${slotSql(own)} and ${creates};
+select pg_create_logical_replication_slot(current_setting('holdfast.new_slot')::name, 'pgoutput') where ${creates};
+select nextval(to_regclass(${literal(own.name('_missed'))})) where ${creates};
+insert into ${own.name()} (record) select json_build_array(schemaname || '.' || tablename, null)
+  from pg_publication_tables where pubname = '${own.globalName}' and ${creates};`
+  await own.driver.script(script, own.call).catch(async (cause: unknown) => {
+    if (codeOf(cause) !== '55P03') throw cause
+    const [[pid = 'unknown'] = []] = await own.catalog(
+      'select pid::text from pg_stat_activity where backend_xid is not null order by age(backend_xid) desc limit 1',
+    )
+    const message = `a replication slot cannot be created while an older transaction is open: end that of the backend with pid ${pid}, or try again`
+    throw new StoreError(message, { outcome: 'none', cause })
+  })
+}

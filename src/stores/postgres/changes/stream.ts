@@ -1,0 +1,190 @@
+// A replication connection of pg that reads the slot. It holds the slot's advisory lock, so polling processes stand back.
+// Messages are buffered until the follower takes them, and the slot moves only when the follower confirms them.
+import { Buffer } from 'node:buffer'
+import type { Clock, Timer } from '../../../core/clock.js'
+import { sleep } from '../../../core/sleep.js'
+import type { CacheTables } from '../driver/cache-tables.js'
+import type { PostgresClient } from '../driver/client.js'
+import type { PgClient, PgPoolExtras } from '../driver/pg-pool.js'
+import { slotNameSql } from './publication.js'
+
+const BUFFER_BYTES = 2 ** 20
+const CONNECT_MS = 5_000
+/** Below the time after which another process takes over from a reader without progress. */
+const WAIT_MS = 1_000
+const STATUS_MS = 1_000
+/** The slot is freed if the follower takes no messages for this long: by this class, or by the server. */
+const ABANDONED_MS = 10_000
+
+interface Protocol {
+  readonly stream: { pause(): unknown; resume(): unknown; destroy(): unknown; unref?(): unknown }
+  sendCopyFromChunk(chunk: Buffer): void
+  end(): void
+  on(event: 'copyData', listener: (message: { chunk: Buffer }) => void): unknown
+  once(event: 'replicationStart', listener: () => void): unknown
+}
+
+export interface Messages {
+  readonly messages: readonly Buffer[]
+  /** The slot can move here when the messages have been copied. */
+  readonly lsn: bigint
+}
+
+/** Returns a client for a replication connection, if the client library can make one. */
+export function replicationClient(pool: PostgresClient): PgClient | undefined {
+  const { options, Client } = pool as PgPoolExtras
+  if (typeof Client !== 'function' || options === undefined) return undefined
+  // The pool's password is not enumerable.
+  const { password } = options as { password?: unknown }
+  const client = new Client({ ...options, password, replication: 'database', query_timeout: 0 })
+  return typeof (client.connection as Partial<Protocol> | undefined)?.sendCopyFromChunk === 'function'
+    ? client
+    : undefined
+}
+
+export class SlotStream {
+  isClosed = false
+  readonly #client: PgClient
+  readonly #protocol: Protocol
+  readonly #clock: Clock
+  readonly #ended = new AbortController()
+  readonly #messages: Buffer[] = []
+  #bytes = 0
+  #receivedLsn = 0n
+  #confirmedLsn = 0n
+  #takenMs: number
+  #heardMs: number
+  #failure: unknown
+  #onMessage: (() => void) | undefined
+  #timer: Timer | undefined
+
+  constructor(client: PgClient, clock: Clock) {
+    this.#client = client
+    this.#protocol = client.connection as Protocol
+    this.#clock = clock
+    this.#takenMs = this.#heardMs = clock.monoMs()
+    client.on('error', (error: unknown) => this.#fail(error))
+    client.on('end', () => this.#ended.abort())
+  }
+
+  /** Returns false if another process uses the slot. Rejects if the server or a proxy refuses the connection. */
+  async open(own: CacheTables): Promise<boolean> {
+    const timer = this.#clock.setTimer(CONNECT_MS, () => this.#protocol.stream.destroy())
+    const first = async (sql: string): Promise<unknown> =>
+      ((await this.#client.query(sql)) as { rows: { value?: unknown }[] }).rows[0]?.value
+    const key = own.lockKey('slot')
+    try {
+      await this.#client.connect()
+      // Behind a pooler that ignores the parameter `replication`, this fails before the session is changed.
+      await first('IDENTIFY_SYSTEM')
+      const slot = await first(`select ${slotNameSql(own)}::text as value where pg_try_advisory_lock(${key})`)
+      if (slot === undefined) return false
+      // A polling process frees the lock between its copy and its move of the slot, and would wait for it in vain.
+      await first(`select pg_sleep(0.05), set_config('wal_sender_timeout', '${ABANDONED_MS}', false)`)
+      const waiter = `select 1 as value from pg_locks where not granted and (classid::bigint << 32 | objid::bigint) = ${key}`
+      if ((await first(waiter)) !== undefined) return false
+      this.#protocol.on('copyData', ({ chunk }) => this.#receive(chunk))
+      await new Promise<void>((resolve, reject) => {
+        this.#protocol.once('replicationStart', resolve)
+        const options = `proto_version '1', publication_names '${own.globalName}'`
+        this.#client
+          .query(`START_REPLICATION SLOT ${slot} LOGICAL 0/0 (${options})`)
+          .then(() => Promise.reject(new Error('the server has ended the replication stream')))
+          .catch((error: unknown) => {
+            this.#fail(error)
+            reject(error)
+          })
+      })
+      this.#protocol.stream.unref?.()
+      this.#keepAlive()
+      return true
+    } finally {
+      timer.cancel()
+    }
+  }
+
+  /** Returns the buffered messages, after a short wait for those up to `endLsn`. They stay until `confirm`. */
+  async peek(endLsn: bigint): Promise<Messages> {
+    this.#takenMs = this.#clock.monoMs()
+    const isReady = (): boolean => this.#receivedLsn >= endLsn || this.#bytes >= BUFFER_BYTES || this.isClosed
+    if (!isReady()) {
+      const ready = new AbortController()
+      this.#onMessage = () => isReady() && ready.abort()
+      this.#sendStatus(true)
+      await sleep(this.#clock, WAIT_MS, { signal: ready.signal })
+      this.#onMessage = undefined
+    }
+    if (this.#failure !== undefined) throw this.#failure
+    return { messages: [...this.#messages], lsn: this.#receivedLsn }
+  }
+
+  confirm({ messages, lsn }: Messages): void {
+    for (const { length } of this.#messages.splice(0, messages.length)) this.#bytes -= length
+    if (this.#bytes < BUFFER_BYTES) this.#protocol.stream.resume()
+    this.#confirmedLsn = this.#messages.length === 0 ? this.#receivedLsn : lsn
+    this.#sendStatus(false)
+  }
+
+  /** Resolves when the server has freed the slot, or has not answered for a moment. */
+  async close(): Promise<void> {
+    if (this.isClosed) return
+    this.isClosed = true
+    this.#timer?.cancel()
+    this.#protocol.stream.resume()
+    this.#protocol.end()
+    await sleep(this.#clock, WAIT_MS, { signal: this.#ended.signal })
+    this.#protocol.stream.destroy()
+  }
+
+  #receive(chunk: Buffer): void {
+    if (this.isClosed) return
+    this.#heardMs = this.#clock.monoMs()
+    if (chunk.toString('latin1', 0, 1) === 'k') {
+      this.#advance(chunk.readBigUInt64BE(1))
+      // A server that shuts down waits for this answer.
+      if (chunk[17] === 1) this.#sendStatus(false)
+    } else {
+      // pg reuses the memory of the chunk.
+      const message = Buffer.from(chunk.subarray(25))
+      this.#messages.push(message)
+      if (message.toString('latin1', 0, 1) === 'C') this.#advance(message.readBigUInt64BE(10))
+      this.#bytes += message.length
+      if (this.#bytes >= BUFFER_BYTES) this.#protocol.stream.pause()
+    }
+    this.#onMessage?.()
+  }
+
+  #advance(lsn: bigint): void {
+    if (lsn > this.#receivedLsn) this.#receivedLsn = lsn
+    if (this.#messages.length === 0) this.#confirmedLsn = this.#receivedLsn
+  }
+
+  #keepAlive(): void {
+    this.#timer = this.#clock.setTimer(STATUS_MS, () => {
+      const nowMs = this.#clock.monoMs()
+      if (this.#bytes >= BUFFER_BYTES) this.#heardMs = nowMs
+      if (nowMs - Math.min(this.#takenMs, this.#heardMs) >= ABANDONED_MS) return void this.close()
+      this.#sendStatus(true)
+      this.#keepAlive()
+    })
+    this.#timer.keepAlive(false)
+  }
+
+  #sendStatus(wantsReply: boolean): void {
+    if (this.isClosed) return
+    const status = Buffer.alloc(34)
+    status.write('r')
+    for (const offset of [1, 9, 17]) status.writeBigUInt64BE(this.#confirmedLsn, offset) // written, flushed, applied
+    status[33] = wantsReply ? 1 : 0
+    this.#protocol.sendCopyFromChunk(status)
+  }
+
+  #fail(error: unknown): void {
+    if (this.isClosed) return
+    this.#failure = error
+    this.isClosed = true
+    this.#timer?.cancel()
+    this.#protocol.stream.destroy()
+    this.#onMessage?.()
+  }
+}

@@ -1,0 +1,144 @@
+// Migrations and accounts around a change log in MySQL: writes go on, and the follower finds out what it missed.
+import type { Pool, RowDataPacket } from 'mysql2/promise'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangedRow } from '../../../../src/cache/index.js'
+import { changeLogFinding } from '../../../../src/cli/stores/mysql/doctor-changes.js'
+import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
+import { hurriedCache } from '../../../cache/follow/helpers.js'
+import { LASTING } from '../../../cache/patterns/world.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
+
+let server: MysqlServer
+beforeAll(async () => {
+  server = await MysqlServer.start({ args: ['--log-bin=binlog', '--server-id=1'] })
+})
+afterAll(() => server.stop())
+
+function newPool(user = 'root') {
+  const pool = server.pool({ user, multipleStatements: true })
+  onTestFinished(() => pool.end())
+  return pool
+}
+
+async function newDatabase() {
+  const pool = newPool()
+  await pool.query(`DROP DATABASE test; CREATE DATABASE test; USE test; SET GLOBAL log_bin_trust_function_creators = 1;
+    CREATE TABLE items (id INT PRIMARY KEY, n INT, digest CHAR(8), flag TINYINT); INSERT INTO items VALUES (1, 0, 'ff80c3fe', 1)`)
+  return pool
+}
+
+async function newUser(admin: Pool, name: string) {
+  await admin.query(`CREATE USER ${name}@'127.0.0.1'; GRANT ALL ON test.* TO ${name}@'127.0.0.1'`)
+  return newPool(name)
+}
+
+const select = async (pool: Pool, sql: string) => (await pool.query<RowDataPacket[]>(sql))[0]
+const openLog = (pool: Pool, options: MysqlChangesOptions = {}, table = 'items') =>
+  (mysqlChanges(pool, options) as ChangeDatabase).open([table])
+
+async function following(pool: Pool, options: MysqlChangesOptions = {}, table = 'items') {
+  const cache = hurriedCache()
+  const load = async () => (await select(pool, 'SELECT n FROM items'))[0]?.n
+  const items = cache.namespace('items', { ...LASTING, load })
+  const rows: ChangedRow[] = []
+  await cache.follow(mysqlChanges(pool, options), { [table]: (row) => rows.push(row) && items.invalidate(row.id) })
+  await items.get(1)
+  const until = (n: number) => waitUntil(`the item is ${n}`, async () => (await items.get(1)) === n)
+  return { cache, rows, until, set: (n: number) => pool.query(`UPDATE items SET n = ${n}`).then(() => until(n)) }
+}
+
+it.each([
+  'ALTER TABLE items MODIFY digest VARBINARY(8); UPDATE items SET n = 1, digest = UNHEX(digest)',
+  'ALTER TABLE items MODIFY flag BIT(1); UPDATE items SET n = 1',
+  'ALTER TABLE items DROP n; ALTER TABLE items ADD n BIGINT DEFAULT 1',
+  'CREATE TABLE other LIKE items; INSERT INTO other (id, n) VALUES (1, 1); RENAME TABLE items TO old, other TO items',
+])('in MySQL, writes work and the follower says that it clears the cache after "%s"', async (migration) => {
+  const pool = await newDatabase()
+  const { cache, until, set } = await following(pool)
+  await pool.query(migration)
+  cache.skipToRepair()
+  await until(1)
+  await waitUntil('the report', () => cache.types().includes('changes-lost'))
+  await set(2)
+  expect(cache.types()).not.toContain('follow-failed')
+})
+
+it('a record that is not JSON clears the cache, and the follower goes on', async () => {
+  const pool = await newDatabase()
+  const { cache, set } = await following(pool)
+  await pool.query(`INSERT INTO holdfast_changes (at_us, record) VALUES (1, '["items", {"flag": }]')`)
+  await set(1)
+  expect(cache.types()).toEqual(['changes-lost'])
+})
+
+it('the next follower replaces triggers whose definer was dropped, and doctor names them', async () => {
+  const admin = await newDatabase()
+  expect(await changeLogFinding(admin)).toBeUndefined()
+  await openLog(await newUser(admin, 'spring'))
+  expect(await changeLogFinding(admin)).toMatchObject({ level: 'ok' })
+  await admin.query("DROP USER spring@'127.0.0.1'")
+  const autumn = await newUser(admin, 'autumn')
+  expect(await changeLogFinding(admin)).toMatchObject({ level: 'problem', read: expect.stringContaining('spring@') })
+  expect(await changeLogFinding(autumn)).toMatchObject({ level: 'note' })
+  await (await following(autumn)).set(1)
+})
+
+it('a running follower that may list the accounts replaces the triggers of a dropped definer only', async () => {
+  const admin = await newDatabase()
+  await openLog(await newUser(admin, 'retired'))
+  const log = await openLog(admin)
+  expect((await select(admin, 'SHOW TRIGGERS'))[0]?.Definer).toBe('retired@127.0.0.1')
+  await admin.query("DROP USER retired@'127.0.0.1'")
+  await log.maintain()
+  await admin.query('UPDATE items SET n = 1')
+})
+
+it('with a binary log, a user who may not replace outdated triggers goes on with them, and warns once', async () => {
+  const printed = printedWarnings()
+  const admin = await newDatabase()
+  await openLog(admin)
+  await admin.query('SET GLOBAL log_bin_trust_function_creators = 0; ALTER TABLE items ADD city TEXT')
+  await (await following(await newUser(admin, 'ordinary'))).set(1)
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*CREATE TRIGGER/s)])
+})
+
+it('MySQL triggers of the first version are replaced under the same names, and current ones are left alone', async () => {
+  const pool = await newDatabase()
+  await openLog(pool)
+  const names = async () => (await select(pool, 'SHOW TRIGGERS')).map((row) => row.Trigger)
+  const before = await names()
+  await pool.query(
+    `DROP TRIGGER ${before[1]}; CREATE TRIGGER ${before[1]} AFTER UPDATE ON items FOR EACH ROW BEGIN END`,
+  )
+  expect(await changeLogFinding(pool)).toMatchObject({ level: 'warning' })
+  await (await following(pool)).set(1)
+  const log = await openLog(pool)
+  const inspection = await log.inspect()
+  await log.maintain()
+  expect([await names(), await log.inspect()]).toEqual([before, inspection])
+})
+
+it('mysqlChanges records only the chosen columns, of a table that is named with its database', async () => {
+  const pool = await newDatabase()
+  const { rows, set } = await following(pool, { columns: { 'test.items': ['id'] } }, 'test.items')
+  await set(1)
+  expect(rows).toEqual([{ id: 1 }, { id: 1 }])
+  await expect(openLog(pool, { columns: { items: ['di'] } })).rejects.toThrow('id, n')
+  await expect(openLog(pool, {}, 'mysql.user')).rejects.toThrow("pool's database")
+})
+
+it('with lower_case_table_names, a second start with the handler User changes nothing', async ({ skip }) => {
+  const [{ version } = { version: '' }] = await select(newPool(), 'SELECT VERSION() AS version')
+  skip(!version.includes('MariaDB'), 'MySQL fixes this setting when it creates its data')
+  const lower = await MysqlServer.start({ args: ['--lower-case-table-names=1'] })
+  const pool = lower.pool()
+  onTestFinished(() => pool.end().finally(() => lower.stop()))
+  await pool.query('CREATE TABLE User (id INT)')
+  const log = await openLog(pool, {}, 'User')
+  const position = await log.end()
+  await openLog(pool, {}, 'User')
+  await pool.query('INSERT INTO User VALUES (1)')
+  expect((await log.read(position))?.changes).toEqual([{ table: 'User', row: { id: 1 } }])
+})

@@ -1,0 +1,273 @@
+// Migrations, locks and rights around a change log in Postgres: writes go on, and the follower finds out what it missed.
+import { randomBytes } from 'node:crypto'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangedRow } from '../../../../src/cache/index.js'
+import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-changes.js'
+import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
+import { hurriedCache } from '../../../cache/follow/helpers.js'
+import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { pgPool } from '../clients.js'
+
+const newWorld = useServers()
+
+async function following({ pool, load }: World, options: PostgresChangesOptions = {}) {
+  const cache = hurriedCache()
+  const items = cache.namespace('items', { ...LASTING, load })
+  const rows: ChangedRow[] = []
+  const handlers = { items: (row: ChangedRow) => rows.push(row) && items.invalidate(row.id) }
+  const follow = () => cache.follow(postgresChanges(pool, options), handlers)
+  const until = (id: number, n?: number) => waitUntil(`item ${id} is ${n}`, async () => (await items.get(id)) === n)
+  const follower = await follow()
+  await items.getMany([1, 2])
+  return { cache, items, rows, follower, follow, until }
+}
+
+const openLog = ({ pool }: World, options: PostgresChangesOptions = {}, tables = ['items']) =>
+  (postgresChanges(pool, options) as ChangeDatabase).open(tables)
+
+async function begin({ pool }: World, sql: string) {
+  const connection = await pool.connect()
+  onTestFinished(() => connection.release(true))
+  await connection.query(`begin; ${sql}`)
+  return connection
+}
+
+function as(world: World, role: string): World {
+  const pool = pgPool(world.url.replace('postgres@', `${role}@`))
+  onTestFinished(() => pool.end())
+  return { ...world, pool }
+}
+
+const doctor = async ({ pool }: World) =>
+  (await changeLogFindings(pool)).map(({ level, read }) => `${level}: ${read}`).join()
+
+/** The trigger function of the first version, which passes on each error. */
+const FIRST_FUNCTION = `create or replace function holdfast_changes_record() returns trigger language plpgsql security definer as
+  'begin insert into holdfast_changes (record) values (json_build_array(tg_argv[0], old, new)); return null; end';
+  drop sequence holdfast_changes_missed`
+
+describe("the application's writes", () => {
+  it.each([
+    'drop table holdfast_changes, holdfast_changes_log',
+    'drop table holdfast_changes; drop sequence holdfast_changes_missed',
+    'truncate holdfast_changes_log',
+  ])('work without a follower after "%s", and the next follower misses none', async (migration) => {
+    printedWarnings()
+    const world = await newWorld()
+    const { cache, follower, follow, until } = await following(world)
+    await follower.close()
+    await world.pool.query(`update items set n = 1; ${migration}; delete from items where id = 2;
+      truncate items; insert into items values (1, 1); update items set n = 2`)
+    await follow()
+    await until(1, 2)
+    await world.pool.query('update items set n = 3')
+    await until(1, 3)
+    expect(cache.types()).not.toContain('follow-failed')
+  })
+
+  it('do not wait for a locked log, and the cache is cleared after the unrecorded write has committed', async () => {
+    const world = await newWorld()
+    const { cache, items, until } = await following(world)
+    const migration = await begin(world, 'lock table holdfast_changes')
+    const writer = await begin(world, "set local lock_timeout = '7s'; update items set n = 1 where id = 1")
+    expect((await writer.query('show lock_timeout')).rows).toEqual([{ lock_timeout: '7s' }])
+    await migration.query('rollback')
+    cache.skipToRepair()
+    await waitUntil('the first clear', () => cache.types().includes('changes-lost'))
+    expect(await items.get(1)).toBe(0)
+    await writer.query('commit')
+    cache.skipToRepair()
+    await until(1, 1)
+  })
+
+  it('that were not recorded, and have ended before the next repair, clear the cache', async () => {
+    const world = await newWorld()
+    const { cache, until } = await following(world)
+    const migration = await begin(world, 'lock table holdfast_changes')
+    await world.pool.query('update items set n = 1')
+    await migration.query('rollback')
+    cache.skipToRepair()
+    await until(1, 1)
+  })
+
+  it('use no transaction id besides their own', async () => {
+    const world = await newWorld()
+    await openLog(world, { columns: { items: ['id'] } })
+    await world.pool.query('truncate holdfast_changes; update items set n = 1; update items set n = 2')
+    expect(await world.count('(select distinct xmin::text from holdfast_changes) ids')).toBe(1)
+  })
+
+  it('pass while the first follower waits for an open transaction', async () => {
+    const world = await newWorld()
+    const slow = await begin(world, 'update items set n = 1 where id = 1')
+    const opening = openLog(world)
+    await waitUntil('the installation waits', () => world.count('pg_locks where not granted'))
+    await world.pool.query("set local lock_timeout = '1500ms'; update items set n = 1 where id = 2")
+    await slow.query('commit')
+    expect(await (await opening).inspect()).toMatchObject({ isBlind: false })
+  })
+})
+
+describe('the repair step', () => {
+  it.each<[PostgresChangesOptions['from'] & string, string]>([
+    ['triggers', 'alter table items alter n type int using 5'],
+    ['replication', 'alter table items alter n type int using 5'],
+    ['triggers', 'alter table items disable trigger user; update items set n = 5'],
+    [
+      'triggers',
+      'alter table items disable trigger user; update items set n = 5; alter table items enable trigger user',
+    ],
+    ['triggers', 'update items set n = 5; truncate holdfast_changes'],
+    ['triggers', 'drop function holdfast_changes_record cascade; update items set n = 5'],
+    ['replication', 'alter publication holdfast_changes drop table items; update items set n = 5'],
+  ])('with %s clears the cache and says so after "%s"', async (from, migration) => {
+    const world = await newWorld()
+    const { cache, until } = await following(world, { from })
+    await world.pool.query(migration)
+    cache.skipToRepair()
+    await waitUntil('the report', () => cache.types().includes('changes-lost'))
+    await until(1, 5)
+    await world.pool.query('update items set n = 6')
+    await until(1, 6)
+  })
+
+  it('finds nothing after writes, TRUNCATE and VACUUM FULL', async () => {
+    const world = await newWorld()
+    const log = await openLog(world)
+    const before = await log.inspect()
+    await world.pool.query('update items set n = 1; truncate items; create index on items (n); analyze items')
+    await world.pool.query('vacuum full items')
+    await log.maintain()
+    await openLog(world)
+    expect(await log.inspect()).toEqual(before)
+    expect(await doctor(world)).toBe('ok: in order')
+  })
+
+  it('follows a table that has become a partition, and notices a dropped partition', async () => {
+    const world = await newWorld()
+    await openLog(world)
+    await world.pool.query(`alter table items rename to early; create table items (like early including all) partition by range (id);
+      alter table items attach partition early for values from (0) to (1000)`)
+    const { cache, until } = await following(world)
+    await world.pool.query('update items set n = 1')
+    await until(1, 1)
+    await world.pool.query('drop table early')
+    cache.skipToRepair()
+    await until(1, undefined)
+    expect(cache.events).toEqual([])
+  })
+
+  it('prunes the log and repairs the other table after a followed table was dropped', async () => {
+    const world = await newWorld()
+    const log = await openLog(world, {}, ['items', 'saved'])
+    await world.pool.query(`insert into holdfast_changes_log select generate_series(1, 5), 1, '[]';
+      drop table saved; drop trigger holdfast_changes on items`)
+    await expect(log.maintain()).rejects.toThrow('existing table')
+    expect([await world.count('holdfast_changes_log'), (await log.inspect()).isBlind]).toEqual([2, false])
+  })
+
+  it('upgrades the function of the first version, keeps its triggers, and closes the log to default readers', async () => {
+    const world = await newWorld()
+    await openLog(world)
+    await world.pool.query(`${FIRST_FUNCTION}; create role by_default login; create role by_name login; create role peer login;
+      alter default privileges grant select on tables to by_default, peer;
+      grant select on holdfast_changes_log to by_default, by_name; grant all on holdfast_changes_log to peer`)
+    const triggers = async () => (await world.pool.query('select oid, tgname, tgargs from pg_trigger')).rows
+    const before = await triggers()
+    expect(await doctor(world)).toContain('outdated')
+    await openLog(world)
+    expect(await triggers()).toEqual(before)
+    const read = (role: string) => as(world, role).pool.query('select from holdfast_changes_log')
+    await expect(read('by_default')).rejects.toThrow('permission denied')
+    await Promise.all([read('by_name'), read('peer')])
+    await world.pool.query('drop table holdfast_changes; update items set n = 1')
+  })
+
+  it('without the right to repair warns of outdated triggers, and clears the cache while they are disabled', async () => {
+    const printed = printedWarnings()
+    const world = await newWorld()
+    await openLog(world)
+    await world.pool.query(
+      `${FIRST_FUNCTION}; create role limited login; grant all on all tables in schema public to limited`,
+    )
+    const { cache, until } = await following(as(world, 'limited'))
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*create or replace function/s)])
+    await world.pool.query('alter table items disable trigger user')
+    expect(await doctor(world)).toMatch(/problem: disabled.*items/)
+    for (const n of [1, 2]) {
+      await world.pool.query(`update items set n = ${n}`)
+      cache.skipToRepair()
+      await until(1, n)
+    }
+    expect(cache.types()).toContain('follow-failed')
+  })
+
+  it('creates a log that default privileges do not open', async () => {
+    const world = await newWorld()
+    await world.pool.query(
+      'create role reporting login; alter default privileges grant all on tables to reporting, public',
+    )
+    await openLog(world)
+    for (const table of ['holdfast_changes', 'holdfast_changes_log']) {
+      await expect(as(world, 'reporting').pool.query(`select from ${table}`)).rejects.toThrow('permission denied')
+    }
+  })
+
+  it('moves a replicated table to triggers when a migration has made its updates fail', async () => {
+    const world = await newWorld()
+    const { cache, follower, follow, until } = await following(world, { from: 'replication' })
+    const hasVirtualColumns = await world.count("pg_settings where name = 'server_version_num' and setting >= '18'")
+    await world.pool.query(
+      hasVirtualColumns
+        ? 'alter table items add twice int generated always as (2 * n) virtual'
+        : 'create publication partial for table items (id, n)',
+    )
+    await expect(world.pool.query('update items set n = 1')).rejects.toMatchObject({ code: '42P10' })
+    expect(await doctor(world)).toMatch(/problem: updates fail.*items/)
+    cache.skipToRepair()
+    await waitUntil('the update works', () => world.pool.query('update items set n = 1').catch(() => false))
+    await until(1, 1)
+    await follower.close()
+    await follow()
+    await world.pool.query('update items set n = 2')
+    await until(1, 2)
+  })
+})
+
+describe('the option columns', () => {
+  it('keeps a large value out of the log, and survives the loss of a chosen column', async () => {
+    const world = await newWorld()
+    await world.pool.query('alter table items add body text, add org int default 7')
+    await world.pool.query('update items set body = $1 where id = 1', [randomBytes(25_000).toString('hex')])
+    const { rows, until } = await following(world, { columns: { items: ['id', 'org'] } })
+    await world.pool.query('update items set n = 1 where id = 1')
+    await until(1, 1)
+    expect(rows).toEqual([1, 1].map((id) => ({ id, org: 7 })))
+    await world.pool.query(
+      'update items set n = 2 where id = 2; alter table items drop org; update items set n = 2 where id = 1',
+    )
+    await until(1, 2)
+  })
+
+  it('gives way to whole rows while two releases want different columns', async () => {
+    const world = await newWorld()
+    const old = await openLog(world, { columns: { items: ['n'] } })
+    const next = await openLog(world, { columns: { items: ['id'] } })
+    expect((await old.inspect()).isBlind).toBe(true)
+    await old.maintain()
+    const settled = await old.inspect()
+    await next.maintain()
+    expect([await next.inspect(), settled.isBlind]).toEqual([settled, false])
+  })
+
+  it('names a wrong table, column or source', async () => {
+    const world = await newWorld()
+    await expect(openLog(world, { columns: { itmes: ['id'] } })).rejects.toThrow('no handler')
+    await expect(openLog(world, { columns: { items: ['di'] } })).rejects.toThrow('id, n')
+    expect(() => openLog(world, { columns: ['id'] as never })).toThrow('for each table')
+    expect(() => openLog(world, { columns: { items: ['id'] }, from: 'replication' })).toThrow('triggers')
+  })
+})

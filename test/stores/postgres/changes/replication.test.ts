@@ -1,0 +1,231 @@
+// What replication costs the server, and which values it gives a handler. pg streams the slot; postgres.js polls it.
+import postgresJs from 'postgres'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { parseExactly } from '../../../../src/cache/follow/exact-json.js'
+import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangedRow } from '../../../../src/cache/index.js'
+import { systemClock } from '../../../../src/core/clock.js'
+import { Replication } from '../../../../src/stores/postgres/changes/replication.js'
+import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
+import { type PostgresClient, postgresChanges } from '../../../../src/stores/postgres/index.js'
+import { openCache, range } from '../../../cache/helpers.js'
+import { useServers, type World } from '../../../cache/patterns/world.js'
+import { PgBouncer } from '../../../servers/postgres.js'
+import { pass, waitUntil } from '../../../servers/waiting.js'
+import { pgPool } from '../clients.js'
+
+const newWorld = useServers()
+const SLOT = 'pg_replication_slots where database = current_database()'
+
+const open = (client: PostgresClient) =>
+  (postgresChanges(client, { from: 'replication' }) as ChangeDatabase).open(['items'])
+
+async function following(client: PostgresClient, table = 'items') {
+  const rows: ChangedRow[] = []
+  const cache = openCache()
+  const follower = await cache.follow(postgresChanges(client, { from: 'replication' }), {
+    [table]: (row) => rows.push(row),
+  })
+  return { cache, rows, follower, until: (n: number) => waitUntil(`n = ${n}`, () => rows.some((row) => row.n === n)) }
+}
+
+function pollingClient({ url }: World) {
+  const sql = postgresJs(url)
+  onTestFinished(() => sql.end({ timeout: 1 }))
+  return sql
+}
+
+function poolAt(url: string, options = '') {
+  const pool = pgPool(url, options === '' ? {} : { options })
+  onTestFinished(() => pool.end())
+  return pool
+}
+
+async function begin({ pool }: World, sql: string) {
+  const connection = await pool.connect()
+  onTestFinished(() => connection.release(true))
+  await connection.query(`begin; ${sql}`)
+  return connection
+}
+
+describe.each([
+  ['a streamed slot', ({ pool }: World): PostgresClient => pool],
+  ['a polled slot', pollingClient],
+])('%s', (_, clientOf) => {
+  it('gives a handler the values that a trigger gives it', async () => {
+    const world = await newWorld()
+    await world.pool.query(`create type mood as enum ('good'); create type pair as (a int, b text); create domain age as int;
+      create table things (a int[], b text[], c bigint[][], d timestamptz, e timestamp(3), f date, g interval, h mood, i pair,
+        j age, k jsonb[], l char(3)[], m bytea, o numeric, p bit(3), q int4range, r uuid)`)
+    const { rows } = await following(clientOf(world), 'things')
+    const inserted = await world.pool.query(`insert into things values ('{1,2}', array['a, "b"', null, 'NULL'],
+      '{{9007199254740993},{2}}', now(), now(), now(), '1 day', 'good', (1, 'x y'), 7, array['{"a":1}'::jsonb], '{ab}', 'x',
+      1.50, '101', '[1,3)', gen_random_uuid()) returning to_json(things)::text as json`)
+    await waitUntil('the row', () => rows.length > 0)
+    expect(rows).toEqual([parseExactly(inserted.rows[0].json)])
+  })
+
+  it('goes on with a clear if the type of a changed value has been dropped', async () => {
+    const world = await newWorld()
+    await world.pool.query("create type mood as enum ('good'); alter table items add mood mood")
+    const log = await open(clientOf(world))
+    onTestFinished(() => log.release())
+    const position = await log.end()
+    await world.pool.query("update items set mood = 'good' where id = 1")
+    await world.pool.query('drop type mood cascade')
+    await waitUntil('the failure', () =>
+      log.read(position).then(
+        () => false,
+        ({ message }) => message.includes('its type'),
+      ),
+    )
+    const changes = await waitUntil('a change', async () => (await log.read(position))?.changes[0])
+    expect(changes).toEqual({ table: 'items', row: null })
+  })
+})
+
+it('a streamed slot decodes an open import once, on one connection, and is free after close', async () => {
+  const world = await newWorld()
+  const { until, follower } = await following(poolAt(world.url, '-c logical_decoding_work_mem=64kB'))
+  await begin(world, 'insert into saved (id) select generate_series(1, 5000)')
+  const seen = new Set<string>()
+  for (const n of [1, 2, 3, 4, 5]) {
+    await world.pool.query(`update items set n = ${n} where id = 1`)
+    await until(n)
+    seen.add((await world.pool.query(`select active_pid from ${SLOT}`)).rows[0].active_pid)
+  }
+  expect([...seen]).toEqual([expect.any(Number)])
+  await follower.close()
+  await waitUntil('a free slot', () => world.count(`${SLOT} and not active`))
+  const stats = `pg_stat_replication_slots where slot_name = (select slot_name from ${SLOT}) and spill_txns = 1`
+  await waitUntil('one spilled transaction', () => world.count(stats))
+})
+
+it('a streaming and a polling follower share a slot, and each goes on alone', async () => {
+  const world = await newWorld()
+  const all = [await following(world.pool), await following(pollingClient(world))]
+  const change = async (n: number, followers: typeof all) => {
+    await world.pool.query(`update items set n = ${n} where id = 1`)
+    await Promise.all(followers.map(({ until }) => until(n)))
+  }
+  for (const n of [1, 2, 3]) await change(n, all)
+  await all[0]?.follower.close()
+  await change(4, all.slice(1))
+  all[0] = await following(world.pool)
+  await all[1]?.follower.close()
+  await change(5, all.slice(0, 1))
+  expect(all.flatMap(({ cache }) => cache.events)).toEqual([])
+})
+
+it('a follower opens a new stream after the server has ended its connection', async () => {
+  const world = await newWorld()
+  const { until } = await following(world.pool)
+  for (const n of [1, 2]) {
+    await world.pool.query(`update items set n = ${n} where id = 1`)
+    await until(n)
+    expect(await world.count(`${SLOT} and active and pg_terminate_backend(active_pid)`)).toBe(1)
+  }
+})
+
+it('a follower counts as behind while another process has the slot and does not move it', async () => {
+  const world = await newWorld()
+  const stalled = await open(world.pool)
+  onTestFinished(() => stalled.release())
+  const position = await stalled.end()
+  await world.pool.query('update items set n = 1 where id = 1')
+  await waitUntil('a change', async () => (await stalled.read(position))?.changes.length)
+  await world.pool.query('update items set n = 2 where id = 1')
+  const { follower, until } = await following(world.pool)
+  await waitUntil('the lag', () => follower.lagMs > 1_000)
+  await stalled.release()
+  await until(2)
+  await waitUntil('no lag', () => follower.lagMs < 1_000)
+})
+
+it('a slot that waits for the rest of a partly flushed record does not count as behind', () => {
+  const pool = poolAt('postgres://127.0.0.1:1')
+  let nowMs = 0
+  const own = new CacheTables(pool, 'public', 'holdfast_changes', 'a test')
+  const lagAfter = (state: string) => {
+    const feed = new Replication(own, pool, { ...systemClock, monoMs: () => nowMs })
+    nowMs += 1_000
+    feed.observe(state)
+    return feed.observe(state)
+  }
+  expect([lagAfter('0/1A000 0/19F00 true'), lagAfter('0/1A008 0/19F00 true')]).toEqual([0, 1_000])
+})
+
+it('behind PgBouncer the slot is polled', async () => {
+  const { postgres } = await newWorld()
+  await postgres.sql('create table items (id int, n int)')
+  const bouncer = await PgBouncer.start(postgres)
+  onTestFinished(() => bouncer.stop())
+  const { until, cache } = await following(poolAt(bouncer.url))
+  await postgres.sql('insert into items values (1, 1)')
+  await until(1)
+  expect(cache.events).toEqual([])
+})
+
+it('after an expensive poll of the slot, the next one waits nine times as long', async () => {
+  const world = await newWorld()
+  const client = pollingClient(world)
+  await open(client)
+  const own = new CacheTables(client, 'public', 'holdfast_changes', 'a test')
+  let nowMs = 0
+  const feed = new Replication(own, client, { ...systemClock, monoMs: () => nowMs })
+  const catalog = own.catalog.bind(own)
+  vi.spyOn(own, 'catalog').mockImplementation((sql) => catalog(sql).finally(() => (nowMs += 1_000)))
+  const writeAndRefill = async () => {
+    await world.pool.query('update items set n = n + 1 where id = 1')
+    return feed.refill((await world.pool.query(`select ${feed.stateSql} as state`)).rows[0].state)
+  }
+  expect(await writeAndRefill()).toBe(true)
+  nowMs += 8_999
+  expect(await writeAndRefill()).toBe(false)
+  nowMs += 1
+  expect(await writeAndRefill()).toBe(true)
+})
+
+it('a slot is created while transactions overlap and the catalog changes', async () => {
+  const world = await newWorld()
+  let isBusy = true
+  const repeat = async (sql: string, afterMs = 0) => {
+    for (await pass(afterMs); isBusy; await pass(10)) await world.pool.query(sql)
+  }
+  const others = Promise.all([
+    ...range(3).map((i) => repeat('insert into saved default values; select pg_sleep(0.3)', 100 * i)),
+    repeat('analyze saved; create temporary table scratch (n int) on commit drop'),
+  ])
+  await open(world.pool).finally(() => (isBusy = false))
+  await others
+  expect(await world.count(SLOT)).toBe(1)
+})
+
+it('the error for a slot that waits for an open transaction names its backend', async () => {
+  const world = await newWorld()
+  const { rows } = await (await begin(world, 'insert into saved default values')).query(
+    'select pg_backend_pid() as pid',
+  )
+  await expect(open(poolAt(world.url, '-c lock_timeout=300'))).rejects.toThrow(`pid ${rows[0].pid}`)
+})
+
+it('a replaced slot changes the result of an inspection, so that followers report their clear', async () => {
+  const world = await newWorld()
+  const log = await open(world.pool)
+  const [before, position] = [await log.inspect(), await log.end()]
+  await world.pool.query(`select pg_drop_replication_slot(slot_name) from ${SLOT}`)
+  await expect(log.read(position)).rejects.toThrow('slot is missing')
+  await log.maintain()
+  expect((await log.inspect()).structure).not.toBe(before.structure)
+})
+
+it.each(['triggers', 'replication'] as const)('an idle poll with %s is one statement', async (from) => {
+  const world = await newWorld()
+  const log = await (postgresChanges(world.pool, { from }) as ChangeDatabase).open(['items'])
+  onTestFinished(() => log.release())
+  let position = await log.end()
+  position = (await log.read(position))?.position ?? ''
+  const connect = vi.spyOn(world.pool, 'connect')
+  for (const _ of range(5)) await log.read(position)
+  expect(connect).toHaveBeenCalledTimes(5)
+})
