@@ -44,6 +44,7 @@ export class MemoryCacheStore implements Backend {
   /** By the name of the entry, then by the token of the write. */
   protected readonly markers = new Map<string, Map<string, Marker>>()
   protected readonly epochs = new Map<string, string>()
+  protected lastEpoch = 0
   protected sequence = 0
   protected tagCounter = 0
   readonly #checkpoints = new Map<string, string>()
@@ -51,7 +52,6 @@ export class MemoryCacheStore implements Backend {
   readonly #clock: Clock
   readonly #timeline: Timeline
   readonly #budget: MemoryBudget
-  #lastEpoch = 0
 
   constructor(clock: Clock, budget: MemoryBudget) {
     this.#clock = clock
@@ -69,7 +69,7 @@ export class MemoryCacheStore implements Backend {
     const hasGoneBack = seen !== undefined && seen.sequence > sequence && isSameCounter(seen.sequence, sequence)
     if (this.historyOfEpoch !== history || hasMoved || hasGoneBack) this.epochs.delete(CACHE_EPOCH)
     this.historyOfEpoch = history
-    for (const name of epochNames) if (!this.epochs.has(name)) this.epochs.set(name, `${++this.#lastEpoch}.`)
+    for (const name of epochNames) if (!this.epochs.has(name)) this.epochs.set(name, `${++this.lastEpoch}.`)
     const epochs = epochNames.map((name) => this.epochs.get(name) as string)
     return { epochs, history, sequence, nowMs: this.#now() }
   }

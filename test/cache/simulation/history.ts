@@ -13,6 +13,8 @@ interface Requirement {
 export class History {
   readonly violations: string[] = []
   checkedReads = 0
+  /** The window of a failover. A read that overlaps it may return an old value. */
+  window = { fromMs: 0, toMs: 0 }
   readonly #world: World
   readonly #versions = new Map<number, number>()
   readonly #requirements: Requirement[] = []
@@ -49,7 +51,8 @@ export class History {
       this.checkedReads++
       const missed = due.find((one) => one.version > version)
       const read = `a read of key ${key} at ${nowMs} ms returned version ${version}`
-      if (missed !== undefined)
+      const isExempt = this.#world.nowMs >= this.window.fromMs && nowMs < this.window.toMs
+      if (missed !== undefined && !isExempt)
         this.violations.push(`old value: ${read}, not ${missed.version}, though ${missed.reason}`)
       if (version > this.version(key)) this.violations.push(`uncommitted value: ${read}`)
     }

@@ -144,6 +144,30 @@ export const mutations: readonly Mutation[] = [
     patch: ['read/epoch.ts', 'askedMs - this.#request.askedMs < TRUST_MS', 'true'],
   },
   {
+    guard: 'an epoch from another history is deleted',
+    scenario: 'restart',
+    seed: 0,
+    patch: ['backend/memory-store.ts', 'this.historyOfEpoch !== history || hasMoved', 'false'],
+  },
+  {
+    guard: 'a broken connection ends the trust in an epoch',
+    scenario: 'restart',
+    seed: 0,
+    patch: ['read/epoch.ts', 'status.breaks !== this.#context.connection.link.breaks', 'false'],
+  },
+  {
+    guard: 'a process that has moved to another primary begins a new epoch',
+    scenario: 'failover',
+    seed: 0,
+    patch: ['backend/memory-store.ts', '|| hasMoved || hasGoneBack', ''],
+  },
+  {
+    guard: 'a process that has invalidated keeps asking for the history',
+    scenario: 'failover',
+    seed: 0,
+    patch: ['backend/history.ts', 'this.#loop !== undefined || this.#closed', 'true'],
+  },
+  {
     guard: 'set does not overwrite a higher version',
     scenario: 'set',
     seed: 0,

@@ -3,9 +3,11 @@ import type { NamespaceOptions } from '../../../src/cache/index.js'
 import { Application, WRITE_TIMEOUT_MS, type WriteKind } from './application.js'
 import { History } from './history.js'
 import type { Library } from './library.js'
-import { evictingStore, type Focus, type Process, World } from './world.js'
+import { type FaultyStore, type Focus, faultyStore, type Process, World } from './world.js'
 
 const RUN_MS = 4_000
+/** How long old values can stay after the last process has moved to the new primary. */
+const FAILOVER_MS = 2_000
 const FAULTS = ['pause', 'crash', 'eviction', 'outage'] as const
 
 interface Scenario {
@@ -27,6 +29,9 @@ export const scenarios = {
   eventual: { options: { consistency: 'eventual', tags }, writes: ALL_WRITES },
   retries: { options: {}, writes: ['invalidate'], focus: 'lost invalidations' },
   messages: { options: { consistency: 'eventual' }, writes: ['invalidate'], focus: 'lost messages' },
+  restart: { options: { tags }, writes: ['invalidate', 'tag', 'set'], focus: 'restart' },
+  'eventual restart': { options: { consistency: 'eventual' }, writes: ['invalidate'], focus: 'restart' },
+  failover: { options: {}, writes: ['invalidate'], focus: 'failover' },
   strong: {
     options: { consistency: 'strong', writeTimeoutMs: WRITE_TIMEOUT_MS },
     writes: ['update', 'update', 'transaction', 'set', 'late commit'],
@@ -40,7 +45,7 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
   const { consistency, ttlMs = 60_000, staleIfErrorMs = 0 } = options
   const world = new World(seed, focus)
   const history = new History(world, consistency === 'strong' ? 0 : ttlMs + staleIfErrorMs)
-  const store = evictingStore(library, world)
+  const store = faultyStore(library, world)
   const setting = {
     library,
     world,
@@ -51,7 +56,7 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
     locked: new Map(),
   }
   const faults = FAULTS.filter((fault) => world.chance(0.5) && (focus === undefined || fault === 'eviction'))
-  const endMs = world.nowMs + RUN_MS
+  const endMs = world.nowMs + RUN_MS + (focus === 'failover' ? FAILOVER_MS : 0)
   const running = new Set<{ readonly process: Process }>()
 
   /** Starts calls at random times, without waiting for the earlier ones. */
@@ -72,6 +77,9 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
     return application.process
   })
 
+  if (focus === 'restart') void restartAgainAndAgain(world, store, endMs)
+  if (focus === 'failover') void failOver(world, store, processes, history)
+
   while (world.nowMs < endMs) {
     await world.clock.advance(world.upTo(400))
     const [fault, process] = [world.pick(faults), world.pick(processes)]
@@ -84,4 +92,24 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
     .advanceUntil(() => [...running].every(({ process }) => process.hasCrashed), 120_000)
     .catch((error) => history.violations.push(`a call never ends: ${error}`))
   return history
+}
+
+async function restartAgainAndAgain(world: World, store: FaultyStore, endMs: number): Promise<void> {
+  while (world.nowMs < endMs) {
+    await world.wait(world.upTo(1_500))
+    const snapshot = store.fork()
+    await world.wait(world.upTo(2_000))
+    store.restartFrom(snapshot)
+  }
+}
+
+/** A replica is promoted. The old primary takes writes until each process has moved. */
+async function failOver(world: World, store: FaultyStore, processes: Process[], history: History): Promise<void> {
+  await world.wait(world.upTo(1_000))
+  const promoted = store.fork()
+  history.window = { fromMs: world.nowMs, toMs: Number.POSITIVE_INFINITY }
+  await Promise.all(
+    processes.map((process) => world.wait(world.pick([1, 1_500])).then(() => (process.movedTo = promoted))),
+  )
+  history.window.toMs = world.nowMs + FAILOVER_MS
 }

@@ -1,6 +1,6 @@
 // The surroundings of simulated caches: a store that loses data, processes that pause and crash, and a network that
 // delays, reorders and drops. Everything follows from one seed.
-import type { Backend, MessageListener } from '../../../src/cache/backend/contract.js'
+import type { Backend, Link, MessageListener } from '../../../src/cache/backend/contract.js'
 import type { Clock, Timer } from '../../../src/core/clock.js'
 import type { Random } from '../../../src/core/random.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -8,7 +8,7 @@ import { seededRandom } from '../../../src/testing/random.js'
 import type { Library } from './library.js'
 
 /** Some races need an otherwise healthy system, because any other fault would drop the old value too. */
-export type Focus = 'lost invalidations' | 'lost messages'
+export type Focus = 'lost invalidations' | 'lost messages' | 'restart' | 'failover'
 
 export class World {
   readonly focus: Focus | undefined
@@ -26,7 +26,8 @@ export class World {
     this.#networkMs = this.pick([5, 40, 150])
     this.messageLoss = focus ? 0.5 : this.pick([0, 0.3, 1])
     this.pauseAfterCall = focus ? 0 : this.pick([0, 0, 0.03])
-    this.#slowPackets = this.pick([0, 0.15])
+    // The window of a failover is stated for a network that answers within the timeout.
+    this.#slowPackets = focus === 'failover' ? 0 : this.pick([0, 0.15])
   }
 
   get nowMs(): number {
@@ -55,10 +56,27 @@ export class World {
   }
 }
 
-/** The memory store, with a method that loses one thing as Redis does when it evicts a key. */
-export function evictingStore({ MemoryCacheStore, MemoryBudget }: Library, world: World): Backend & { evict(): void } {
+export interface FaultyStore extends Backend {
+  /** Loses one thing, as Redis does when it evicts a key. */
+  evict(): void
+  /** A server with the data of this moment and a history of its own: a snapshot, or a promoted replica. */
+  fork(): FaultyStore
+  /** Goes back to the data of a fork, and breaks all connections. */
+  restartFrom(snapshot: FaultyStore): void
+}
+
+export function faultyStore({ MemoryCacheStore, MemoryBudget }: Library, world: World): FaultyStore {
   const newCounter = () => Math.floor(world.random.unit() * 2 ** 32) * 10_000
-  class EvictingStore extends MemoryCacheStore {
+  let histories = 0
+  class Store extends MemoryCacheStore {
+    override readonly link = { breaks: 0, error: undefined }
+    readonly #budget: InstanceType<typeof MemoryBudget>
+
+    constructor(budget = new MemoryBudget(2 ** 30)) {
+      super(world.clock, budget)
+      this.#budget = budget
+    }
+
     evict(): void {
       const map = world.focus
         ? undefined
@@ -67,8 +85,37 @@ export function evictingStore({ MemoryCacheStore, MemoryBudget }: Library, world
       else if (world.chance(0.5)) this.tagCounter = newCounter()
       else this.sequence = newCounter()
     }
+
+    fork(): Store {
+      const fork = new Store()
+      fork.restartFrom(this)
+      return fork
+    }
+
+    restartFrom(snapshot: Store): void {
+      for (const item of this.texts.values()) this.#budget.remove(item)
+      for (const [name, stored] of snapshot.texts) {
+        const item = { ...stored, onRemoved: () => this.texts.delete(name) }
+        this.#budget.add(item)
+        this.texts.set(name, item)
+      }
+      copyInto(this.tickets, snapshot.tickets)
+      copyInto(this.epochs, snapshot.epochs)
+      this.sequence = snapshot.sequence
+      this.tagCounter = snapshot.tagCounter
+      this.historyOfEpoch = snapshot.historyOfEpoch
+      this.history = `history ${++histories}`
+      // A real epoch is random, so it differs from those of all other servers.
+      this.lastEpoch = 1_000 * histories
+      this.link.breaks++
+    }
   }
-  return new EvictingStore(world.clock, new MemoryBudget(2 ** 30))
+  return new Store()
+}
+
+function copyInto<Value>(target: Map<string, Value>, source: ReadonlyMap<string, Value>): void {
+  target.clear()
+  for (const [name, value] of source) target.set(name, value)
 }
 
 /** The clock and the connection of one process. While it is paused, its timers and replies wait. */
@@ -76,6 +123,8 @@ export class Process implements Clock {
   pausedUntilMs = 0
   disconnectedUntilMs = 0
   hasCrashed = false
+  /** The new primary, once this process has moved there. */
+  movedTo: Backend | undefined
   readonly #world: World
   /** The clocks of different machines have nothing in common. */
   readonly #offsetMs: number
@@ -117,14 +166,24 @@ export class Process implements Clock {
       store.subscribe((...message) => {
         if (!world.chance(world.messageLoss)) this.setTimer(world.latencyMs(), () => listener(...message))
       })
+    const breaks = () => store.link.breaks + (this.movedTo === undefined ? 0 : 1)
+    const link: Link = {
+      error: undefined,
+      get breaks() {
+        return breaks()
+      },
+    }
     return new Proxy(store, {
       get: (_, member: keyof Backend) => {
-        if (member === 'kind' || member === 'link' || member === 'prefix') return store[member]
+        if (member === 'kind' || member === 'prefix') return store[member]
+        if (member === 'link') return link
         if (member === 'subscribe') return subscribe
-        return (...args: unknown[]) =>
-          member === 'invalidate' && world.focus === 'lost invalidations' && world.chance(0.6)
+        return (...args: unknown[]) => {
+          const server = this.movedTo ?? store
+          return member === 'invalidate' && world.focus === 'lost invalidations' && world.chance(0.6)
             ? Promise.reject(new Error('refused'))
-            : this.#call(() => Reflect.apply(store[member], store, args))
+            : this.#call(() => Reflect.apply(server[member], server, args))
+        }
       },
     })
   }
