@@ -1,0 +1,56 @@
+// A cache of counters in Redis. Release 2 has another shape, tags and a shorter ttl.
+import { createCache } from 'holdfast/cache'
+import { redisCacheStore } from 'holdfast/redis'
+import { hang, pause, repeat } from '../repeat.mjs'
+
+function open({ settings, pool, redis, log, now }) {
+  const { tenant, release, hangs, scale, ttlMs } = settings
+  // A busy machine must not count as an outage.
+  const store = redisCacheStore(redis, { prefix: `${tenant}:cache:` })
+  const cache = createCache({ store, storeTimeoutMs: 5_000 })
+  const field = release === 1 ? 'n' : 'count'
+  const counters = cache.namespace('counters', {
+    ttlMs: 600_000 / release,
+    loadTimeoutMs: ttlMs,
+    ...(release === 2 && { shapeVersion: 2, tags: () => ['counters'] }),
+    async load(id) {
+      if (hangs) await hang()
+      const { rows } = await pool.query('select n from cached_counters where tenant = $1 and id = $2', [tenant, id])
+      return { tenant, [field]: rows[0]?.n ?? 0 }
+    },
+  })
+  const increment =
+    'insert into cached_counters as c values ($1, $2, 1) on conflict (tenant, id) do update set n = c.n + 1 returning n'
+
+  /** Returns whether the read was a hit. */
+  async function read(id) {
+    const [from, { hits }] = [now(), counters.stats]
+    const row = await counters.get(id)
+    log('read', { id, from, n: row[field], of: row.tenant })
+    return counters.stats.hits > hits
+  }
+
+  /** Writes one counter, and reads another. A hit after the write shows that its invalidation is not delayed. */
+  async function work() {
+    const [id, other] = [0, 1].map(() => Math.floor(Math.random() * 5 * scale))
+    await read(other)
+    const { rows } = await counters.update(id, () => pool.query(increment, [tenant, id]))
+    await read(id)
+    const isHit = await read(id)
+    if (isHit) log('done', { job: 'counters', id, n: rows[0].n })
+    return isHit
+  }
+  return { work, close: () => cache.close().catch((error) => log('failed', { message: error.message })) }
+}
+
+export async function run(app) {
+  const { work, close } = open(app)
+  await repeat(app, 'counters', work, 200)
+  await close()
+}
+
+export async function runOnce(app) {
+  const { work, close } = open(app)
+  while (!(await work())) await pause(50)
+  await close()
+}
