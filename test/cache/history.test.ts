@@ -1,14 +1,14 @@
 // Real processes read and write while Redis goes back in time. A read is old if it returns a lower version than a write
 // that had ended before the read began. A naive cache-aside runs in the same processes, and has to fail.
 import { expect, it, onTestFinished, type TestContext, vi } from 'vitest'
-import { slotOf } from '../../../src/stores/redis/driver/slot.js'
-import { bundled } from '../../bundled.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
-import { waitUntil } from '../../servers/waiting.js'
-import { Remote } from '../remote.js'
-import type { Call, Program } from './process.js'
+import { slotOf } from '../../src/stores/redis/driver/slot.js'
+import { bundled } from '../bundled.js'
+import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
+import type { Call, Program } from './history-process.js'
+import { Remote } from './remote.js'
 
-const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
+const PROGRAM = await bundled(new URL('history-process.ts', import.meta.url))
 /** How long a reader trusts its epoch. With the 1.2 seconds of `settleOn`, these are the two seconds of the guide. */
 const TRUST_MS = 800
 const WAIT_MS = 90_000
