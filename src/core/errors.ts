@@ -1,5 +1,6 @@
 // The error classes. Every failure that Holdfast reports is a HoldfastError with a stable `code`. `instanceof` compares
 // a registered symbol and the code, so it also works between two copies of the package in one process.
+import { hidePasswords, hidePasswordsIn, namesPassword } from './passwords.js'
 
 const BRAND: unique symbol = Symbol.for('holdfast.error') as never
 
@@ -39,7 +40,8 @@ export class HoldfastError extends Error {
   readonly code: ErrorCode
 
   constructor(code: ErrorCode, message: string, options?: { cause?: unknown }) {
-    super(message, options)
+    super(hidePasswords(message), options)
+    hidePasswordsIn(options?.cause)
     this.code = code
     this.name = new.target.name
     Object.defineProperty(this, BRAND, { value: true })
@@ -60,12 +62,16 @@ const CODES = new Map<unknown, ErrorCode>()
 /** An option or argument is invalid. Thrown before any command is sent. `option` is its name. */
 export class InvalidArgumentError extends HoldfastError {
   readonly option: string
-  readonly value: unknown
+  /** The refused value. Text comes without its passwords, and an object is left out when the error is logged. */
+  declare readonly value: unknown
 
   constructor(option: string, value: unknown, expected: string) {
-    super('INVALID_ARGUMENT', `${option} ${expected}; got ${describe(value)}`)
+    const shown = withoutPassword(option, value)
+    super('INVALID_ARGUMENT', `${option} ${expected}; got ${describe(shown)}`)
     this.option = option
-    this.value = value
+    // A client or a configuration holds passwords, and loggers print the enumerable fields of an error.
+    const isObject = Object(shown) === shown
+    Object.defineProperty(this, 'value', isObject ? { get: () => shown } : { value: shown, enumerable: true })
   }
 }
 
@@ -214,19 +220,32 @@ export class InvariantError extends HoldfastError {
   }
 }
 
-CODES.set(InvalidArgumentError, 'INVALID_ARGUMENT')
-CODES.set(LeaseHeldError, 'LEASE_HELD')
-CODES.set(LeaseLostError, 'LEASE_LOST')
-CODES.set(StoreError, 'STORE_ERROR')
-CODES.set(StaleTokenError, 'STALE_TOKEN')
-CODES.set(TooManyWaitersError, 'TOO_MANY_WAITERS')
-CODES.set(ClosedError, 'CLOSED')
-CODES.set(DrainTimeoutError, 'DRAIN_TIMEOUT')
-CODES.set(InvariantError, 'INVARIANT')
+Object.defineProperty(HoldfastError, 'name', { value: 'HoldfastError' })
+registerError(InvalidArgumentError, 'INVALID_ARGUMENT')
+registerError(LeaseHeldError, 'LEASE_HELD')
+registerError(LeaseLostError, 'LEASE_LOST')
+registerError(StoreError, 'STORE_ERROR')
+registerError(StaleTokenError, 'STALE_TOKEN')
+registerError(TooManyWaitersError, 'TOO_MANY_WAITERS')
+registerError(ClosedError, 'CLOSED')
+registerError(DrainTimeoutError, 'DRAIN_TIMEOUT')
+registerError(InvariantError, 'INVARIANT')
 
-/** Registers an error class of another module, so that `instanceof` recognises it by its code. */
+/**
+ * Registers an error class, so that `instanceof` recognises it by its code. Minifiers rename classes, so the name is
+ * restored from the code: `LEASE_HELD` gives `LeaseHeldError`.
+ */
 export function registerError(errorClass: unknown, code: ErrorCode): void {
   CODES.set(errorClass, code)
+  const words = code.split('_').filter((word) => word !== 'ERROR')
+  const name = words.map((word) => word[0] + word.slice(1).toLowerCase()).join('')
+  Object.defineProperty(errorClass, 'name', { value: `${name}Error` })
+}
+
+function withoutPassword(option: string, value: unknown): unknown {
+  const isSecret = namesPassword(option) && (typeof value === 'number' || (typeof value === 'string' && value !== ''))
+  if (isSecret) return '***'
+  return typeof value === 'string' ? hidePasswords(value) : value
 }
 
 /** A short description of a value for an error message. Never throws. */

@@ -2,6 +2,7 @@
 // Types and fields are stable. An error in a listener never affects a lease.
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
+import { hidePasswordsIn } from './passwords.js'
 import { type Trouble, warn } from './warnings.js'
 
 /** Something that happened to a lease, or on its behalf in the background. */
@@ -106,6 +107,7 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
   }
 
   emit(event: Event): void {
+    if ('cause' in event) hidePasswordsIn(event.cause)
     publish(event)
     if (this.#onEvent === undefined) return
     const failed = (cause: unknown) => publish({ type: 'callback-failed', callback: 'onEvent', cause })

@@ -1,11 +1,60 @@
-// Removes passwords from text that Holdfast prints.
+// Removes passwords from text and errors that leave Holdfast. Each pattern takes linear time, since the text can come
+// from a request.
 
-/** `scheme://user:password@`. A password may contain `@`, so the match runs to the last one before a space. */
-const IN_URL = /(:\/\/[^\s:/@]{0,256}:)\S{1,1024}@/g
+/**
+ * `://user:` and the rest of the word, which has a password if it has an `@`. Unless a port follows the colon, the
+ * match may cross spaces to reach the `@`.
+ */
+const AFTER_USER = /(:\/\/[^\s:/[]*:)((?:(?!\d{1,5}\b)[^@\n"']{0,256}@)?\S*)/g
+/** NATS takes a token in place of the user, and some Redis clients take the password there. */
+const TOKEN = /((?:nats|tls|rediss?|valkeys?):\/\/)(?!TOKEN@HOST)[^\s:/@[]+@/g
+/** The examples in messages. */
+const PLACEHOLDER = /^password@host\b[^@]*$/i
 /** `password=secret`, in a query string or a connection string. */
-const AS_PARAMETER = /((?:password|passwd|pwd)=)[^\s&;"]+/gi
+const AS_PARAMETER = /((?:password\d?|passwd|pwd|authToken)=)(?:'[^']*'?|[^\s&;"]+)/gi
+const IN_JSON = /("(?:password|passphrase)": ?")[^"]+/gi
+/** Redis repeats the arguments of a command that it does not know. */
+const REDIS_ECHO = /(unknown command .(?:auth|hello)., with args beginning with: ).+/gi
 
 /** Returns `text` with `***` in place of the passwords of URLs and connection strings. */
 export function hidePasswords(text: string): string {
-  return text.replace(IN_URL, '$1***@').replace(AS_PARAMETER, '$1***')
+  return text
+    .replace(AFTER_USER, (all, start: string, rest: string) =>
+      rest.includes('@') && !PLACEHOLDER.test(rest) ? `${start}***${rest.slice(rest.lastIndexOf('@'))}` : all,
+    )
+    .replace(TOKEN, '$1***@')
+    .replace(AS_PARAMETER, '$1***')
+    .replace(IN_JSON, '$1***')
+    .replace(REDIS_ECHO, '$1***')
+}
+
+/** Whether an option of this name holds a password, also if the name is misspelt. */
+export const namesPassword = (option: string): boolean => /pass?w|pass$|passphrase|pwd|secret|credential/i.test(option)
+
+/**
+ * Hides the passwords in a client's error and in the errors that it refers to. The error is changed in place, so that
+ * it keeps its class and identity. Never throws.
+ */
+export function hidePasswordsIn(error: unknown, seen: Set<unknown> = new Set()): void {
+  if (!isError(error) || seen.has(error)) return
+  seen.add(error)
+  // Reading a stack is slow, so it is read only if the message has a password.
+  const hasPassword = hidePasswords(error.message) !== error.message
+  for (const name of Object.getOwnPropertyNames(error)) {
+    const value: unknown =
+      name === 'stack' ? hasPassword && error.stack : Object.getOwnPropertyDescriptor(error, name)?.value
+    const hidden = typeof value === 'string' ? hidePasswords(value) : withoutLogin(value)
+    if (!Object.is(hidden, value)) Reflect.set(error, name, hidden)
+    for (const inner of Array.isArray(value) ? value : [value]) hidePasswordsIn(inner, seen)
+  }
+}
+
+/** `instanceof` would miss the errors of another realm, such as Node's own under Jest. */
+const isError = (value: unknown): value is Error =>
+  Object.prototype.toString.call(value) === '[object Error]' && typeof (value as Error).message === 'string'
+
+/** ioredis attaches the refused command to its error, also if that is the login. */
+function withoutLogin(value: unknown): unknown {
+  const { name, args } = Object(value) as { name?: unknown; args?: unknown }
+  return (name === 'auth' || name === 'hello') && Array.isArray(args) ? { name, args: ['***'] } : value
 }

@@ -147,7 +147,11 @@ it.each(Object.entries({ ...calls, ...methods }))('%s refuses a misspelt option'
     () => new Error('it was accepted'),
     (error) => error,
   )
-  expect(refusal).toMatchObject({ code: 'INVALID_ARGUMENT', option: misspelt, value: 1 })
+  expect(refusal).toMatchObject({
+    code: 'INVALID_ARGUMENT',
+    option: misspelt,
+    value: misspelt === 'pasword' ? '***' : 1,
+  })
   expect(refusal.message).toMatch(`${misspelt} is not an option here: use ${option}; got 1`)
 })
 

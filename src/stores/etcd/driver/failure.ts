@@ -98,6 +98,7 @@ const NO_TLS =
 
 /** An error that etcd returned, with its original message. */
 export class EtcdError extends StoreError {
+  override name = 'EtcdError'
   readonly serverMessage: string
 
   constructor(message: string, serverMessage: string, outcome: 'none' | 'unknown', permanent = false) {
@@ -107,7 +108,9 @@ export class EtcdError extends StoreError {
 }
 
 /** The endpoint is unusable because of its configuration or the options of the store. */
-export class SetupError extends StoreError {}
+export class SetupError extends StoreError {
+  override name = 'SetupError'
+}
 
 /** The error for an unsuccessful HTTP response. */
 export function refused(text: string, status: number, what: string, endpoint: string): StoreError {

@@ -70,6 +70,7 @@ const DENIED = new Set([1044, 1142, 1143, 1227, 1370, 1419])
 
 /** A statement ran in a transaction that the application had left open. */
 export class OpenTransactionError extends StoreError {
+  override name = 'OpenTransactionError'
   /** If true, the connection has to be destroyed, which rolls the write back. */
   readonly hasWritten: boolean
 
@@ -81,6 +82,7 @@ export class OpenTransactionError extends StoreError {
 
 /** A table lacks the row that its installation inserts. */
 export class MissingRowError extends StoreError {
+  override name = 'MissingRowError'
   constructor(table: string) {
     super(`the table ${table} is empty`, { outcome: 'none' })
   }
