@@ -187,7 +187,7 @@ export class Gate<Request> {
         status: 400,
         code: 'KEY_MALFORMED',
         title: `${this.#header} is malformed`,
-        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324".`,
+        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon needs the double quotes.`,
       })
     }
     const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)

@@ -12,6 +12,7 @@ interface NodeRequest {
   readonly complete: boolean
   /** Whether any part of the body has been read. */
   readonly readableDidRead: boolean
+  readonly _readableState?: { dataEmitted: boolean }
   read(): Uint8Array | null
   unshift(chunk: Uint8Array): void
   on(event: 'readable' | 'error', listener: (error?: unknown) => void): void
@@ -93,6 +94,8 @@ export async function peek(request: NodeRequest, bytesMax: number): Promise<Uint
       if (!request.complete) return
       const body = concat(chunks, length)
       request.unshift(body) // must happen in this tick, before the stream emits 'end'
+      // `new Response(request)` refuses a stream that counts as read. Node has no public way to reset that.
+      if (request._readableState !== undefined) request._readableState.dataEmitted = false
       settle(() => resolve(body))
     }
     request.on('error', failed)

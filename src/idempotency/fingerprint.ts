@@ -35,12 +35,11 @@ export function fingerprintOf(value: unknown): string {
  * ```
  */
 export function fingerprintOfJson(json: string): string {
-  if (keepsAllDigits(json)) {
-    try {
-      return fingerprintOf(JSON.parse(json))
-    } catch {
-      // The text itself is hashed below.
-    }
+  try {
+    const value: unknown = JSON.parse(json)
+    if (keepsAllDigits(json)) return fingerprintOf(value)
+  } catch {
+    // The text itself is hashed below.
   }
   return `${VERSION}t-${sha256(json)}`
 }
@@ -48,23 +47,25 @@ export function fingerprintOfJson(json: string): string {
 /** A double keeps 15 significant digits exactly. With more digits, two different numbers could parse as equal. */
 const DIGITS_MAX = 15
 
+/** An escape, a quote or a number. A pattern for a whole string would overflow the stack on a long one. */
+const TOKEN = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
+
+/** `json` must be valid. */
 function keepsAllDigits(json: string): boolean {
-  const outsideText = json.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""')
-  const numbers = outsideText.match(/-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g) ?? []
-  return numbers.every((number) => {
-    const digits = number
-      .replace(/[eE].*$/, '')
-      .replaceAll(/[-.]/g, '')
-      .replace(/^0+/, '')
-    if (digits === '') return true
-    const value = Number(number)
-    return digits.length <= DIGITS_MAX && Number.isFinite(value) && value !== 0
-  })
+  let isInString = false
+  for (const [token, mantissa] of json.matchAll(TOKEN)) {
+    if (token === '"') isInString = !isInString
+    if (isInString || mantissa === undefined) continue
+    const digits = mantissa.replace('.', '').replace(/^0+/, '')
+    const value = Number(token)
+    if (digits !== '' && (digits.length > DIGITS_MAX || !Number.isFinite(value) || value === 0)) return false
+  }
+  return true
 }
 
 /**
  * Joins parts (tenant, endpoint, the client's key) into one key. Colons in a part are escaped as %3A, so different
- * lists never give the same key and a tenant cannot get another tenant's result.
+ * lists never give the same key and a tenant cannot get another tenant's result. A whole number counts as its digits.
  *
  * Throws InvalidArgumentError if a part is missing or empty, or the key exceeds 512 bytes of UTF-8.
  *
@@ -73,17 +74,18 @@ function keepsAllDigits(json: string): boolean {
  * const key = keyOf('tenant-7', 'POST /payments', 'b8c1...') // tenant-7:POST /payments:b8c1...
  * ```
  */
-export function keyOf(...parts: readonly string[]): string {
+export function keyOf(...parts: readonly (string | number | bigint)[]): string {
   for (const [i, part] of parts.entries()) {
-    if (typeof part !== 'string' || part === '') {
+    const isWhole = typeof part === 'bigint' || Number.isSafeInteger(part)
+    if (!isWhole && (typeof part !== 'string' || part === '')) {
       throw new InvalidArgumentError(
         `parts[${i}]`,
         part,
-        "must be a non-empty string: for a missing part use a placeholder, such as 'anonymous'",
+        "must be a non-empty string or a whole number: for a missing part use a placeholder, such as 'anonymous'",
       )
     }
   }
-  const key = parts.map((part) => part.replaceAll('%', '%25').replaceAll(':', '%3A')).join(':')
+  const key = parts.map((part) => String(part).replaceAll('%', '%25').replaceAll(':', '%3A')).join(':')
   checkKey('key', key)
   return key
 }

@@ -1,7 +1,8 @@
-// Writes plain data as JSON: null, booleans, finite numbers, well-formed strings, and arrays and plain objects of
-// these. Values that JSON would drop or change (undefined, NaN, BigInt, Date, Map, class instances, functions, cycles)
+// Writes plain data as JSON: null, booleans, finite numbers, strings, and arrays and plain objects of these.
+// Values that JSON would drop or change (undefined, NaN, BigInt, Date, Map, class instances, functions, cycles)
 // are refused with their path.
 import { InvalidArgumentError } from '../core/errors.js'
+import { toNfc } from './nfc.js'
 
 /** Options of `toPlainJson`. */
 export interface Form {
@@ -49,8 +50,11 @@ const refused = (path: string, value: unknown, why: string) =>
   new InvalidArgumentError(path, value, `must be plain data, and ${why}`)
 
 function text(value: string, { canonical }: Form, path: string): string {
+  // JSON keeps half of a surrogate pair as an escape, which any store can hold.
+  if (!canonical) return JSON.stringify(value)
+  // Stored fingerprints depend on this refusal: `fingerprintOfJson` hashes such JSON as text.
   if (LONE_SURROGATE.test(value)) throw refused(path, value, 'is text with half of a surrogate pair')
-  return JSON.stringify(canonical ? value.normalize('NFC') : value)
+  return JSON.stringify(toNfc(value))
 }
 
 function number(value: number, { canonical }: Form, path: string): string {

@@ -96,3 +96,24 @@ it('a client that goes away in the middle of a long answer ends the stream that 
   controller.abort()
   await expect.poll(() => source.destroyed).toBe(true)
 })
+
+it('a handler reads a buffered body as a web stream, and another body with the same key is refused', async () => {
+  app = fastify({ forceCloseConnections: true })
+  app.addContentTypeParser('application/octet-stream', (_request, _payload, done) => done(null))
+  const hooks = fastifyIdempotent(memoryRecords(), { scope: () => 'a' })
+  app.post('/', { ...hooks }, (request) => new Response(request.raw as never).text())
+  const url = await app.listen({ port: 0, host: '127.0.0.1' })
+  const post = (body: string, key = 'k') =>
+    fetch(url, {
+      method: 'POST',
+      headers: { 'idempotency-key': key, 'content-type': 'application/octet-stream' },
+      body,
+    })
+  const large = 'x'.repeat(300_000)
+  expect(await statusAndText(await post(large))).toEqual([200, large])
+  expect((await post('other')).status).toBe(422)
+  expect(await statusAndText(await post('other', 'a b'))).toEqual([
+    400,
+    expect.stringContaining('needs the double quotes'),
+  ])
+})

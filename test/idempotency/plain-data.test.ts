@@ -82,9 +82,12 @@ const unfit: [string, unknown][] = [
   ['a symbol member', { [Symbol('x')]: 1 }],
   ['a list with holes', Object.assign([1], { length: 3 })],
   ['a list with names', Object.assign([1], { name: 1 })],
+  ['a toJSON', { toJSON: () => 1 }],
+]
+
+const halfPairs: [string, unknown][] = [
   ['half a surrogate pair', 'a\ud800'],
   ['half a surrogate pair in a name', { 'a\udc00': 1 }],
-  ['a toJSON', { toJSON: () => 1 }],
 ]
 
 describe('fingerprintOf', () => {
@@ -163,7 +166,7 @@ describe('fingerprintOf', () => {
     expect(fingerprintOf(left)).not.toBe(fingerprintOf(right))
   })
 
-  it.each(unfit)('refuses %s, wherever it is, and names the place', (_, value) => {
+  it.each([...unfit, ...halfPairs])('refuses %s, wherever it is, and names the place', (_, value) => {
     expect(() => fingerprintOf(value)).toThrow(/must be plain data/)
     expect(() => fingerprintOf([{ a: [value] }])).toThrow(/^value\[0\]\.a\[0\]/)
   })
@@ -224,6 +227,10 @@ describe('plainCodec', () => {
     expect(plainCodec.decode(plainCodec.encode('\u00e9'))).not.toBe(plainCodec.decode(plainCodec.encode('e\u0301')))
   })
 
+  it.each(halfPairs)('keeps %s, as text that is valid UTF-8', (_, value) => {
+    expect(plainCodec.decode(Buffer.from(plainCodec.encode(value)).toString())).toEqual(value)
+  })
+
   it.each(unfit)('refuses %s inside a result', (_, value) => {
     expect(() => plainCodec.encode({ a: [value] })).toThrow(/^result\.a\[0\]/)
   })
@@ -249,8 +256,12 @@ describe('keyOf', () => {
     expect(keyOf('a:b', 'c')).not.toBe(keyOf('a', 'b:c'))
   })
 
+  it('takes a whole number as its digits', () => {
+    expect([keyOf('order', 42), keyOf('order', 42n), keyOf(0)]).toEqual(['order:42', 'order:42', '0'])
+  })
+
   it('refuses what is missing, empty or too long', () => {
-    for (const parts of [[], [''], ['tenant', ''], [undefined], [7], ['x'.repeat(513)]]) {
+    for (const parts of [[], [''], ['tenant', ''], [undefined], [Number.NaN], [1.5], [2 ** 53], ['x'.repeat(513)]]) {
       expect(() => keyOf(...(parts as string[]))).toThrow(/must/)
     }
   })

@@ -71,7 +71,7 @@ function urlsOf(endpoints: unknown): readonly string[] {
     if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(endpoint) || !URL.canParse(endpoint)) {
       throw new InvalidArgumentError('endpoints', endpoint, `${expected}, without a user and without a query`)
     }
-    const base = endpoint.replace(/\/+$/, '')
+    const base = endpoint.replace(/(?<!\/)\/+$/, '')
     return /\/v3(alpha|beta)?$/.test(base) ? base : `${base}/v3`
   })
 }

@@ -1,0 +1,37 @@
+// Composes Unicode text (NFC) without the quadratic case of `String.normalize`, which sorts a run of combining marks by
+// insertion. A request with one long run would block the process, so such runs are sorted here first.
+
+const LONG_RUN = /\p{M}{32}/u
+
+/** Returns the same text as `text.normalize('NFC')`. */
+export const toNfc = (text: string): string => (LONG_RUN.test(text) ? withSortedMarks(text) : text).normalize('NFC')
+
+function withSortedMarks(text: string): string {
+  const characters = [...text.replace(/\p{M}/gu, (mark) => mark.normalize('NFD'))]
+  const ranks = ranksOf([...new Set(characters)].filter(isSortable))
+  const byRank = (a: string, b: string): number => (ranks.get(a) ?? 0) - (ranks.get(b) ?? 0)
+  let sorted = ''
+  let run: string[] = []
+  for (const character of [...characters, '']) {
+    if (ranks.has(character)) run.push(character)
+    else {
+      sorted += run.sort(byRank).join('') + character
+      run = []
+    }
+  }
+  return sorted
+}
+
+/** JavaScript does not expose the combining class of a mark, but `normalize` shows which of two is higher. */
+const isAbove = (a: string, b: string): boolean => (a + b).normalize('NFD') !== a + b
+
+/** Whether the combining class is not 0. U+0334 has the lowest other class, and U+0345 the highest. */
+const isSortable = (character: string): boolean =>
+  /\p{M}/u.test(character) && (isAbove(character, '\u0334') || isAbove('\u0345', character))
+
+/** Numbers marks in the order of their combining classes. Marks of one class get the same number. */
+function ranksOf(marks: string[]): Map<string, number> {
+  marks.sort((a, b) => Number(isAbove(a, b)) - Number(isAbove(b, a)))
+  let rank = 0
+  return new Map(marks.map((mark, i) => [mark, isAbove(mark, marks[i - 1] ?? mark) ? ++rank : rank]))
+}
