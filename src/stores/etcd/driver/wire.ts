@@ -3,7 +3,7 @@
 import { StoreError } from '../../../core/errors.js'
 
 const encoder = new TextEncoder()
-const decoder = new TextDecoder()
+const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
 /** ASCII text needs no conversion to UTF-8. */
 const ASCII = /^[\0-\x7f]*$/

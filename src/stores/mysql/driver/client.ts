@@ -103,7 +103,7 @@ export function textOf(value: unknown): string {
   return value instanceof Uint8Array ? decoder.decode(value) : String(value ?? '')
 }
 
-const decoder = new TextDecoder()
+const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
 /** Returns the text as a parameter that does not depend on the connection's character set. */
 export const bytesOf = (text: string): Uint8Array => Buffer.from(text, 'utf8')

@@ -8,7 +8,7 @@ const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
 /** The forms in which engines and client libraries return a boolean. */
 const BOOLEANS: Readonly<Record<string, boolean>> = { true: true, t: true, 1: true, false: false, f: false, 0: false }
 
-const decoder = new TextDecoder()
+const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 const textOf = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
 
 /**

@@ -1,0 +1,23 @@
+// TextDecoder drops a leading byte order mark by default. These stores decode their keys and holders themselves.
+import { expect, it, onTestFinished } from 'vitest'
+import { openUrl } from '../../src/cli/stores/index.js'
+import { createLeases } from '../../src/index.js'
+import { MysqlServer } from '../servers/mysql.js'
+import { NatsServer } from '../servers/nats.js'
+
+it.each([
+  ['mysql://root@', '/test', () => MysqlServer.start()],
+  ['nats://', '', () => NatsServer.start()],
+])('%s lists a key and a holder with their leading byte order mark', async (scheme, path, start) => {
+  const server = await start()
+  onTestFinished(() => server.stop())
+  const { store } = await openUrl(`${scheme}127.0.0.1:${server.port}${path}`)
+  onTestFinished(() => store.close())
+  const leases = createLeases({ store, holder: '\ufeffme' })
+  const listed: string[][] = []
+  await leases.hold('\ufeffkey', { waitMs: 30_000 }, async () => {
+    for await (const { key, holder } of store.list({})) listed.push([key, holder])
+  })
+  await leases.close()
+  expect(listed).toEqual([['\ufeffkey', '\ufeffme']])
+})
