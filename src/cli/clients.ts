@@ -80,9 +80,12 @@ export async function importClient<Name extends keyof Packages>(
     .map((name) => name.replace(/(?<=\w)\/promise$/, ''))
   throw new CliError(
     EXIT.unavailable,
-    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: npm install ${packages[0]} (with --global if holdfast is installed globally)`,
+    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: npm install ${toInstall(packages[0])} (with --global if holdfast is installed globally)`,
   )
 }
+
+/** Version 2 of the Kubernetes client cannot be loaded on Node 20. */
+const toInstall = (name = ''): string => (name === '@kubernetes/client-node' ? `${name}@1.4` : name)
 
 /** The URL of the file that an import of this package from this place would load. */
 function locate(name: string, place: string): string | undefined {

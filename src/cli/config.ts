@@ -27,7 +27,7 @@ export function readConfig(files: readonly string[]): { url: string; file: strin
   if (unknown !== undefined) throw usageError(`${file} has the unknown setting ${quote(unknown)}; expected ${EXAMPLE}`)
   const url = typeof store === 'string' ? store.trim() : ''
   if (url === '') throw usageError(`${file} names no store; expected ${EXAMPLE}`)
-  if (/(^|^quorum:|,)sqlite:(?![/~]|[a-z]:)/i.test(url))
+  if (/(^|^quorum:|,)(sqlite|file):(?![/~]|[a-z]:)/i.test(url))
     throw usageError(`${file} needs an absolute sqlite: path, or each working directory would have its own store`)
   return { url, file }
 }

@@ -2,6 +2,8 @@
 // order. The default is a SQLite file in the user's state directory.
 import { mkdirSync } from 'node:fs'
 import { dirname } from 'node:path'
+import { systemClock } from '../core/clock.js'
+import { warn } from '../core/warnings.js'
 import { configFiles, readConfig } from './config.js'
 import { CliError, EXIT } from './exit.js'
 import { openUrl } from './stores/index.js'
@@ -26,8 +28,19 @@ export function chooseStore(
   const url = option ?? env.HOLDFAST_STORE?.trim()
   if (url !== undefined && (url !== '' || option !== undefined)) return { url, isDefault: false }
   const configured = readConfig(files)
+  if (url === '') warnOfEmptyVariable(configured?.file)
   if (configured !== undefined) return { ...configured, isDefault: false }
   return { url: sqliteUrl(defaultPath(env)), isDefault: true }
+}
+
+/** An empty variable usually means a missing secret, and the fallback may not be the store of the other machines. */
+function warnOfEmptyVariable(file: string | undefined): void {
+  const fallback = file === undefined ? 'a local SQLite file, which other machines do not see' : `the store in ${file}`
+  warn(systemClock, {
+    code: 'HOLDFAST_EMPTY_STORE',
+    summary: `HOLDFAST_STORE is empty, so this command uses ${fallback}`,
+    nextStep: "Set the variable to the store's URL, or unset it",
+  })
 }
 
 /** Opens a store. Throws `CliError`: 64 for an invalid URL, 69 for an unreachable store. */

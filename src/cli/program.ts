@@ -2,6 +2,7 @@
 // exit code.
 import { readFileSync } from 'node:fs'
 import { Command, CommanderError } from 'commander'
+import { hidePasswords } from '../core/passwords.js'
 import { lookBeside } from './clients.js'
 import { addDemo } from './commands/demo.js'
 import { addDoctor } from './commands/doctor.js'
@@ -97,7 +98,7 @@ function checkOptionValues(command: Command): void {
 function report(error: unknown): number {
   const { exitCode, message, cause } = asCliError(error)
   log(message)
-  if (process.env.HOLDFAST_DEBUG) process.stderr.write(tracesOf(cause ?? error))
+  if (process.env.HOLDFAST_DEBUG) process.stderr.write(hidePasswords(tracesOf(cause ?? error)))
   return exitCode
 }
 

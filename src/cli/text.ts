@@ -1,23 +1,7 @@
-// Parses and formats the text of the command line: durations, untrusted names, messages and tables.
-import { usageError } from './exit.js'
+// Formats the text of the command line: durations, untrusted names, messages and tables.
+import { hidePasswords } from '../core/passwords.js'
 
-const UNIT_MS: Readonly<Record<string, number>> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000 }
-
-/** Parses `500ms`, `30s`, `1.5m`, `2h`. A number without a unit is ambiguous, and is refused. */
-export function parseDuration(option: string, text: string): number {
-  const [, digits, unit = ''] = /^(\d+(?:\.\d+)?)([a-z]*)$/.exec(text.trim()) ?? []
-  if (digits === undefined)
-    throw usageError(`${option} must be a duration such as 500ms, 30s, 5m or 2h; got ${quote(text)}`)
-  if (unit === '')
-    throw usageError(`${option} needs a unit: write ${digits}s for seconds or ${digits}ms for milliseconds`)
-  const factor = UNIT_MS[unit]
-  if (factor === undefined) throw usageError(`${option} has the unit ${quote(unit)}: use ms, s, m or h`)
-  // Rounding removes the error of binary fractions: 1.1 * 3_600_000 is not a whole number.
-  const ms = Number((Number(digits) * factor).toFixed(6))
-  if (!Number.isSafeInteger(ms))
-    throw usageError(`${option} must be a whole number of milliseconds; got ${quote(text)}`)
-  return ms
-}
+const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 
 /** Formats a duration in the syntax of the options. */
 export function exactDuration(ms: number): string {
@@ -53,18 +37,20 @@ export function showStatus(text: string): void {
   process.stderr.write(hasStatus ? `${erase}\x1b[?7lholdfast: ${printable(text)}\x1b[?7h` : erase)
 }
 
-/** Prints one line on stderr. */
+/** Prints one line on stderr, without passwords. */
 export function log(text: string): void {
   showStatus('')
-  process.stderr.write(`holdfast: ${printable(text)}\n`)
+  process.stderr.write(`holdfast: ${printable(hidePasswords(text))}\n`)
 }
 
 /** Formats a name. Backslashes are escaped too, so that different names never look the same. */
 export const shownName = (name: string): string => printable(name.replaceAll('\\', '\\\\'))
 
-/** Quotes user input for a message, shortened to 80 characters. */
-export const quote = (text: string): string =>
-  JSON.stringify(printable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
+/** Quotes user input for a message, without passwords and shortened to 80 characters. */
+export function quote(input: string): string {
+  const text = hidePasswords(input)
+  return JSON.stringify(printable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
+}
 
 /** Formats aligned columns. `right` has the headings of those that are right-aligned. */
 export function table(

@@ -34,7 +34,7 @@ export function isPlainObject(value: object): boolean {
 }
 
 /** The name that was probably meant, whatever its case and unit; undefined if none is close. */
-function mostSimilar(name: string, known: readonly string[]): string | undefined {
+export function mostSimilar(name: string, known: readonly string[]): string | undefined {
   const wordOf = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
   const word = wordOf(name)
   const [best] = known

@@ -36,6 +36,7 @@ it.each([
   ['null', 'names no store'],
   ['\n', 'is empty'],
   ['{"Store": "redis://:secret@db"}', 'has the unknown setting "Store"'],
+  ['{"store": "file:leases.db"}', 'needs an absolute sqlite: path'],
   ['{"store": "sqlite:leases.db"}', 'needs an absolute sqlite: path'],
 ])('%j is refused without its password, and the next file is not used', (content, cause) => {
   const files = [fileWith(content), fileWith('{"store":"sqlite:/system"}')]
@@ -61,4 +62,16 @@ it('the command uses ~/.config/holdfast.json silently, and names the file if its
     code: 64,
     stderr: expect.stringContaining('.config/holdfast.json: unknown store scheme'),
   })
+})
+
+it('an empty HOLDFAST_STORE prints a warning that names the fallback, also with --quiet', async () => {
+  const at = place()
+  at.env.HOLDFAST_STORE = ''
+  const run = () => at.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
+  const warning = (fallback: string) =>
+    expect.stringMatching(`^holdfast: warning: HOLDFAST_STORE is empty, so this command uses ${fallback}.*\n$`)
+  expect(await run()).toMatchObject({ code: 0, stderr: warning('a local SQLite file') })
+  mkdirSync(at.file('.config'))
+  writeFileSync(at.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
+  expect(await run()).toMatchObject({ code: 0, stderr: warning('the store in .*holdfast.json') })
 })

@@ -3,11 +3,12 @@ import { homedir, userInfo } from 'node:os'
 import { join, resolve } from 'node:path'
 import { describe, expect, it, vi } from 'vitest'
 import { chooseStore } from '../../src/cli/connect.js'
+import { parseDuration } from '../../src/cli/duration.js'
 import { CliError } from '../../src/cli/exit.js'
 import { durations } from '../../src/cli/run/durations.js'
 import { openUrl } from '../../src/cli/stores/index.js'
 import { sqlitePath } from '../../src/cli/stores/sqlite/url.js'
-import { exactDuration, parseDuration, printable, roughDuration, shownName, table } from '../../src/cli/text.js'
+import { exactDuration, printable, roughDuration, shownName, table } from '../../src/cli/text.js'
 
 const usage = (message: RegExp) => expect.objectContaining({ exitCode: 64, message: expect.stringMatching(message) })
 
@@ -29,17 +30,44 @@ describe('durations', () => {
     ['0s', 0],
     ['1.1h', 3_960_000],
     ['0.001s', 1],
+    ['0', 0],
+    ['1d', 86_400_000],
+    ['2w', 1_209_600_000],
+    ['1h30m', 5_400_000],
+    ['1m 30s 5ms', 90_005],
+    ['1 s', 1_000],
+    ['5 min', 300_000],
+    ['2 hours', 7_200_000],
+    ['PT30S', 30_000],
+    ['PT0.5S', 500],
+    ['P1DT2H3M', 93_780_000],
     ['600h', 2_160_000_000], // above 2^31 - 1 ms
   ])('reads %s', (text, ms) => {
     expect(parseDuration('--x', text)).toBe(ms)
   })
 
-  it.each(['', ' ', '30', '-1s', '+1s', '1e3s', '0.5ms', '1 s', 's', 'NaN', 'Infinity', '1d', '30S', '1s2s', '٣s'])(
-    'refuses %j',
-    (text) => {
-      expect(thrownBy(() => parseDuration('--x', text))).toEqual(usage(/^--x /))
-    },
-  )
+  it.each([
+    '',
+    ' ',
+    '30',
+    '-1s',
+    '+1s',
+    '1e3s',
+    '0.5ms',
+    's',
+    'NaN',
+    'Infinity',
+    '1y',
+    'P1M',
+    'PT',
+    '1h30',
+    '1s1h',
+    '30S',
+    '1s2s',
+    '٣s',
+  ])('refuses %j', (text) => {
+    expect(thrownBy(() => parseDuration('--x', text))).toEqual(usage(/^--x /))
+  })
 
   it('writes them as options would, and roughly', () => {
     expect([750, 1_000, 90_000, 3_600_000, 0].map(exactDuration)).toEqual(['750ms', '1s', '90s', '1h', '0ms'])
@@ -99,6 +127,9 @@ describe('store URLs', () => {
     ['sqlite:/abs/x.db', '/abs/x.db'],
     ['sqlite:///abs/x.db', '/abs/x.db'],
     ['SQLite:/abs/x.db', '/abs/x.db'],
+    ['file:/abs/x.db?connection_limit=1', '/abs/x.db'],
+    ['file:///a%20b/x.db', '/a b/x.db'],
+    ['file://localhost/x.db', '/x.db'],
     ['sqlite:~/x.db', join(homedir(), 'x.db')],
     ['sqlite:/a%20b%25%23%3F/x.db', '/a b%#?/x.db'],
     ['sqlite:/a b/ü.db', '/a b/ü.db'],
@@ -117,6 +148,7 @@ describe('store URLs', () => {
     ['sqlite:/x%zz', /has a "%"/],
     ['sqlite:/x%00', /has a NUL character/],
     ['sqlite://host/x', /names no host/],
+    ['file::memory:', /would be seen by this process alone/],
     ['sqlite::memory:', /would be seen by this process alone/],
     ['nats://me:secret@db/a/b', /^after the hosts a nats: URL names a bucket/],
     ['kubernetes:No_secret', /^a kubernetes: URL names a namespace/],

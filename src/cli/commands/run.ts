@@ -5,12 +5,13 @@ import { messageOf } from '../../core/causes.js'
 import { createLeases, type Lease, type LeaseEvent, LeaseHeldError } from '../../index.js'
 import { LIMIT_MAX } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
+import { parseDuration } from '../duration.js'
 import { CliError, EXIT, usageError } from '../exit.js'
 import { type Job, type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { CLOSE_MS, Runner } from '../run/runner.js'
 import { exitCodeOf } from '../run/signals.js'
 import { WaitingLine } from '../run/waiting-line.js'
-import { log, parseDuration, quote } from '../text.js'
+import { log, quote } from '../text.js'
 
 const USAGE = 'holdfast run KEY -- COMMAND…'
 
@@ -22,7 +23,7 @@ Examples:
   holdfast run pdf-export --limit 5 --wait forever -- ./export.sh
 
 COMMAND gets HOLDFAST_KEY, HOLDFAST_TOKEN and HOLDFAST_HOLDER in its environment, and the signals sent to holdfast.
-The lease is held until all processes of its group have ended. Durations are written 500ms, 30s, 5m or 2h.
+The lease is held until all processes of its group have ended. Durations are written 500ms, 30s, 1h30m or 1d.
 
 If the lease is revoked or cannot be renewed, a watchdog process sends the group SIGTERM, and after --grace SIGKILL,
 before the lease expires. This also works if holdfast is killed or stopped: the watchdog is not stopped with it.

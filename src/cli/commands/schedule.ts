@@ -4,10 +4,11 @@ import { type Command, Option } from 'commander'
 import { messageOf } from '../../core/causes.js'
 import type { ScheduledRun } from '../../index.js'
 import type { Timetable } from '../../tasks/schedule/times.js'
+import { parseDuration } from '../duration.js'
 import { EXIT, usageError } from '../exit.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { type RunCommand, serve } from '../run/service.js'
-import { log, parseDuration, quote } from '../text.js'
+import { log, quote } from '../text.js'
 import { checkKey } from './key.js'
 
 type Schedule = number | Timetable

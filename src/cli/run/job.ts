@@ -3,8 +3,9 @@ import { hostname } from 'node:os'
 import type { Command } from 'commander'
 import { checkHolder, checkKey } from '../commands/key.js'
 import { type StoreOptions, withStore } from '../commands/options.js'
+import { parseDuration } from '../duration.js'
 import { CliError, EXIT, usageError } from '../exit.js'
-import { parseDuration, quote } from '../text.js'
+import { quote } from '../text.js'
 import { type Durations, durations } from './durations.js'
 
 export interface JobOptions extends StoreOptions {

@@ -4,7 +4,7 @@ import type { Connection, OpenOptions, Scheme } from './scheme.js'
 import { schemeOf } from './url.js'
 
 export const SCHEMES: readonly Scheme[] = [
-  { names: ['sqlite'], forms: ['sqlite:PATH'], load: () => import('./sqlite/open.js') },
+  { names: ['sqlite', 'file'], forms: ['sqlite:PATH'], load: () => import('./sqlite/open.js') },
   {
     names: ['redis', 'rediss', 'redis+sentinel', 'rediss+sentinel', 'redis+cluster', 'rediss+cluster'],
     forms: [
@@ -30,7 +30,7 @@ export const SCHEMES: readonly Scheme[] = [
     load: () => import('./mysql/open.js'),
   },
   {
-    names: ['nats'],
+    names: ['nats', 'tls'],
     forms: ['nats://[USER:PASSWORD@|TOKEN@]HOST[:PORT],HOST,HOST[/BUCKET]'],
     load: () => import('./nats/open.js'),
   },
@@ -42,8 +42,17 @@ export const SCHEMES: readonly Scheme[] = [
   { names: ['quorum'], forms: ['quorum:URL,URL,URL'], load: () => import('./quorum/open.js') },
 ]
 
+/** The beginnings of URLs as providers, frameworks and clients write them, and as the stores here read them. */
+const ALIASES: readonly (readonly [RegExp, string])[] = [
+  [/^jdbc:/i, ''],
+  [/^valkey/i, 'redis'],
+  [/^(postgres|postgresql|mysql|mariadb)(?:2|\+\w+):/i, '$1:'],
+  [/^(?:redis\+)?unix:\/\/([^/]*@)?(\/[^?]*)\??/i, 'redis://$1?socket=$2&'],
+]
+
 /** Opens the store that a URL names. Throws `CliError` 64 for an invalid URL. */
-export async function openUrl(url: string, options: OpenOptions = {}): Promise<Connection> {
+export async function openUrl(given: string, options: OpenOptions = {}): Promise<Connection> {
+  const url = ALIASES.reduce((text, [alias, meaning]) => text.replace(alias, meaning), given)
   const name = schemeOf(url)
   if (name === undefined) {
     throw usageError(`the store must be named by a URL such as sqlite:./leases.db${suggestionFor(url)}`)

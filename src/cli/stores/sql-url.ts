@@ -1,48 +1,47 @@
-// Parses the URLs of Postgres and MySQL, which have the same form.
+// Parses the parts that the URLs of Postgres and MySQL have in common.
 import { usageError } from '../exit.js'
-import { defined, type Host, readServerUrl, type ServerUrl, shownHosts, wholeParameter } from './url.js'
+import type { ForeignParameters } from './foreign-parameters.js'
+import { TLS_PARAMETERS } from './sql-tls.js'
+import { defined, readServerUrl, type ServerUrl, type ServerUrlRules, wholeParameter } from './url.js'
 
-const SSL_MODES = ['disable', 'require', 'verify-full']
+/** The settings of Prisma's pool. */
+const PRISMA_POOL = [
+  'connection_limit',
+  'pool_timeout',
+  'socket_timeout',
+  'statement_cache_size',
+  'max_connection_lifetime',
+  'max_idle_connection_lifetime',
+]
 
-/** Connection options that pg, postgres.js and mysql2 all accept. */
-export interface SqlTarget extends Host {
-  readonly database: string
-  readonly user?: string
-  readonly password?: string
-  readonly ssl?: { readonly rejectUnauthorized: boolean }
-}
-
-interface SqlUrl extends Pick<ServerUrl, 'query'> {
-  readonly config: SqlTarget
+interface SqlUrl extends ServerUrl {
+  readonly database: string | undefined
   readonly retention: { readonly retentionMs?: number; readonly endedRetentionMs?: number }
-  /** The URL without secrets. */
-  readonly shown: string
+  /** The error for a path that is not the name of one database. */
+  wrongPath(): Error
 }
 
-/** `parameters` are the names that only this database accepts. Throws `CliError` 64 for an invalid URL. */
-export function readSqlUrl(url: string, name: string, defaultPort: number, parameters: readonly string[]): SqlUrl {
-  const example = `${name}://user:password@host:${defaultPort}/database`
+/** `rules` has the parameters that only this database accepts. Throws `CliError` 64 for an invalid URL. */
+export function readSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: ForeignParameters }): SqlUrl {
+  const own = ['sslmode', 'retentionMs', 'endedRetentionMs']
   const given = readServerUrl(url, {
-    example,
-    defaultPort,
-    parameters: [...parameters, 'sslmode', 'retentionMs', 'endedRetentionMs'],
+    ...rules,
+    hostMayBeMissing: true,
+    parameters: [...new Set([...rules.parameters, ...own, 'user', 'password', ...TLS_PARAMETERS])],
+    foreign: { ignored: [...rules.foreign.ignored, ...PRISMA_POOL], guarded: [...rules.foreign.guarded, ...own] },
   })
-  const { scheme, user, password, query } = given
-  const [host] = given.hosts
-  const [database, ...rest] = given.path
-  if (host === undefined || !database || rest.length > 0)
-    throw usageError(`a ${scheme}: URL ends with the name of one database: ${example}`)
-  const { sslmode = 'disable' } = query
-  if (!SSL_MODES.includes(sslmode))
-    throw usageError(`the parameter sslmode of the ${scheme}: URL must be one of ${SSL_MODES.join(', ')}`)
-  const ssl = sslmode === 'disable' ? undefined : { rejectUnauthorized: sslmode !== 'require' }
+  const { scheme, query, path } = given
+  const wrongPath = (): Error => usageError(`a ${scheme}: URL ends with the name of one database: ${rules.example}`)
+  if (path.length > 1) throw wrongPath()
   return {
-    config: { ...host, database, ...defined({ user, password, ssl }) },
-    query,
+    ...given,
+    user: query.user ?? given.user,
+    password: query.password ?? given.password,
+    database: path[0] || undefined,
     retention: defined({
       retentionMs: wholeParameter(given, 'retentionMs'),
       endedRetentionMs: wholeParameter(given, 'endedRetentionMs'),
     }),
-    shown: `${scheme}://${shownHosts([host])}/${encodeURIComponent(database)}`,
+    wrongPath,
   }
 }

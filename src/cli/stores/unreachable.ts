@@ -8,15 +8,17 @@ export const CONNECT_MS = 5_000
 /** Advice for errors that match the pattern. With `instead` it replaces the driver's message. */
 export type Advice = readonly [pattern: RegExp, advice: string, instead?: 'instead']
 
+export const noAnswerWithin = (ms: number): Advice => [
+  /ETIMEDOUT|time-?out|timed out/i,
+  `no answer within ${ms / 1_000} s: check host and port, firewalls, and that the server runs`,
+  'instead',
+]
+
 const NETWORK: readonly Advice[] = [
   [/ECONNREFUSED|connection refused/i, 'nothing listens there: check host and port, and that the server runs'],
   [/ENOTFOUND|EAI_AGAIN/, 'the host name is unknown: check its spelling, and the name server of this machine'],
   [/EHOSTUNREACH|ENETUNREACH/, 'this machine has no route to the host: check the address and the network'],
-  [
-    /ETIMEDOUT|time-?out|timed out/i,
-    `no answer within ${CONNECT_MS / 1_000} s: check host and port, firewalls, and that the server runs`,
-    'instead',
-  ],
+  noAnswerWithin(CONNECT_MS),
 ]
 
 /** Builds the error for a failed first connection. The first matching entry of `advice` is used. */

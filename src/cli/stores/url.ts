@@ -4,6 +4,7 @@
 import { readFileSync } from 'node:fs'
 import { type CliError, usageError } from '../exit.js'
 import { quote } from '../text.js'
+import { type ForeignParameters, skipParameter } from './foreign-parameters.js'
 
 export interface Host {
   readonly host: string
@@ -33,6 +34,10 @@ export interface ServerUrlRules {
   readonly hostMayBeMissing?: boolean
   /** The parameters that are known. */
   readonly parameters: readonly string[]
+  /** Without this, all other parameters are refused. */
+  readonly foreign?: ForeignParameters
+  /** Accepts what pg does: a plain "%" in a password, and the encoded folder of a socket as the host. */
+  readonly isLenient?: boolean
 }
 
 /** Returns the scheme in lower case. A Windows drive letter is not a scheme. */
@@ -40,6 +45,9 @@ export function schemeOf(url: string): string | undefined {
   const scheme = /^([a-z][a-z0-9+.-]*):/i.exec(url)?.[1]?.toLowerCase()
   return scheme === undefined || /^[a-z]:[\\/]/i.test(url) ? undefined : scheme
 }
+
+/** An "@" in any other parameter is probably the end of a password that has a "?". */
+const MAY_HAVE_AT = /^(user|username|password|sentinelPassword|options|application_name)=/
 
 /** Parses and checks a URL. Throws `CliError` 64 with the invalid part and how to fix it. */
 export function readServerUrl(url: string, rules: ServerUrlRules): ServerUrl {
@@ -50,13 +58,14 @@ export function readServerUrl(url: string, rules: ServerUrlRules): ServerUrl {
   if (rest.includes('#')) throw wrong(`a ${scheme}: URL has no "#": write one in a password or a name as %23`)
 
   const [, authority = '', path = '', search] = /^([^/?]*)(\/[^?]*)?(?:\?(.*))?$/su.exec(rest) ?? []
-  if (path.includes('@') || search?.includes('@')) {
+  const hasStrayAt = (part: string) => part.includes('@') && !MAY_HAVE_AT.test(part)
+  if (path.includes('@') || search?.split('&').some(hasStrayAt)) {
     throw wrong(
       `in a ${scheme}: URL an "@" stands after the first "/" or "?": write "/", "?" and "@" in a user name or a password as %2F, %3F and %40`,
     )
   }
   const at = authority.lastIndexOf('@')
-  const [user, password] = at < 0 ? [] : credentials(authority.slice(0, at), scheme)
+  const [user, password] = at < 0 ? [] : credentials(authority.slice(0, at), scheme, rules)
   const hosts = readHosts(authority.slice(at + 1), rules, wrong)
   return {
     scheme,
@@ -68,14 +77,18 @@ export function readServerUrl(url: string, rules: ServerUrlRules): ServerUrl {
       .slice(1)
       .filter((part, place, parts) => part !== '' || place < parts.length - 1)
       .map((part) => decoded(part, `the path of the ${scheme}: URL`)),
-    query: readQuery(search, scheme, rules.parameters),
+    query: readQuery(search, scheme, rules.parameters, rules.foreign),
   }
 }
 
-function credentials(text: string, scheme: string): [user: string | undefined, password: string | undefined] {
+function credentials(
+  text: string,
+  scheme: string,
+  { isLenient }: ServerUrlRules,
+): [user: string | undefined, password: string | undefined] {
   const colon = text.indexOf(':')
   const part = (raw: string, what: string) =>
-    raw === '' ? undefined : decoded(raw, `the ${what} in the ${scheme}: URL`)
+    isLenient && /%(?![\da-f]{2})/i.test(raw) ? raw : decoded(raw, `the ${what} in the ${scheme}: URL`) || undefined
   if (colon < 0) return [part(text, 'user name'), undefined]
   return [part(text.slice(0, colon), 'user name'), part(text.slice(colon + 1), 'password')]
 }
@@ -90,9 +103,10 @@ function readHosts(text: string, rules: ServerUrlRules, wrong: (what: string) =>
   return texts.map((one, place) => {
     const which = texts.length > 1 ? `host ${place + 1} in the list` : 'the host'
     if (one === '') throw wrong(`${which} is missing`)
-    const [, inBrackets, plain, portText] =
-      /^(?:\[([0-9a-f:.]+(?:%25[\w.]+)?)\]|([\w.-]+))(?::(.*))?$/isu.exec(one) ?? []
-    const host = inBrackets?.replace('%25', '%') ?? plain
+    const [, inBrackets, plain, folder, portText] =
+      /^(?:\[([0-9a-f:.]+(?:%25[\w.]+)?)\]|([\w.-]+)|(%2f[^:]*))(?::(.*))?$/isu.exec(one) ?? []
+    const socket = rules.isLenient && folder !== undefined ? decoded(folder, which) : undefined
+    const host = inBrackets?.replace('%25', '%') ?? plain ?? socket
     if (host === undefined) {
       throw wrong(
         `${which} is no name and no address: an IPv6 address stands in brackets, and special characters in a user name or a password are written as %XX ("@" as %40, "/" as %2F, ":" as %3A)`,
@@ -113,19 +127,24 @@ export function readQuery(
   text: string | undefined,
   scheme: string,
   parameters: readonly string[],
+  foreign?: ForeignParameters,
 ): Record<string, string> {
   const query: Record<string, string> = {}
   if (text === undefined || text === '') return query
   for (const part of text.split('&')) {
+    if (part === '') continue
     const equals = part.indexOf('=')
     const name = decoded(equals < 0 ? part : part.slice(0, equals), `the query of the ${scheme}: URL`)
     if (!parameters.includes(name)) {
+      if (foreign !== undefined && skipParameter(name, scheme, foreign)) continue
       const known = parameters.length === 0 ? 'it takes none' : `it takes ${parameters.join(', ')}`
       throw usageError(`a ${scheme}: URL has no parameter ${quote(name)}; ${known}`)
     }
     if (equals < 0) throw usageError(`the parameter ${name} of the ${scheme}: URL has no value: write ${name}=…`)
     if (name in query) throw usageError(`the parameter ${name} of the ${scheme}: URL is given twice`)
-    query[name] = decoded(part.slice(equals + 1), `the parameter ${name} of the ${scheme}: URL`)
+    // Drivers read "+" as a space. Other values keep it, since a prefix with a "+" must stay the same prefix.
+    const value = name === 'options' || name === 'ssl' ? part.replaceAll('+', ' ') : part
+    query[name] = decoded(value.slice(equals + 1), `the parameter ${name} of the ${scheme}: URL`)
   }
   return query
 }
@@ -141,6 +160,13 @@ export function wholeParameter(
   const value = Number(text)
   if (/^\d+$/.test(text) && Number.isSafeInteger(value) && value >= least) return value
   throw usageError(`the parameter ${name} of the ${scheme}: URL must be a whole number, ${least} or more`)
+}
+
+/** Reads the parameter `port`. */
+export function portParameter(url: Pick<ServerUrl, 'scheme' | 'query'>): number | undefined {
+  const port = wholeParameter(url, 'port', 1)
+  if (port === undefined || port <= 65_535) return port
+  throw usageError(`the parameter port of the ${url.scheme}: URL must be a number from 1 to 65535`)
 }
 
 /** Reads the file that a parameter names. */

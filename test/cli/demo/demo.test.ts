@@ -71,12 +71,12 @@ describe('demo', () => {
 
   it('refuses an invalid store before it starts', async () => {
     const at = place()
-    expect(await at.holdfast('demo', '--store', 'redis://user:secret@host?nothing=1')).toEqual({
+    expect(await at.holdfast('demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
       code: 64,
       signal: null,
       stdout: '',
       stderr:
-        'holdfast: a redis: URL has no parameter "nothing"; it takes prefix, retentionMs, endedRetentionMs, replicas, replicasTimeoutMs, socket\n',
+        'holdfast: a redis: URL has no parameter "prefx"; it takes prefix, holdfast.prefix, retentionMs, endedRetentionMs, replicas, replicasTimeoutMs, username, password, family, tls, ssl, socket, path, db\n',
     })
     expect((await at.holdfast('demo', '--store', 'sqlite:no/folder/x.db')).code).toBe(69)
   })

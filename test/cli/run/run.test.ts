@@ -138,7 +138,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['a ttl below 3s', ['--ttl', '2999ms'], /--ttl must be at least 3s, got 2999ms/],
     ['a duration beyond whole ms', ['--ttl', '99999999999999h'], /--ttl must be a whole number of milliseconds/],
     ['a negative wait', ['--wait=-1s'], /--wait must be a duration .*"-1s"/],
-    ['a wait without a unit', ['--wait', '0'], /--wait needs a unit: write 0s/],
+    ['a wait without a unit', ['--wait', '5'], /--wait needs a unit: write 5s/],
     ['an unknown unit', ['--wait', '1d'], /--wait has the unit "d": use ms, s, m or h/],
     [
       'a grace beyond the margin less 250ms',

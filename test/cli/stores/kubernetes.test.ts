@@ -139,7 +139,7 @@ describe('kubernetes:', () => {
     const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:jobs')
     expect(code).toBe(69)
     expect(stderr).toMatch(
-      /needs the package @kubernetes\/client-node, which is not installed: npm install @kubernetes/,
+      /needs the package @kubernetes\/client-node, which is not installed: npm install @kubernetes\/client-node@1\.4 /,
     )
   })
 
@@ -158,4 +158,12 @@ describe('kubernetes:', () => {
   ])('%s', (url, read) => {
     expect(readKubernetesUrl(url)).toMatchObject(read)
   })
+})
+
+it('a kubeconfig that is not valid YAML is refused without its token', async () => {
+  const at = byKubeconfig()
+  writeFileSync(at.file('kubeconfig'), 'user:\n  token: tulip\n broken: [')
+  const { code, stderr } = await at.holdfast('ls')
+  expect({ code, stderr }).toEqual({ code: 64, stderr: expect.stringContaining('the kubeconfig cannot be read') })
+  expect(stderr).not.toContain('tulip')
 })

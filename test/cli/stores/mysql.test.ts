@@ -28,7 +28,7 @@ async function sql(text: string): Promise<unknown[]> {
 
 describe('on one server', () => {
   it('run, ls, show, watch and revoke work as on SQLite', async () => {
-    const at = here('?database=cli')
+    const at = here('?holdfast.database=cli')
     const watch = at.start('watch', 'jobs/k')
     await waitUntil('it watches', () => watch.stdout().includes('unknown'))
     const run = at.start('run', 'jobs/k', '--holder', 'first', '--', ...holding)
@@ -85,7 +85,7 @@ describe('on one server', () => {
     const sql = 'DESCRIBE holdfast_record; DESCRIBE holdfast_fence; DESCRIBE `other ``one```.r'
     execFileSync(programPath('mariadb'), client, { input: sql, stdio: ['pipe', 'ignore', 'pipe'] })
     expect(await here().holdfast('schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
-    const by = await here('?database=other%20%60one%60&table=t').holdfast('run', 'k', '--', 'true')
+    const by = await here('?holdfast.database=other%20%60one%60&holdfast.table=t').holdfast('run', 'k', '--', 'true')
     expect(by).toMatchObject({ code: 0 })
   })
 })
@@ -141,8 +141,8 @@ describe('URLs', () => {
   it.each([
     ['mysql://me:secret@db', /ends with the name of one database/],
     ['mariadb://me:secret@db/a/b', /ends with the name of one database/],
-    ['mysql://me:secret@db/a?sslmode=prefer', /sslmode .* one of/],
-    ['mysql://me:secret@db/a?nothing=1', /no parameter/],
+    ['mysql://me:secret@db/a?sslmode=maybe', /sslmode .* one of/],
+    ['mysql://me:secret@db/a?tabl=a', /no parameter/],
     ['mysql://me:secret@db/a?retentionMs=x', /whole number/],
   ])('%s is refused without its password', async (url, message) => {
     const { code, stderr } = await place().holdfast('ls', '--store', url)

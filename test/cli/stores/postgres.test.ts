@@ -21,7 +21,7 @@ const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go
 
 describe('on one server', () => {
   it('run, ls, show, watch and revoke work as on SQLite', async () => {
-    const at = here('?schema=cli')
+    const at = here('?holdfast.schema=cli')
     const watch = at.start('watch', 'jobs/k')
     await waitUntil('it watches', () => watch.stdout().includes('unknown'))
     const run = at.start('run', 'jobs/k', '--holder', 'first', '--', ...holding)
@@ -156,11 +156,11 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
 
 describe('URLs', () => {
   it.each([
-    ['postgres://me:secret@db', /ends with the name of one database/],
+    ['postgres://me:secret@db/a?port=65536', /port .* from 1 to 65535/],
     ['postgres://me:secret@db/a/b', /ends with the name of one database/],
-    ['postgres://me:secret@db/a?sslmode=prefer', /sslmode .* one of/],
+    ['postgres://me:secret@db/a?sslmode=maybe', /sslmode .* one of/],
     ['postgres://me:secret@db/a?listen=no', /listen .* true or false/],
-    ['postgres://me:secret@db/a?nothing=1', /no parameter/],
+    ['postgres://me:secret@db/a?shema=a', /no parameter/],
     ['postgres://me:secret@db/a?retentionMs=x', /whole number/],
   ])('%s is refused without its password', async (url, message) => {
     const { code, stderr } = await place().holdfast('ls', '--store', url)

@@ -129,7 +129,7 @@ describe('on one server', () => {
 
   it('has a prefix of its own in the URL', async () => {
     const url = own()
-    const at = placeOn(`${url}?prefix=%7Bbilling%7D%3A`)
+    const at = placeOn(`${url}?holdfast.prefix=%7Bbilling%7D%3A`)
     expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
     expect(await cli({ port: server.port, db: databases }, 'keys', '*')).toBe('{billing}:k')
     expect((await at.holdfast('ls', '--all', '--store', url)).stdout).not.toContain('k ')

@@ -5,6 +5,7 @@ import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
 import type { JournalBackend } from '../../../src/cache/write/journal.js'
 import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
 import { doctorOfPostgres } from '../../../src/cli/stores/postgres/doctor.js'
+import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import {
@@ -259,12 +260,7 @@ it('when the inbox of a change log is dropped, the position of a follower is gon
 })
 
 it('doctor names dropped and emptied tables, and does not repair them', async () => {
-  const pool = await openPostgres({
-    host: '127.0.0.1',
-    port: bench.server.port,
-    user: 'postgres',
-    database: 'postgres',
-  })
+  const pool = await openPostgres(readPostgresUrl(bench.server.url).target)
   onTestFinished(pool.end)
   const tables = async () =>
     (await doctorOfPostgres(pool, bench.store({ schema }, pool.client), { schema })).find(

@@ -57,7 +57,8 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
     if (file === undefined) config.loadFromDefault()
     else config.loadFromFile(file)
   } catch (error) {
-    throw usageError(`the kubeconfig cannot be read: ${messageOf(error)}`)
+    // After its first line, the parser's message quotes the file with its tokens.
+    throw usageError(`the kubeconfig cannot be read: ${messageOf(error).split('\n')[0]}`)
   }
   if (context !== undefined) {
     const names = config.getContexts().map(({ name }) => name)

@@ -51,7 +51,9 @@ async function leasesFinding({ api }: Cluster, namespace: string): Promise<Findi
     const ours = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length
     const more = metadata?._continue === undefined ? '' : ' or more'
     return finding('leases', `${items.length}${more}, of which ${ours} are or were held by Holdfast`)
-  } catch {
+  } catch (error) {
+    if ((error as { code?: unknown }).code === 401)
+      return finding('leases', 'the credentials are refused', ['all'], problem('renew the token or the certificate'))
     return finding('leases', 'unknown: they may not be listed', [], note())
   }
 }

@@ -2,27 +2,35 @@
 import { mysqlStore } from '../../../stores/mysql/index.js'
 import { importClient } from '../../clients.js'
 import { type Open, owning } from '../scheme.js'
-import { readSqlUrl } from '../sql-url.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
-import { defined } from '../url.js'
 import { mysqlRegisters } from './demo.js'
 import { clockOfMysql, doctorOfMysql } from './doctor.js'
+import { readMysqlUrl } from './url.js'
 
 export const open: Open = async (url) => {
-  const { config, query, retention, shown } = readSqlUrl(url, 'mysql', 3_306, ['database', 'table'])
-  const options = { ...defined({ database: query.database, table: query.table }), ...retention }
+  const { config, isTlsOptional, options, shown } = readMysqlUrl(url)
   const { module } = await importClient('a mysql: URL', ['mysql2/promise'])
   const pool = module.createPool({ ...config, connectionLimit: 5, connectTimeout: CONNECT_MS })
   const store = owning(mysqlStore(pool, options), () => {
     void pool.end().catch(() => {})
   })
+  const retryWithoutTls = (error: { code?: string }) => {
+    if (!isTlsOptional || error.code !== 'HANDSHAKE_NO_SSL_SUPPORT') throw error
+    // mysql2 has no `prefer` of its own. The pool copies this configuration for each connection.
+    const { connectionConfig } = pool.pool.config as { connectionConfig: { ssl: unknown } }
+    connectionConfig.ssl = false
+    return pool.query('SELECT 1')
+  }
   return {
     store,
     shown,
     async ready() {
-      await pool.query('SELECT 1').catch((cause) => {
-        throw unreachable(shown, cause, ADVICE)
-      })
+      await pool
+        .query('SELECT 1')
+        .catch(retryWithoutTls)
+        .catch((cause) => {
+          throw unreachable(shown, cause, ADVICE)
+        })
     },
     registers: ({ name }) => mysqlRegisters(pool, name),
     doctor: () => doctorOfMysql(pool, store, options),
@@ -40,5 +48,5 @@ const ADVICE: readonly Advice[] = [
   [/Unknown database/, 'check the name of the database at the end of the URL, or create it'],
   [/insecure transport/, 'the server wants TLS: add ?sslmode=require'],
   [/does not support secure/, 'leave out sslmode'],
-  [/certificate|self-signed/i, 'name the file of its authority in NODE_EXTRA_CA_CERTS'],
+  [/certificate|self-signed/i, 'name the file of its authority in ?ssl-ca=FILE or NODE_EXTRA_CA_CERTS'],
 ]

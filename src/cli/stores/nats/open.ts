@@ -164,7 +164,7 @@ export function readNatsUrl(url: string): {
       maxReconnectAttempts: -1,
       name: 'holdfast',
       ...(user === undefined ? {} : password === undefined ? { token: user } : { user, pass: password }),
-      ...(Object.keys(tls).length === 0 ? {} : { tls }),
+      ...(scheme === 'nats' && Object.keys(tls).length === 0 ? {} : { tls }),
     },
     hosts,
     creds,

@@ -1,8 +1,9 @@
 // A common interface for pg and postgres.js, whichever is installed.
+import type { ConnectionOptions } from 'node:tls'
 import type { PostgresClient, PostgresTransaction } from '../../../stores/postgres/index.js'
 import { importClient } from '../../clients.js'
-import type { SqlTarget } from '../sql-url.js'
-import { CONNECT_MS } from '../unreachable.js'
+import type { SqlTls } from '../sql-tls.js'
+import type { PostgresTarget } from './url.js'
 
 export type Row = Readonly<Record<string, unknown>>
 type Query = (text: string, values?: string[]) => Promise<readonly Row[]>
@@ -12,6 +13,8 @@ export interface PostgresPool {
   /** The driver's own object, for `postgresStore`. */
   readonly client: PostgresClient
   readonly query: Query
+  /** Makes the first connection. */
+  ready(): Promise<unknown>
   /** Commits when `work` returns, and rolls back when it throws. `tx` is the driver's own object, for a fence. */
   transaction<T>(work: (tx: PostgresTransaction, query: Query) => Promise<T>): Promise<T>
   end(): void
@@ -19,18 +22,50 @@ export interface PostgresPool {
 
 const POOL_SIZE = 5
 
-export async function openPostgres(target: SqlTarget): Promise<PostgresPool> {
-  const found = await importClient('a postgres: URL', ['pg', 'postgres'])
-  const options = { ...target, max: POOL_SIZE }
-  if (found.name === 'pg')
-    return byPg(new found.module.default.Pool({ ...options, connectionTimeoutMillis: CONNECT_MS }))
-  return byPostgresJs(found.module.default({ ...options, connect_timeout: CONNECT_MS / 1_000, onnotice() {} }))
+export async function openPostgres(target: PostgresTarget): Promise<PostgresPool> {
+  const { hosts, login, startup, tls, connectMs } = target
+  const found = await (hosts.length > 1
+    ? importClient('a postgres: URL with several hosts', ['postgres'])
+    : importClient('a postgres: URL', ['pg', 'postgres']))
+  const options = {
+    ...login,
+    ...hosts[0],
+    ...(tls && { ssl: sslOf(tls, hosts) }),
+    ...(target.isTlsDirect && { sslnegotiation: 'direct' as const }),
+    max: POOL_SIZE,
+  }
+  if (found.name === 'pg') {
+    const own = { ...startup, enableChannelBinding: target.bindsChannel, connectionTimeoutMillis: connectMs }
+    return byPg(new found.module.default.Pool({ ...options, ...own }), tls?.mode === 'prefer')
+  }
+  // postgres.js takes lists here, although its types do not say so.
+  const several = hosts.length > 1 && {
+    host: hosts.map(({ host }) => host) as never,
+    port: hosts.map(({ port }) => port) as never,
+    target_session_attrs: 'primary' as const,
+  }
+  const own = { ...several, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
+  return byPostgresJs(found.module.default({ ...options, ...own, ...(tls?.mode === 'prefer' && { ssl: 'prefer' }) }))
 }
 
-function byPg(pool: import('pg').Pool): PostgresPool {
+function sslOf({ mode, options }: SqlTls, [{ host }, ...others]: PostgresTarget['hosts']): false | ConnectionOptions {
+  if (mode === 'disable') return false
+  if (mode === 'verify-ca') return { ...options, checkServerIdentity: () => undefined }
+  // The drivers pass a host name to TLS, but not an address. Node would then compare the certificate with "localhost".
+  return others.length === 0 ? { ...options, host } : { ...options }
+}
+
+function byPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
   pool.on('error', () => {}) // an idle connection that broke: the pool has dropped it
   return {
     client: pool,
+    ready: () =>
+      pool.query('select 1').catch((error: Error) => {
+        // pg has no `prefer` of its own.
+        if (!isTlsOptional || !error.message.includes('does not support SSL')) throw error
+        pool.options.ssl = false
+        return pool.query('select 1')
+      }),
     query: async (text, values) => (await pool.query(text, values)).rows,
     async transaction(work) {
       const client = await pool.connect()
@@ -53,6 +88,7 @@ function byPg(pool: import('pg').Pool): PostgresPool {
 function byPostgresJs(sql: import('postgres').Sql): PostgresPool {
   return {
     client: sql,
+    ready: () => sql.unsafe('select 1'),
     query: (text, values) => sql.unsafe(text, values),
     transaction: (work) => sql.begin((tx) => work(tx, (text, values) => tx.unsafe(text, values))) as Promise<never>,
     end: () => void sql.end({ timeout: 0 }).catch(() => {}),

@@ -9,6 +9,8 @@ export interface RedisTarget {
   readonly password: string | undefined
   readonly db: number
   readonly tls: TlsOptions | undefined
+  /** The version of IP, or 0 for both. */
+  readonly family?: number
   readonly at:
     | { readonly is: 'server'; readonly host: Host }
     | { readonly is: 'socket'; readonly path: string }

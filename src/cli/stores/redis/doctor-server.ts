@@ -25,7 +25,8 @@ const unknown = (what: string, touches: readonly string[], wanted: string, rate:
 const version: Check = ({ info }) => {
   const text = info?.get('redis_version')
   if (text === undefined) return unknown('version', ['all'], '6.2 or newer')
-  const read = info?.get('server_name') === 'valkey' ? `${text} (Valkey)` : text
+  // Valkey reports the version of Redis from which it was forked as `redis_version`.
+  const read = info?.get('server_name') === 'valkey' ? `${info.get('valkey_version') ?? text} (Valkey)` : text
   if (isOlder(text, '6.2')) return finding('version', read, ['all'], problem('Holdfast needs Redis 6.2 or newer'))
   const isTested = /^[78]\.0\./.test(text) || /^[89]\.1\./.test(info?.get('valkey_version') ?? '')
   return finding('version', read, [], !isTested && note('supported; tested are Redis 7.0 and 8.0, Valkey 8.1 and 9.1'))

@@ -30,7 +30,7 @@ export function ioredisConnector(module: typeof import('ioredis'), target: Redis
 
 function clientOf(
   { Cluster, Redis }: typeof import('ioredis'),
-  { user, password, db, tls, at }: RedisTarget,
+  { user, password, db, tls, family, at }: RedisTarget,
 ): Redis | Cluster {
   const options = {
     lazyConnect: true,
@@ -41,7 +41,7 @@ function clientOf(
     disconnectTimeout: CLOSE_MS,
     maxRetriesPerRequest: null,
     retryStrategy: reconnectMs,
-    ...defined({ username: user, password, tls }),
+    ...defined({ username: user, password, tls, family }),
   } satisfies RedisOptions
   switch (at.is) {
     case 'server':

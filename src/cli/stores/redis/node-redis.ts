@@ -31,7 +31,7 @@ export function nodeRedisConnector(module: typeof import('redis'), target: Redis
 
 function clientOf(
   { createClient, createCluster, createSentinel }: typeof import('redis'),
-  { user, password, db, tls, at }: RedisTarget,
+  { user, password, db, tls, family, at }: RedisTarget,
 ) {
   const secure = tls === undefined ? {} : { tls: true as const, ...tls }
   const common = {
@@ -39,7 +39,7 @@ function clientOf(
     commandOptions: { timeout: COMMAND_MS },
     ...defined({ username: user, password }),
   }
-  const socket = { connectTimeout: CONNECT_MS, reconnectStrategy: reconnectMs, ...secure }
+  const socket = { connectTimeout: CONNECT_MS, reconnectStrategy: reconnectMs, ...secure, ...defined({ family }) }
   switch (at.is) {
     case 'server':
       return createClient({ ...common, database: db, socket: { ...socket, ...at.host } })

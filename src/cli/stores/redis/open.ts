@@ -2,6 +2,7 @@
 
 import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
 import { usageError } from '../../exit.js'
+import { type ForeignParameters, placeNames, placeParameter } from '../foreign-parameters.js'
 import { type Open, owning } from '../scheme.js'
 import { defined, readServerUrl, type ServerUrl, shownHosts, tlsParameters, wholeParameter } from '../url.js'
 import { openRedis } from './client.js'
@@ -9,8 +10,15 @@ import type { RedisTarget } from './connector.js'
 import { redisRegisters } from './demo.js'
 import { clockOfRedis, doctorOfRedis } from './doctor.js'
 
-const STORE_PARAMETERS = ['prefix', 'retentionMs', 'endedRetentionMs', 'replicas', 'replicasTimeoutMs']
+const STORE_PARAMETERS = [...placeNames('prefix'), 'retentionMs', 'endedRetentionMs', 'replicas', 'replicasTimeoutMs']
+const CLIENT_PARAMETERS = ['username', 'password', 'family', 'tls', 'ssl']
 const TLS_PARAMETERS = ['ca', 'cert', 'key']
+
+const FOREIGN: ForeignParameters = {
+  ignored: `connectionName name protocol connectTimeout commandTimeout timeout keepAlive noDelay lazyConnect
+    maxRetriesPerRequest enableReadyCheck enableOfflineQueue enableAutoPipelining`.split(/\s+/),
+  guarded: [...STORE_PARAMETERS, ...TLS_PARAMETERS, 'socket', 'db'],
+}
 
 const PORT = 6_379
 const SENTINEL_PORT = 26_379
@@ -30,10 +38,11 @@ export const open: Open = async (url) => {
 }
 
 /** Throws `CliError` 64 for an invalid URL. */
-export function readRedisUrl(url: string): { target: RedisTarget; shown: string; options: RedisStoreOptions } {
+export function readRedisUrl(given: string): { target: RedisTarget; shown: string; options: RedisStoreOptions } {
+  const url = /[?&](tls|ssl)=true(&|$)/i.test(given) ? given.replace(/^redis(?!s)/i, 'rediss') : given
   const [, secure = '', kind = ''] = /^redis(s?)(?:\+(\w+))?:/i.exec(url) ?? []
   const tlsNames = secure === '' ? [] : TLS_PARAMETERS
-  const parameters = (...more: string[]) => [...STORE_PARAMETERS, ...tlsNames, ...more]
+  const parameters = (...more: string[]) => [...STORE_PARAMETERS, ...CLIENT_PARAMETERS, ...tlsNames, ...more]
   const read = kind.toLowerCase() === 'sentinel' ? readSentinel : kind === '' ? readServer : readCluster
   return read(url, `redis${secure}`.toLowerCase(), parameters)
 }
@@ -49,10 +58,11 @@ const readServer: Reader = (url, scheme, parameters) => {
     example: `${scheme}://user:password@host:${PORT}/0`,
     defaultPort: PORT,
     hostMayBeMissing: true,
-    parameters: parameters('socket'),
+    parameters: parameters('socket', 'path', 'db'),
+    foreign: FOREIGN,
   })
   const [host] = given.hosts
-  const { socket } = given.query
+  const socket = given.query.socket ?? given.query.path
   const db = databaseOf(given.path, given)
   if (socket !== undefined) {
     if (host !== undefined)
@@ -72,7 +82,8 @@ const readSentinel: Reader = (url, scheme, parameters) => {
     example,
     defaultPort: SENTINEL_PORT,
     manyHosts: true,
-    parameters: parameters('sentinelUser', 'sentinelPassword'),
+    parameters: parameters('sentinelUser', 'sentinelPassword', 'db'),
+    foreign: FOREIGN,
   })
   const [name, ...rest] = given.path
   if (name === undefined || name === '') {
@@ -94,6 +105,7 @@ const readCluster: Reader = (url, scheme, parameters) => {
     defaultPort: PORT,
     manyHosts: true,
     parameters: parameters(),
+    foreign: FOREIGN,
   })
   if (given.path.length > 0 && given.path.join('/') !== '0')
     throw usageError(`a Cluster has one database: leave out what follows the hosts in the ${given.scheme}: URL`)
@@ -101,15 +113,20 @@ const readCluster: Reader = (url, scheme, parameters) => {
 }
 
 function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): ReturnType<typeof readRedisUrl> {
-  const { user, password, scheme } = given
+  const { scheme, query, user = query.username, password = query.password } = given
   if (user !== undefined && password === undefined)
     throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)
   const tls = scheme.startsWith('rediss') ? tlsParameters(given) : undefined
-  return { target: { user, password, db, tls, at }, shown, options: storeOptions(given) }
+  const family = wholeParameter(given, 'family')
+  if (family !== undefined && ![0, 4, 6].includes(family))
+    throw usageError(`the parameter family of the ${scheme}: URL must be 4, 6, or 0 for both`)
+  if (['tls', 'ssl'].some((name) => !/^(true|false)$/i.test(query[name] ?? 'false')))
+    throw usageError(`the parameters tls and ssl of the ${scheme}: URL must be true or false`)
+  return { target: { user, password, db, tls, at, ...defined({ family }) }, shown, options: storeOptions(given) }
 }
 
-function databaseOf(path: readonly string[], { scheme }: ServerUrl): number {
-  const [text = '0', ...more] = path
+function databaseOf(path: readonly string[], { scheme, query }: ServerUrl): number {
+  const [text = query.db ?? '0', ...more] = path
   if (more.length > 0 || !/^\d{1,9}$/.test(text))
     throw usageError(`the last part of a ${scheme}: URL is the number of a database, such as /0`)
   return Number(text)
@@ -117,7 +134,7 @@ function databaseOf(path: readonly string[], { scheme }: ServerUrl): number {
 
 function storeOptions(given: ServerUrl): RedisStoreOptions {
   const { scheme, query } = given
-  const { prefix } = query
+  const prefix = placeParameter(query, 'prefix', 'holdfast:')
   if (prefix !== undefined && (prefix === '' || Buffer.byteLength(prefix) > 128))
     throw usageError(`the parameter prefix of the ${scheme}: URL must have 1 to 128 bytes`)
   return defined({

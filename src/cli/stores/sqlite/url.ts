@@ -1,12 +1,15 @@
 // Converts between file paths and `sqlite:` URLs, and locates the default store.
 import { homedir, userInfo } from 'node:os'
 import { isAbsolute, join, resolve } from 'node:path'
+import { systemClock } from '../../../core/clock.js'
+import { warn } from '../../../core/warnings.js'
 import { CliError, EXIT, usageError } from '../../exit.js'
-import { decoded } from '../url.js'
+import { quote } from '../../text.js'
+import { decoded, readQuery } from '../url.js'
 
-/** Returns the absolute path in a `sqlite:` URL. Throws `CliError` 64 for an invalid URL. */
+/** Returns the absolute path in a `sqlite:` or `file:` URL. Throws `CliError` 64 for an invalid URL. */
 export function sqlitePath(url: string): string {
-  const text = url.slice('sqlite:'.length)
+  const text = /^file:/i.test(url) ? pathOfFileUrl(url) : url.slice('sqlite:'.length)
   if (/[?#]/.test(text)) throw usageError('a sqlite: URL takes no "?" or "#"; in a file name write them as %3F and %23')
   if (text === '') throw usageError('a sqlite: URL needs the path of a file, as in sqlite:./leases.db')
   const path = decoded(text.startsWith('///') ? text.slice(2) : text, 'the sqlite: URL')
@@ -15,6 +18,21 @@ export function sqlitePath(url: string): string {
   if (path === ':memory:') throw usageError('sqlite::memory: would be seen by this process alone; name a file')
   if (path === '~' || path.startsWith('~/')) return join(home(), path.slice(1))
   return resolve(path)
+}
+
+/** Prisma and libSQL name a database with a `file:` URL. */
+function pathOfFileUrl(url: string): string {
+  const [path = '', ...query] = url.replace(/^file:(\/\/localhost(?=\/))?/i, '').split('?')
+  readQuery(query.join('?'), 'file', [], { ignored: ['connection_limit', 'socket_timeout', 'cache'], guarded: [] })
+  if (!/^([/~]|[a-z]:|:memory:|$)/i.test(path)) {
+    warn(systemClock, {
+      code: 'HOLDFAST_URL_PARAMETER',
+      key: path,
+      summary: `the command looks for ${quote(path)} in the working directory, but an ORM may look beside its schema`,
+      nextStep: 'Write the absolute path, or sqlite: in place of file:',
+    })
+  }
+  return path
 }
 
 /** The inverse of `sqlitePath`. */

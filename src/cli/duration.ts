@@ -1,0 +1,43 @@
+// Parses the durations of options: `30s`, `1.5m`, `1h30m`, `5 min`, `PT30S` and `0`.
+import { usageError } from './exit.js'
+import { quote } from './text.js'
+
+const UNITS: readonly (readonly [names: RegExp, ms: number])[] = [
+  [/^(ms|msecs?|millis|milliseconds?)$/, 1],
+  [/^(s|secs?|seconds?)$/, 1_000],
+  [/^(m|mins?|minutes?)$/, 60_000],
+  [/^(h|hrs?|hours?)$/, 3_600_000],
+  [/^(d|days?)$/, 86_400_000],
+  [/^(w|weeks?)$/, 604_800_000],
+]
+
+/** ISO 8601 without years and months, whose lengths vary. */
+const ISO = /^P(?:[\d.]+W)?(?:[\d.]+D)?(?:T(?:[\d.]+H)?(?:[\d.]+M)?(?:[\d.]+S)?)?$/i
+const PART = /(\d+(?:\.\d+)?) *([a-z]+) */gy
+
+/** Returns milliseconds. Throws `CliError` 64, also for a number without a unit, unless it is 0. */
+export function parseDuration(option: string, text: string): number {
+  const given = text.trim()
+  if (/^\d+(\.\d+)?$/.test(given)) {
+    if (Number(given) === 0) return 0
+    throw usageError(`${option} needs a unit: write ${given}s for seconds or ${given}ms for milliseconds`)
+  }
+  const plain = ISO.test(given) ? given.toLowerCase().replace(/[pt]/g, '') : given
+  const parts = [...plain.matchAll(PART)]
+  if (parts.length === 0 || parts.map(([part]) => part).join('') !== plain)
+    throw usageError(`${option} must be a duration such as 500ms, 30s, 1h30m or 1d; got ${quote(text)}`)
+  let sum = 0
+  let previousMs = Number.POSITIVE_INFINITY
+  for (const [, digits, unit = ''] of parts) {
+    const unitMs = UNITS.find(([names]) => names.test(unit))?.[1]
+    if (unitMs === undefined) throw usageError(`${option} has the unit ${quote(unit)}: use ms, s, m, h, d or w`)
+    if (unitMs >= previousMs)
+      throw usageError(`${option} must name each unit once, the largest first, as in 1h30m; got ${quote(text)}`)
+    previousMs = unitMs
+    // Rounding removes the error of binary fractions: 1.1 * 3_600_000 is not a whole number.
+    sum += Number((Number(digits) * unitMs).toFixed(6))
+  }
+  if (!Number.isSafeInteger(sum))
+    throw usageError(`${option} must be a whole number of milliseconds; got ${quote(text)}`)
+  return sum
+}

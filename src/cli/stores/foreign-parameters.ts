@@ -1,0 +1,51 @@
+// The command and an application can get the same URL, but read different parameters of it. This file reports the
+// differences.
+import { systemClock } from '../../core/clock.js'
+import { mostSimilar } from '../../core/options.js'
+import { warn } from '../../core/warnings.js'
+import { quote } from '../text.js'
+
+/** For schemes whose drivers accept any parameter. */
+export interface ForeignParameters {
+  /** Parameters of drivers, ORMs and providers that do not concern the command, such as the size of a pool. */
+  readonly ignored: readonly string[]
+  /** A name that resembles one of these is refused, because a misspelling would change the store or its safety. */
+  readonly guarded: readonly string[]
+}
+
+/** Whether a parameter that the command does not read can be skipped. Prints a warning for an unknown one. */
+export function skipParameter(name: string, scheme: string, { ignored, guarded }: ForeignParameters): boolean {
+  if (ignored.includes(name)) return true
+  if (mostSimilar(name, guarded) !== undefined) return false
+  warn(systemClock, {
+    code: 'HOLDFAST_URL_PARAMETER',
+    key: name,
+    summary: `the command ignores the parameter ${quote(name)} of the ${scheme}: URL`,
+    nextStep: 'Check that it does not select another server or database, and remove it',
+  })
+  return true
+}
+
+/** The two spellings of parameters that `placeParameter` reads. */
+export const placeNames = (...names: string[]): string[] => names.flatMap((name) => [name, `holdfast.${name}`])
+
+/**
+ * Reads a parameter that says where the leases are, and that drivers ignore. Prints a warning if an application with the
+ * same URL would lock in `usual` instead. The spelling `holdfast.NAME` confirms the place.
+ */
+export function placeParameter(
+  query: Readonly<Record<string, string>>,
+  name: string,
+  usual: string,
+): string | undefined {
+  const confirmed = query[`holdfast.${name}`]
+  const value = query[name]
+  if (confirmed !== undefined || value === undefined || value === usual) return confirmed ?? value
+  warn(systemClock, {
+    code: 'HOLDFAST_URL_PARAMETER',
+    key: name,
+    summary: `the command uses the ${name} ${quote(value)} from the URL, but an application with the same URL uses ${quote(usual)} unless its store has the option ${name}`,
+    nextStep: `Add holdfast.${name}=… to the URL, with the ${name} of the application's store`,
+  })
+  return value
+}

@@ -1,0 +1,80 @@
+// Parses `mysql:` URLs, with the parameters of mysql2, the `mysql` command, Prisma and hosting providers.
+import { isIP } from 'node:net'
+import type { PoolOptions } from 'mysql2/promise'
+import type { MysqlStoreOptions } from '../../../stores/mysql/index.js'
+import { usageError } from '../../exit.js'
+import { placeNames, placeParameter } from '../foreign-parameters.js'
+import { readSqlTls } from '../sql-tls.js'
+import { readSqlUrl } from '../sql-url.js'
+import { defined, type ServerUrl, shownHosts } from '../url.js'
+
+const PORT = 3_306
+
+const PARAMETERS = [...placeNames('database', 'table'), 'socket', 'socketPath', 'unix_socket', 'enableCleartextPlugin']
+
+const IGNORED = `charset charsetNumber collation encoding timezone serverTimezone serverVersion parseTime reconnect pool
+  connect_timeout connectTimeout connectionLimit maxIdle idleTimeout queueLimit waitForConnections enableKeepAlive
+  keepAliveInitialDelay compress multipleStatements namedPlaceholders dateStrings decimalNumbers supportBigNumbers
+  bigNumberStrings jsonStrings typeCast rowsAsArray nestTables stringifyObjects maxPreparedStatements disableEval
+  allowPublicKeyRetrieval debug trace`.split(/\s+/)
+
+interface MysqlUrl {
+  readonly config: PoolOptions
+  /** Whether a server without TLS is acceptable, although `config` asks for TLS. */
+  readonly isTlsOptional: boolean
+  readonly options: MysqlStoreOptions
+  readonly shown: string
+}
+
+/** Throws `CliError` 64 for an invalid URL. */
+export function readMysqlUrl(url: string): MysqlUrl {
+  const given = readSqlUrl(url, {
+    example: `mysql://user:password@host:${PORT}/database`,
+    defaultPort: PORT,
+    parameters: PARAMETERS,
+    foreign: { ignored: IGNORED, guarded: placeNames('database', 'table') },
+  })
+  const { scheme, query, user, password, database, hosts } = given
+  if (database === undefined) throw given.wrongPath()
+  const [host] = hosts
+  const socketPath = query.socketPath ?? query.socket ?? query.unix_socket
+  if (host === undefined && socketPath === undefined)
+    throw usageError(`the host is missing; for a socket write ${scheme}:///database?socket=/path`)
+  const { ssl, isTlsOptional } = readSsl(given)
+  const path = `/${encodeURIComponent(database)}`
+  return {
+    config: {
+      ...host,
+      database,
+      ...defined({ user, password, socketPath, ssl }),
+      ...(query.enableCleartextPlugin === 'true' && { enableCleartextPlugin: true }),
+    },
+    isTlsOptional,
+    options: {
+      ...defined({
+        database: placeParameter(query, 'database', database),
+        table: placeParameter(query, 'table', 'holdfast_lease'),
+      }),
+      ...given.retention,
+    },
+    shown: `${scheme}://${socketPath === undefined ? shownHosts(hosts) + path : `${path}?socket=${socketPath}`}`,
+  }
+}
+
+function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean } {
+  const { scheme, query, hosts } = url
+  // mysql2 takes the name of its one profile, or its options as JSON.
+  if (query.ssl === 'Amazon RDS') return { ssl: query.ssl, isTlsOptional: false }
+  if (query.ssl?.startsWith('{')) {
+    try {
+      return { ssl: JSON.parse(query.ssl), isTlsOptional: false }
+    } catch {
+      throw usageError(`the parameter ssl of the ${scheme}: URL is not valid JSON`)
+    }
+  }
+  const tls = readSqlTls(url)
+  if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
+  // mysql2 can check a host name, but not an address. Existing URLs with `sslmode=verify-full` rely on neither check.
+  const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && !isIP(hosts[0]?.host ?? '')
+  return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer' }
+}

@@ -1,0 +1,81 @@
+// Parses `postgres:` URLs, with the parameters of libpq, pg, postgres.js, Prisma and hosting providers.
+import type { PostgresStoreOptions } from '../../../stores/postgres/index.js'
+import { usageError } from '../../exit.js'
+import { placeNames, placeParameter } from '../foreign-parameters.js'
+import { readSqlTls, type SqlTls } from '../sql-tls.js'
+import { readSqlUrl } from '../sql-url.js'
+import { CONNECT_MS } from '../unreachable.js'
+import { defined, type Host, portParameter, shownHosts, wholeParameter } from '../url.js'
+
+export interface PostgresTarget {
+  /** A host that begins with a slash is the folder of a socket. */
+  readonly hosts: readonly [Host, ...Host[]]
+  readonly login: { readonly user?: string; readonly password?: string; readonly database?: string }
+  /** Sent to the server at the login. Some providers route by `options`. */
+  readonly startup: { readonly options?: string; readonly application_name?: string }
+  readonly tls: SqlTls | undefined
+  readonly isTlsDirect: boolean
+  readonly bindsChannel: boolean
+  readonly connectMs: number
+}
+
+const PORT = 5_432
+
+const PARAMETERS = [
+  ...placeNames('schema', 'table'),
+  ...['listen', 'host', 'port', 'options', 'application_name', 'connect_timeout', 'pgbouncer'],
+  ...['channel_binding', 'sslnegotiation'],
+]
+
+/** The store qualifies its tables, so a search path does not move them. */
+const IGNORED = `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
+  fallback_application_name search_path currentSchema serverVersion keepalives keepalives_idle keepalives_interval
+  keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout
+  pool max idle_timeout max_lifetime max_pipeline keep_alive prepare fetch_types`.split(/\s+/)
+
+/** Throws `CliError` 64 for an invalid URL. */
+export function readPostgresUrl(url: string): { target: PostgresTarget; options: PostgresStoreOptions; shown: string } {
+  const given = readSqlUrl(url, {
+    example: `postgres://user:password@host:${PORT}/database`,
+    defaultPort: PORT,
+    manyHosts: true,
+    isLenient: true,
+    parameters: PARAMETERS,
+    foreign: { ignored: IGNORED, guarded: [...placeNames('schema', 'table'), 'listen'] },
+  })
+  const { scheme, query, user, password, database } = given
+  const isPooled = query.pgbouncer === 'true'
+  const { listen = String(!isPooled), options, application_name, channel_binding = 'disable' } = query
+  if (!['true', 'false'].includes(listen))
+    throw usageError(`the parameter listen of the ${scheme}: URL must be true or false`)
+  const [named, ...others] = given.hosts
+  const host = query.host || named?.host || process.env.PGHOST || 'localhost'
+  const port = portParameter(given) ?? named?.port ?? (Number(process.env.PGPORT) || PORT)
+  const hosts = [{ host, port }, ...others] as const
+  const isSocket = host.startsWith('/')
+  const isTlsDirect = query.sslnegotiation === 'direct'
+  const tls = readSqlTls(isTlsDirect ? { scheme, query: { ssl: 'true', ...query } } : given)
+  const path = `/${encodeURIComponent(database ?? '')}`
+  return {
+    target: {
+      hosts,
+      login: defined({ user, password, database }),
+      startup: defined({ options, application_name }),
+      // As in libpq, a socket has no TLS.
+      tls: isSocket ? undefined : tls,
+      isTlsDirect,
+      bindsChannel: channel_binding !== 'disable',
+      connectMs: Math.min(wholeParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || CONNECT_MS,
+    },
+    options: {
+      ...defined({
+        schema: placeParameter(query, 'schema', 'public'),
+        table: placeParameter(query, 'table', 'holdfast_lease'),
+      }),
+      ...given.retention,
+      ...(listen === 'false' && { listen: false }),
+      ...(isPooled && { prepare: false }),
+    },
+    shown: isSocket ? `${scheme}://${path}?host=${host}&port=${port}` : `${scheme}://${shownHosts(hosts)}${path}`,
+  }
+}

@@ -1,0 +1,65 @@
+// Reads the TLS parameters of Postgres and MySQL URLs, as libpq, pg, the `mysql` command and Prisma write them.
+import { usageError } from '../exit.js'
+import { defined, fileParameter, type ServerUrl } from './url.js'
+
+/** libpq's modes. `prefer` and `require` do not check the certificate, and `verify-ca` does not check its name. */
+export type SslMode = 'disable' | 'prefer' | 'require' | 'verify-ca' | 'verify-full'
+
+export interface SqlTls {
+  readonly mode: SslMode
+  /** Options of `tls.connect`. */
+  readonly options: {
+    readonly rejectUnauthorized: boolean
+    readonly ca?: Buffer
+    readonly cert?: Buffer
+    readonly key?: Buffer
+    readonly passphrase?: string
+  }
+}
+
+const SPELLINGS: Record<SslMode, readonly string[]> = {
+  disable: ['disable', 'disabled', 'false', '0'],
+  prefer: ['prefer', 'preferred', 'allow'],
+  require: ['require', 'required', 'no-verify', 'accept_invalid_certs'],
+  'verify-ca': ['verify-ca', 'verify_ca'],
+  'verify-full': ['verify-full', 'verify_identity', 'strict', 'true', '1'],
+}
+
+/** The first of these that a URL has sets the mode. */
+const MODE_PARAMETERS = ['sslmode', 'ssl-mode', 'ssl_mode', 'sslMode', 'sslaccept', 'ssl']
+const CA = ['sslrootcert', 'ssl-ca', 'ssl_ca', 'sslca']
+const CERT = ['sslcert', 'ssl-cert', 'ssl_cert']
+const KEY = ['sslkey', 'ssl-key', 'ssl_key']
+
+export const TLS_PARAMETERS: readonly string[] = [...MODE_PARAMETERS, ...CA, ...CERT, ...KEY, 'sslpassword']
+
+/** Returns undefined if the URL says nothing about TLS. Throws `CliError` 64 for an unknown mode or a missing file. */
+export function readSqlTls(url: Pick<ServerUrl, 'scheme' | 'query'>): SqlTls | undefined {
+  const { query } = url
+  const fileOf = (names: readonly string[]): Buffer | undefined => {
+    const name = names.find((one) => one in query && query[one] !== 'system')
+    return name === undefined ? undefined : fileParameter(url, name)
+  }
+  const named = modeOf(url)
+  if (named === 'disable') return { mode: named, options: { rejectUnauthorized: false } }
+  const [authority, cert, key] = [fileOf(CA), fileOf(CERT), fileOf(KEY)]
+  // Prisma names the authority in `sslcert`, without a key.
+  const files = key === undefined ? { ca: authority ?? cert } : { ca: authority, cert, key }
+  if (named === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
+  // As in libpq, an authority makes `require` check the certificate.
+  const isChecked = query.sslmode === 'require' && authority !== undefined
+  const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
+  const mode = isStrict ? 'verify-full' : isChecked ? 'verify-ca' : (named ?? 'verify-full')
+  const rejectUnauthorized = mode.startsWith('verify')
+  return { mode, options: { rejectUnauthorized, ...defined({ ...files, passphrase: query.sslpassword }) } }
+}
+
+function modeOf({ scheme, query }: Pick<ServerUrl, 'scheme' | 'query'>): SslMode | undefined {
+  const name = MODE_PARAMETERS.find((one) => one in query)
+  if (name === undefined) return undefined
+  const modes = Object.keys(SPELLINGS) as SslMode[]
+  const mode = modes.find((one) => SPELLINGS[one].includes(query[name]?.toLowerCase() ?? ''))
+  if (mode === undefined)
+    throw usageError(`the parameter ${name} of the ${scheme}: URL must be one of ${modes.join(', ')}`)
+  return mode
+}

@@ -1,0 +1,160 @@
+// One marked password on real servers that refuse it. It must not appear in the output of any command, nor in an error,
+// an event or a warning of any store.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { inspect } from 'node:util'
+import { Redis } from 'ioredis'
+import postgresJs from 'postgres'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { createCache } from '../../src/cache/index.js'
+import { openUrl } from '../../src/cli/stores/index.js'
+import { once } from '../../src/idempotency/index.js'
+import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
+import { postgresStore } from '../../src/stores/postgres/index.js'
+import { redisCacheStore, redisRecords, redisStore } from '../../src/stores/redis/index.js'
+import { printedWarnings } from '../core/printed.js'
+import { EtcdServer, enableUsers } from '../servers/etcd.js'
+import { removeFolder, serverFolder } from '../servers/folders.js'
+import { KubernetesServer } from '../servers/kubernetes.js'
+import { MysqlServer } from '../servers/mysql.js'
+import { NatsServer } from '../servers/nats.js'
+import { PostgresServer } from '../servers/postgres.js'
+import { RedisServer } from '../servers/redis.js'
+import { place } from './harness.js'
+
+const PASSWORD = 'tulip4711'
+const loginAt = (port: number) => `app:${PASSWORD}@127.0.0.1:${port}`
+
+const COMMANDS = [
+  ['run', 'k', '--wait', '0', '--', 'true'],
+  ['elect', 'k', '--', 'true'],
+  ['schedule', 'k', '@daily', '--', 'true'],
+  ['ls'],
+  ['show', 'k'],
+  ['watch', 'k'],
+  ['revoke', 'k'],
+  ['doctor'],
+  ['demo', '--store'],
+]
+
+interface Refusing {
+  readonly url: string
+  readonly env?: Record<string, string>
+  stop(): Promise<unknown>
+}
+
+const refusing = (scheme: string, server: { port: number; stop(): Promise<void> }, path = ''): Refusing => ({
+  url: `${scheme}://${loginAt(server.port)}${path}`,
+  stop: () => server.stop(),
+})
+
+const STORES: Record<string, () => Promise<Refusing>> = {
+  postgres: async () => refusing('postgres', await PostgresServer.start(), '/postgres'),
+  mysql: async () => refusing('mysql', await MysqlServer.start(), '/test'),
+  redis: async () => refusing('redis', await RedisServer.start()),
+  nats: async () => refusing('nats', await NatsServer.start('authorization { user: app, password: other }')),
+  async quorum() {
+    const { url, stop } = refusing('redis', await RedisServer.start())
+    return { url: `quorum:${url}/0,${url}/1,${url}/2`, stop }
+  },
+  async etcd() {
+    const server = await EtcdServer.start()
+    await enableUsers(server.url)
+    return refusing('etcd', server)
+  },
+  async kubernetes() {
+    const server = await KubernetesServer.start()
+    const mount = serverFolder('mount')
+    for (const [file, text] of Object.entries({ token: PASSWORD, namespace: 'default', 'ca.crt': server.ca }))
+      writeFileSync(join(mount, file), text)
+    const service = { KUBERNETES_SERVICE_HOST: '127.0.0.1', KUBERNETES_SERVICE_PORT: String(server.port) }
+    const env = { ...service, HOLDFAST_KUBERNETES_MOUNT: mount }
+    return { url: 'kubernetes:', env, stop: () => server.stop().finally(() => removeFolder(mount)) }
+  },
+}
+
+const logged = (value: unknown) => inspect(value, { depth: 20, showHidden: true, maxStringLength: null })
+const errorOf = (call: Promise<unknown>) => call.catch((error: unknown) => error)
+
+/** Lets calls fail on a store, and returns all that an application could log. */
+async function failuresOn(store: LeaseStore): Promise<string> {
+  const [printed, events] = [printedWarnings(), [] as unknown[]]
+  const leases = createLeases({ store, callTimeoutMs: 500, onEvent: (event) => events.push(event) })
+  const errors = await Promise.all([leases.acquire('k', { waitMs: 0 }), leases.inspect('k')].map(errorOf))
+  await leases.close({ drainMs: 0 }).catch((error) => events.push(error))
+  for (const error of errors) expect(error).toBeInstanceOf(StoreError)
+  return logged([errors, events, printed])
+}
+
+describe.each(Object.entries(STORES))('%s refuses the login', (_, start) => {
+  let server: Refusing
+  beforeAll(async () => {
+    server = await start()
+  }, 180_000)
+  afterAll(() => server?.stop())
+
+  it('no command prints the password, also with HOLDFAST_DEBUG', { timeout: 180_000 }, async () => {
+    const at = place()
+    Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
+    for (const args of COMMANDS) {
+      const command = at.start(...args)
+      // Some commands keep trying after they have reported the refusal.
+      await Promise.race([command.ended, vi.waitUntil(command.stderr, 60_000).catch(() => {})])
+      const timer = setTimeout(() => command.kill('SIGKILL'), 1_000)
+      const { code, stdout, stderr } = await command.ended.finally(() => clearTimeout(timer))
+      expect(code, args[0]).not.toBe(0)
+      expect(stdout + stderr, args[0]).not.toBe('')
+      expect(stdout + stderr, args[0]).not.toContain(PASSWORD)
+    }
+  })
+
+  it('no error, event or warning has the password', async () => {
+    for (const [name, value] of Object.entries(server.env ?? {})) vi.stubEnv(name, value)
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const { store, ready } = await openUrl(server.url)
+    onTestFinished(() => store.close())
+    expect(logged(await ready?.().catch((error) => error))).not.toContain(PASSWORD)
+    expect(await failuresOn(store)).not.toContain(PASSWORD)
+  })
+})
+
+it("the application's own ioredis does not leak its login through leases, records or the cache", async () => {
+  const server = await RedisServer.start('--requirepass', 'other')
+  onTestFinished(() => server.stop())
+  const connect = () => {
+    const client = new Redis(`redis://${loginAt(server.port)}`, { lazyConnect: true }).on('error', () => {})
+    onTestFinished(() => client.disconnect())
+    return client
+  }
+  const events: unknown[] = []
+  const cache = createCache({ store: redisCacheStore(connect()), onEvent: (event) => events.push(event) })
+  const users = cache.namespace('users', { ttlMs: 1_000, load: () => 1 })
+  const run = once(redisRecords(connect()), { key: 'k', fingerprint: 'f', waitMs: 0 }, () => 1)
+  const errors = await Promise.all([users.get('1'), run].map(errorOf))
+  await cache.close().catch((error) => events.push(error))
+  const all = logged([errors, events]) + (await failuresOn(redisStore(connect())))
+  expect(all).toContain('WRONGPASS')
+  expect(all).not.toContain(PASSWORD)
+})
+
+it("the application's own postgres.js does not leak its login", async () => {
+  const server = await PostgresServer.start()
+  const sql = postgresJs(`postgres://${loginAt(server.port)}/postgres`)
+  onTestFinished(() => sql.end({ timeout: 0 }).finally(() => server.stop()))
+  expect(await failuresOn(postgresStore(sql))).not.toContain(PASSWORD)
+})
+
+const URL = `postgres://app:${PASSWORD}${'x'.repeat(80)}@db/shop`
+
+it.each([
+  [[`--store=${URL}`, 'ls']],
+  [[URL]],
+  [['schema', URL]],
+  [['show', URL]],
+  [['run', 'k', '--ttl', URL, '--', 'true']],
+  [['ls', '--store', `sqlite://app:${PASSWORD}@db/shop`]],
+])('a URL in the wrong place of the command line is shown without its password (%#)', async (args) => {
+  const { code, stdout, stderr } = await place().holdfast(...args)
+  expect(code).not.toBe(0)
+  expect(stdout + stderr).not.toContain(PASSWORD)
+})

@@ -1,0 +1,214 @@
+// The URLs that providers and ORMs print, on real servers with and without TLS.
+import { chmodSync, chownSync, copyFileSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { openUrl } from '../../../src/cli/stores/index.js'
+import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
+import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
+import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
+import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { sqlitePath } from '../../../src/cli/stores/sqlite/url.js'
+import { createLeases } from '../../../src/index.js'
+import { printedWarnings } from '../../core/printed.js'
+import { Authority } from '../../servers/certificates.js'
+import { removeFolder, serverFolder, serverUser } from '../../servers/folders.js'
+import { MysqlServer } from '../../servers/mysql.js'
+import { freePort } from '../../servers/ports.js'
+import { PostgresServer } from '../../servers/postgres.js'
+import { RedisServer } from '../../servers/redis.js'
+import { place } from '../harness.js'
+
+let authority: Authority
+let folder: string
+let postgres: Record<'tls' | 'plain', PostgresServer>
+let mysql: Record<'tls' | 'plain', MysqlServer>
+let redis: RedisServer
+
+/** Postgres wants a key that only its own user can read. */
+function forServers(name: string): string {
+  const [file, user] = [join(folder, name), serverUser()]
+  copyFileSync(authority.file(name), file)
+  chmodSync(file, 0o600)
+  if (user?.uid !== undefined) chownSync(file, user.uid, 0)
+  return file
+}
+
+beforeAll(async () => {
+  authority = new Authority()
+  authority.issue('server')
+  folder = serverFolder('tls', serverUser())
+  const [cert, key] = ['server.pem', 'server.key'].map(forServers)
+  const settings = ['ssl = on', `ssl_cert_file = '${cert}'`, `ssl_key_file = '${key}'`]
+  postgres = { tls: await PostgresServer.start({ settings }), plain: await PostgresServer.start() }
+  mysql = {
+    tls: await MysqlServer.start({ args: [`--ssl-cert=${cert}`, `--ssl-key=${key}`] }),
+    plain: await MysqlServer.start({ args: ['--skip-ssl'] }),
+  }
+  const pool = mysql.tls.pool()
+  await pool.query("CREATE USER shop@'127.0.0.1' IDENTIFIED BY 'p' REQUIRE SSL")
+  await pool.query("GRANT ALL ON test.* TO shop@'127.0.0.1'")
+  await pool.query("CREATE USER local@localhost IDENTIFIED BY 'p'")
+  await pool.query('GRANT ALL ON test.* TO local@localhost').finally(() => pool.end())
+  redis = await RedisServer.start('--unixsocket', join(folder, 'redis.sock'))
+}, 180_000)
+
+afterAll(async () => {
+  await Promise.all([...Object.values(postgres ?? {}), ...Object.values(mysql ?? {}), redis].map((one) => one?.stop()))
+  authority.remove()
+  removeFolder(folder)
+})
+
+/** Holds a lease in the store of a URL, while `work` runs. Returns the warnings. */
+async function hold(url: string, work: () => unknown = () => {}): Promise<string[]> {
+  const printed = printedWarnings()
+  const { store, ready } = await openUrl(url.replace('=CA', `=${authority.file('ca.pem')}`))
+  const leases = createLeases({ store, callTimeoutMs: 10_000, ttlMs: 120_000 })
+  try {
+    await ready?.()
+    await leases.hold('report', { waitMs: 30_000 }, work)
+  } finally {
+    await leases.close()
+    await store.close()
+  }
+  return printed.filter((warning) => warning.startsWith('HOLDFAST'))
+}
+
+/** Makes the working directory a project that has only this client. */
+function useClient(client: string): void {
+  const at = place()
+  mkdirSync(at.file('node_modules'))
+  const from = fileURLToPath(new URL(`../../../node_modules/${client}`, import.meta.url))
+  symlinkSync(from, at.file(`node_modules/${client}`))
+  const spy = vi.spyOn(process, 'cwd').mockReturnValue(at.folder)
+  onTestFinished(() => spy.mockRestore())
+}
+
+describe.each(['pg', 'postgres'])('Postgres through %s', (client) => {
+  let count = 0
+
+  it.each([
+    ['tls', 'sslmode=require&channel_binding=require', true],
+    ['tls', 'sslmode=require&supa=base-pooler.x&pgbouncer=true&connection_limit=1&schema=public', true],
+    ['tls', 'sslmode=prefer', true],
+    ['plain', 'sslmode=prefer', false],
+    ['tls', 'sslmode=no-verify', true],
+    ['tls', 'sslmode=verify-full&sslrootcert=CA', true],
+    ['tls', 'sslmode=verify-ca&sslrootcert=CA', true],
+    ['tls', 'sslcert=CA&sslaccept=strict', true],
+    ['tls', 'ssl=false&connect_timeout=15&options=-c+geqo%3Doff&', false],
+  ] as const)('on a %s server, ?%s works silently, with TLS: %s', async (kind, query, ssl) => {
+    useClient(client)
+    const name = `${client}-${++count}`
+    const sessions =
+      'select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where application_name = $1'
+    const check = async () => expect(await postgres[kind].sql(sessions, [name])).toEqual([{ ssl }])
+    expect(await hold(`${postgres[kind].url}?application_name=${name}&${query}`, check)).toEqual([])
+  })
+
+  it.each([
+    ['tls', 'ssl=true', /certificate/],
+    ['tls', 'sslrootcert=system', /certificate/],
+    ['plain', 'sslmode=require', /SSL|TLS/],
+  ] as const)('on a %s server, ?%s does not connect', async (kind, query, why) => {
+    useClient(client)
+    await expect(hold(`${postgres[kind].url}?${query}`)).rejects.toThrow(why)
+  })
+
+  it('sockets and other spellings reach the server', async () => {
+    useClient(client)
+    const { folder: socket, port } = postgres.plain
+    for (const url of [
+      `postgresql://postgres@/postgres?host=${socket}&port=${port}&sslmode=require`,
+      `postgresql+psycopg2://postgres@${encodeURIComponent(socket)}:${port}`,
+      `jdbc:postgresql://127.0.0.1:${port}/postgres?user=postgres&password=p@ss`,
+    ]) {
+      expect(await hold(url)).toEqual([])
+    }
+  })
+})
+
+it('a list of Postgres hosts leads to the one that runs', async () => {
+  expect(
+    await hold(`postgres://postgres@127.0.0.1:${await freePort()},127.0.0.1:${postgres.plain.port}/postgres`),
+  ).toEqual([])
+})
+
+describe('MySQL', () => {
+  const url = (query: string) => `mysql://shop:p@127.0.0.1:${mysql.tls.port}/test?${query}`
+
+  it.each([
+    'ssl-mode=REQUIRED',
+    'ssl-mode=PREFERRED&charset=utf8mb4&connection_limit=5',
+    'ssl-mode=VERIFY_CA&ssl-ca=CA',
+    'sslaccept=strict&sslcert=CA',
+    'sslaccept=accept_invalid_certs',
+    'ssl={"rejectUnauthorized":false}',
+  ])('?%s logs in a user who needs TLS', async (query) => {
+    expect(await hold(url(query))).toEqual([])
+  })
+
+  it.each(['sslaccept=strict', 'ssl-mode=VERIFY_IDENTITY', 'ssl={"rejectUnauthorized":true}'])(
+    '?%s refuses an unknown authority',
+    async (query) => {
+      await expect(hold(url(query))).rejects.toThrow(/certificate/)
+    },
+  )
+
+  it('a server without TLS is used with PREFERRED, and refused with REQUIRED', async () => {
+    const plain = `mysql2://root@127.0.0.1:${mysql.plain.port}/test?ssl-mode=`
+    expect(await hold(`${plain}PREFERRED`)).toEqual([])
+    await expect(hold(`${plain}REQUIRED`)).rejects.toThrow(/secure/)
+  })
+
+  it('a socket reaches the server', async () => {
+    expect(await hold(`mysql://local:p@/test?socket=${mysql.tls.folder}/s`)).toEqual([])
+  })
+})
+
+it.each(['ioredis', 'redis'])('Redis URLs work through %s', async (client) => {
+  useClient(client)
+  for (const url of [
+    `valkey://127.0.0.1:${redis.port}`,
+    `redis://127.0.0.1:${redis.port}?family=0&connectTimeout=10000`,
+    `unix://${folder}/redis.sock?db=2`,
+  ]) {
+    expect(await hold(url)).toEqual([])
+  }
+})
+
+it('parameters of the drivers reach their options', () => {
+  const ca = authority.file('ca.pem')
+  expect(readPostgresUrl(`postgres://u:100%@db/a?sslmode=require&sslrootcert=${ca}&pgbouncer=true`)).toMatchObject({
+    target: { login: { password: '100%' }, tls: { mode: 'verify-ca', options: { ca: readFileSync(ca) } } },
+    options: { listen: false, prepare: false },
+  })
+  expect(readMysqlUrl('mysql://db/a?ssl-mode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
+  const { target } = readRedisUrl('redis://db?tls=true&db=3&password=p@ss&family=6')
+  expect(target).toMatchObject({ tls: {}, db: 3, password: 'p@ss', family: 6 })
+  expect(readNatsUrl('tls://db').options.tls).toEqual({})
+})
+
+it.each<[string, (url: string) => unknown, string]>([
+  ['postgres://db/a?table=locks', readPostgresUrl, 'uses the table "locks" .* uses "holdfast_lease"'],
+  ['mysql://db/a?database=b', readMysqlUrl, 'uses the database "b" .* uses "a"'],
+  ['redis://db?prefix=jobs', readRedisUrl, 'uses the prefix "jobs" .* uses "holdfast:"'],
+  ['postgres://db/a?dbname=b', readPostgresUrl, 'ignores the parameter "dbname"'],
+  ['file:./dev.db', sqlitePath, 'looks for "./dev.db" in the working directory'],
+])('%s prints a warning, since an application could lock elsewhere', (url, read, text) => {
+  const printed = printedWarnings()
+  read(url)
+  expect(printed).toEqual([expect.stringMatching(`^HOLDFAST_URL_PARAMETER: the command ${text}`)])
+})
+
+it("Prisma's schema is used with a warning, also with --quiet, until holdfast.schema confirms it", async () => {
+  const run = (query: string) =>
+    place().holdfast('run', 'k', '--quiet', '--store', `${postgres.plain.url}?${query}`, '--', 'true')
+  expect(await run('schema=shop')).toMatchObject({
+    code: 0,
+    stderr: expect.stringMatching(/^holdfast: warning: the command uses the schema "shop" .* uses "public" .*\n$/),
+  })
+  expect(await postgres.plain.sql('select count(*)::int from shop.holdfast_lease')).toEqual([{ count: 1 }])
+  expect(await run('schema=shop&holdfast.schema=public')).toMatchObject({ code: 0, stderr: '' })
+  expect(await postgres.plain.sql("select from public.holdfast_lease where key = 'k'")).toHaveLength(1)
+})
