@@ -3,9 +3,9 @@
 
 /**
  * `://user:` and the rest of the word, which has a password if it has an `@`. Unless a port follows the colon, the
- * match may cross spaces to reach the `@`.
+ * match may cross spaces to reach the `@`. The path of a web address, as in `http://host:8080/@name`, is no password.
  */
-const AFTER_USER = /(:\/\/[^\s:/[]*:)((?:(?!\d{1,5}\b)[^@\n"']{0,256}@)?\S*)/g
+const AFTER_USER = /(:\/\/[^\s:/[]*:)(?!(?<=https?:\/\/[^/]*)\d{1,5}\/)((?:(?!\d{1,5}\b)[^@\n"']{0,256}@)?\S*)/g
 /** NATS takes a token in place of the user, and some Redis clients take the password there. */
 const TOKEN = /((?:nats|tls|rediss?|valkeys?):\/\/)(?!TOKEN@HOST)[^\s:/@[]+@/g
 /** The examples in messages. */
@@ -35,7 +35,15 @@ export const namesPassword = (option: string): boolean => /pass?w|pass$|passphra
  * Hides the passwords in a client's error and in the errors that it refers to. The error is changed in place, so that
  * it keeps its class and identity. Never throws.
  */
-export function hidePasswordsIn(error: unknown, seen: Set<unknown> = new Set()): void {
+export function hidePasswordsIn(error: unknown): void {
+  try {
+    if (error !== undefined) hideInFields(error, new Set())
+  } catch {
+    // A getter of the application's error has thrown.
+  }
+}
+
+function hideInFields(error: unknown, seen: Set<unknown>): void {
   if (!isError(error) || seen.has(error)) return
   seen.add(error)
   // Reading a stack is slow, so it is read only if the message has a password.
@@ -45,7 +53,7 @@ export function hidePasswordsIn(error: unknown, seen: Set<unknown> = new Set()):
       name === 'stack' ? hasPassword && error.stack : Object.getOwnPropertyDescriptor(error, name)?.value
     const hidden = typeof value === 'string' ? hidePasswords(value) : withoutLogin(value)
     if (!Object.is(hidden, value)) Reflect.set(error, name, hidden)
-    for (const inner of Array.isArray(value) ? value : [value]) hidePasswordsIn(inner, seen)
+    for (const inner of Array.isArray(value) ? value : [value]) hideInFields(inner, seen)
   }
 }
 

@@ -37,6 +37,7 @@ it.each([
   'cannot reach postgres://app@db:5432/shop: ask admin@example.com',
   '"cache://users:list" is held by me@host',
   'redis://[::1]:6379/0',
+  'GET http://localhost:8080/users/@me failed',
   'write postgres://USER:PASSWORD@HOST/DATABASE, redis://user:password@host:6379/0 or nats://TOKEN@HOST',
 ])('text without a password stays as it is: %s', (text) => {
   expect(hidePasswords(text)).toBe(text)
@@ -85,4 +86,9 @@ it("a client's error in an event has no passwords", () => {
   new Events((event) => seen.push(event)).emit({ type: 'watch-failed', key: 'k', cause: errorOfClient() })
   expect(inspect(seen, { depth: 10 })).toContain('WRONGPASS')
   expect(inspect(seen, { depth: 10 })).not.toContain('tulip')
+})
+
+it('a cause with a getter that throws is kept', () => {
+  const cause = Object.defineProperty(new Error(), 'message', { get: () => JSON.parse('') })
+  expect(new StoreError('failed', { outcome: 'none', cause }).cause === cause).toBe(true)
 })
