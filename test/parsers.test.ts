@@ -186,10 +186,20 @@ describe('pgoutput', () => {
 
 it('a cache entry comes back as it was, and a damaged one is a miss or keeps the end of its text', () => {
   const word = fc.stringMatching(/^[\w:%.-]{1,8}$/)
-  const [tags, tagVersions] = [fc.array(word), fc.array(word)]
+  const shape = fc.option(word, { nil: '' })
   const version = fc.stringMatching(/^\d{0,20}$/)
   const payload = textOf('\n', ' ', '1', 'ü')
-  const entries = fc.record({ epoch: word, freshUntilMs: fc.maxSafeNat(), version, tags, tagVersions, payload })
+  const entries = fc
+    .record({
+      shape,
+      epoch: word,
+      freshUntilMs: fc.maxSafeNat(),
+      ttlMs: fc.nat(),
+      version,
+      tags: fc.array(word),
+      payload,
+    })
+    .map((entry) => ({ ...entry, tagVersions: entry.tags.map((tag) => String(tag.length)) }))
   fuzz(fc.tuple(entries, fc.nat(60), payload), ([entry, place, damage]) => {
     const text = formatEntry(entry)
     expect(parseEntry(text)).toEqual(entry)

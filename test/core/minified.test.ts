@@ -1,4 +1,5 @@
 // The names of errors in a minified bundle.
+import { createRequire } from 'node:module'
 import { fileURLToPath } from 'node:url'
 import { build } from 'esbuild'
 import { expect, it } from 'vitest'
@@ -16,7 +17,7 @@ it('every error keeps its name in a minified bundle', async () => {
   const options = { bundle: true, minify: true, write: false, format: 'cjs', platform: 'node' } as const
   const { outputFiles } = await build({ stdin: { contents: ENTRY, resolveDir }, ...options })
   const module = { exports: { names: [] as string[][], thrown: new Error() } }
-  new Function('module', outputFiles[0]?.text ?? '')(module)
+  new Function('module', 'require', outputFiles[0]?.text ?? '')(module, createRequire(import.meta.url))
   const { names, thrown } = module.exports
   expect(thrown.name).toBe('LeaseLostError')
   expect(names.length).toBeGreaterThanOrEqual(18)

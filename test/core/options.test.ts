@@ -69,7 +69,7 @@ const calls: Record<string, readonly [option: string, call: Call]> = {
   redisRecords: ['replicas', (wrong) => redis.redisRecords(redisClient, wrong)],
   redisStore: ['prefix', (wrong) => redis.redisStore(redisClient, wrong)],
   etcdFence: ['leases', (wrong) => etcd.etcdFence(withWrong({ endpoints }, wrong))],
-  etcdStore: ['password', (wrong) => etcd.etcdStore(withWrong({ endpoints }, wrong))],
+  etcdStore: ['prefix', (wrong) => etcd.etcdStore(withWrong({ endpoints }, wrong))],
   sqliteFence: ['table', (wrong) => sqlite.sqliteFence(wrong)],
   sqliteRecords: ['synchronous', (wrong) => sqlite.sqliteRecords(withWrong({ ...file }, wrong))],
   sqliteStore: ['retentionMs', (wrong) => sqlite.sqliteStore(withWrong({ ...file }, wrong))],
@@ -147,11 +147,7 @@ it.each(Object.entries({ ...calls, ...methods }))('%s refuses a misspelt option'
     () => new Error('it was accepted'),
     (error) => error,
   )
-  expect(refusal).toMatchObject({
-    code: 'INVALID_ARGUMENT',
-    option: misspelt,
-    value: misspelt === 'pasword' ? '***' : 1,
-  })
+  expect(refusal).toMatchObject({ code: 'INVALID_ARGUMENT', option: misspelt, value: 1 })
   expect(refusal.message).toMatch(`${misspelt} is not an option here: use ${option}; got 1`)
 })
 

@@ -18,8 +18,7 @@ export default {
   runsIn: ({ event, store }) =>
     store === 'redis' ||
     store === 'quorum' ||
-    (store === 'postgres' && (event === 'migration' || event === 'busy-database')) ||
-    (store !== 'kubernetes' && event === 'short-lives'),
+    (store === 'postgres' && ['migration', 'busy-database', 'short-lives'].includes(event)),
 
   jobs: ['backup'],
 

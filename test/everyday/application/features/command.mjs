@@ -15,10 +15,7 @@ const DIES_WITH_PARENT = script(`
   if (process.connected) process.on('disconnect', die).channel.unref()
   else die()`)
 
-function urlOf({ store, storeUrls }) {
-  if (store === 'quorum') return `quorum:${storeUrls}`
-  return store === 'etcd' ? storeUrls[0].replace('http', 'etcd') : storeUrls[0]
-}
+const urlOf = ({ store, storeUrls }) => (store === 'quorum' ? `quorum:${storeUrls}` : storeUrls[0])
 
 /** Runs the command once, and logs how it ended. */
 async function holdfast({ settings, log, now, stopping }, job, options = {}) {
@@ -51,7 +48,7 @@ async function holdfast({ settings, log, now, stopping }, job, options = {}) {
 }
 
 export async function run(app) {
-  // As under `timeout`, which the manual advises for jobs that can hang.
+  // As under `timeout`, which limits a job that can hang.
   if (app.settings.hangs) return await holdfast(app, ['sleep', '600'], { timeout: 2 * app.settings.ttlMs })
   while (!app.stopping.aborted) {
     await holdfast(app, ['sh', '-c', ANSWERS])
