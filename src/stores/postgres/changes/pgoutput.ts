@@ -54,7 +54,9 @@ export class PgOutput {
     if (kind === 'T') {
       const length = this.#integer(4)
       this.#offset += 1 // options
-      return Array.from({ length }, () => [this.#relation().name, null])
+      const records: ChangeRecord[] = []
+      while (records.length < length) records.push([this.#relation().name, null])
+      return records
     }
     if (!['I', 'U', 'D'].includes(kind)) return []
     const relation = this.#relation()
@@ -108,6 +110,7 @@ export class PgOutput {
 
   #text(length: number): string {
     this.#offset += length
+    if (length < 0 || this.#offset > this.#bytes.length) throw new RangeError('a replication message is cut off')
     return this.#bytes.toString('utf8', this.#offset - length, this.#offset)
   }
 }
