@@ -1,10 +1,22 @@
 // The packages as users get them: packed in a clean clone, installed by npm from a tarball and from git into projects of their own,
-// compiled against with several versions of TypeScript and settings, and run.
+// compiled against with several versions of TypeScript and settings, and run: by Node, Jest and Bun.
 import { execFile, execFileSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { availableParallelism, tmpdir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { PostgresServer } from '../test/servers/postgres.js'
+import { RedisServer } from '../test/servers/redis.js'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const clients = join(root, 'test/clients')
@@ -32,6 +44,13 @@ const IMPORTED = [
   ...versionsIn(root, ['libsql', 'postgres', 'redis', 'express', 'fastify', 'hono', '@types/express', '@types/pg']),
   ...versionsIn(clients, ['@kubernetes/client-node', '@types/better-sqlite3', '@types/node']),
 ]
+
+const JEST = ['jest@30.5.2', 'ts-jest@29.4.15', 'typescript@5.9.3']
+const NEWEST_NODE = 'node@26.10.0'
+const BUN = 'bun@1.5.0'
+
+/** The README's first example needs the SQLite of Node 22. */
+const NODE_22 = join(clients, 'node_modules/.bin/node')
 
 /** All entries that programs import, such as `holdfast/redis`: `holdfast/cli` is a program, and package.json is data. */
 const entries = Object.entries<unknown>(manifest(root).exports)
@@ -76,6 +95,7 @@ async function fromGit(repository: string): Promise<void> {
   await run('npm install from git', 'npm', ['install', ...packages], user)
   cpSync(join(programs, 'job.ts'), join(user, 'job.mts'))
   await run('the main job, from git', bin('tsx'), ['job.mts'], user)
+  await quickStart('from git', NODE_22, user)
 }
 
 async function fromTarball(repository: string): Promise<void> {
@@ -89,6 +109,7 @@ async function fromTarball(repository: string): Promise<void> {
   const modules = join(user, 'node_modules')
   await run('npm install of the tarball', 'npm', ['install', packed('holdfast')], user)
   showsUsage(await run('npx holdfast --help', 'npx', ['--no', '--', 'holdfast', '--help'], user))
+  checkContents(join(modules, 'holdfast'))
   // Without the dependencies of the command, no package is left that an entry could load.
   const dependencies = Object.keys(manifest(root).dependencies)
   for (const name of dependencies) renameSync(join(modules, name), join(work, name))
@@ -98,7 +119,11 @@ async function fromTarball(repository: string): Promise<void> {
     join(user, 'resolved.cjs'),
     "import(require.resolve('holdfast/memory')).then(({ memoryStore }) => memoryStore())\n",
   )
-  for (const file of ['import.mjs', 'require.cjs', 'resolved.cjs'])
+  writeFileSync(
+    join(user, 'one-copy.cjs'),
+    "import('holdfast').then(({ createLeases }) => require('node:assert').equal(createLeases, require('holdfast').createLeases))\n",
+  )
+  for (const file of ['import.mjs', 'require.cjs', 'resolved.cjs', 'one-copy.cjs'])
     await run(`${file} without dependencies`, process.execPath, [file], user)
   for (const name of dependencies) renameSync(join(work, name), join(modules, name))
 
@@ -107,11 +132,68 @@ async function fromTarball(repository: string): Promise<void> {
   showsUsage(await run('npx @holdfast/cli --help', 'npx', ['--no', '--', '@holdfast/cli', '--help'], user))
   const lint = ['run', '--strict', '--level', 'warning', '--pack', 'false']
   await all([
+    quickStart('from the tarball', NODE_22, user),
+    withJest(packed('holdfast')),
+    withBun(packed('holdfast')),
     ...Object.keys(COMPILERS).map((version) => compilePrograms(user, version)),
     ...SETTINGS.map((settings) => compileEntries(user, settings)),
     run('attw', bin('attw'), [packed('holdfast'), '--exclude-entrypoints', 'cli'], root),
     ...['holdfast', '@holdfast/cli'].map((name) => run(`publint ${name}`, bin('publint'), lint, join(modules, name))),
   ])
+}
+
+/** The installed package has no sources or maps, and has every file that its README links to. */
+function checkContents(folder: string): void {
+  const files = readdirSync(folder, { recursive: true, encoding: 'utf8' })
+  const needless = files.filter((file) => /^src\b|\.map$/.test(file))
+  if (needless.length > 0) throw new Error(`the package has needless files: ${needless.slice(0, 5).join(', ')}`)
+  const links = readFileSync(join(folder, 'README.md'), 'utf8').matchAll(/\]\((?!https?:|#)([^)#]+)/g)
+  const broken = [...links].map(([, to = '']) => to).filter((to) => !existsSync(join(folder, to)))
+  if (broken.length > 0) throw new Error(`links of the installed README lead nowhere: ${broken.join(', ')}`)
+}
+
+/** Runs the first example of the README that the project has installed. */
+async function quickStart(where: string, runtime: string, user: string): Promise<void> {
+  const readme = readFileSync(join(user, 'node_modules/holdfast/README.md'), 'utf8')
+  const folder = join(user, 'quick-start')
+  mkdirSync(folder)
+  writeFileSync(join(folder, 'job.mjs'), /^```js\n([\s\S]*?)^```/m.exec(readme)?.[1] ?? '')
+  const output = await run(`the README's first example, ${where}`, runtime, ['job.mjs'], folder)
+  if (!output.includes('working')) throw new Error(`the README's first example did no work, ${where}:\n${output}`)
+}
+
+/** Jest with the preset of ts-jest and no other setting loads every entry. */
+async function withJest(tarball: string): Promise<void> {
+  const user = project('jest-user', 'commonjs')
+  const { exports, peerDependencies = {} } = manifest(root)
+  const packages = [tarball, ...JEST, NEWEST_NODE, ...versionsIn(root, Object.keys(peerDependencies))]
+  await run('npm install of Jest and the newest Node', 'npm', ['install', ...packages], user)
+  const imports = Object.keys(exports)
+    .filter((name) => exports[name].require !== undefined)
+    .map((name) => `import 'holdfast${name.slice(1)}'\n`)
+  writeFileSync(join(user, 'user.test.ts'), readFileSync(join(clients, 'runtimes/jest.ts'), 'utf8') + imports.join(''))
+  const jest = ['node_modules/jest/bin/jest.js', '--preset=ts-jest', `--cacheDirectory=${join(user, 'cache')}`]
+  await run(`Jest on Node ${process.versions.node}`, process.execPath, jest, user)
+  await run(`Jest on ${NEWEST_NODE}`, join(user, 'node_modules/.bin/node'), jest, user)
+}
+
+async function withBun(tarball: string): Promise<void> {
+  const user = project('bun-user')
+  await run('npm install of Bun', 'npm', ['install', tarball, BUN, ...versionsIn(root, ['ioredis', 'pg'])], user)
+  const bun = join(user, 'node_modules/.bin/bun')
+  await quickStart('on Bun', bun, user)
+  cpSync(join(clients, 'runtimes/bun.mjs'), join(user, 'stores.mjs'))
+  const [redis, postgres] = await Promise.all([RedisServer.start(), PostgresServer.start()])
+  try {
+    await run(
+      'a Redis lock, the cache and a Postgres fence on Bun',
+      bun,
+      ['stores.mjs', `${redis.port}`, postgres.url],
+      user,
+    )
+  } finally {
+    await Promise.all([redis.stop(), postgres.stop()])
+  }
 }
 
 function showsUsage(output: string): void {
@@ -154,10 +236,10 @@ async function compile(name: string, version: string, folder: string, options: o
 }
 
 /** An empty folder that holds a project of its own. */
-function project(name: string): string {
+function project(name: string, type = 'module'): string {
   const folder = join(work, name)
   mkdirSync(folder)
-  writeFileSync(join(folder, 'package.json'), JSON.stringify({ name, private: true, type: 'module' }))
+  writeFileSync(join(folder, 'package.json'), JSON.stringify({ name, private: true, type }))
   return folder
 }
 
@@ -177,8 +259,8 @@ async function start(name: string, command: string, args: readonly string[], cwd
   if (underWay === availableParallelism()) await new Promise<void>((resolve) => waiting.push(resolve))
   else underWay++
   const startedAt = performance.now()
-  // What is in npm's cache is not asked for again.
-  const env = { ...process.env, npm_config_prefer_offline: 'true' }
+  // What is in npm's cache is not asked for again, and Bun sends no crash report.
+  const env = { ...process.env, npm_config_prefer_offline: 'true', DO_NOT_TRACK: '1' }
   const outcome = await new Promise<{ failed: boolean; output: string }>((resolve) => {
     execFile(command, args, { cwd, env, maxBuffer: 2 ** 28 }, (error, stdout, stderr) =>
       resolve({ failed: error !== null, output: stdout + stderr }),

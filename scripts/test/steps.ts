@@ -88,7 +88,7 @@ export const STAGES: readonly (readonly Step[])[] = [
     {
       name: 'packages',
       about: 'the packages as users get them',
-      needs: ['clients'],
+      needs: ['programs', 'clients'],
       onlyIn: 'ci',
       run: (job) => job.check(['npx', 'tsx', 'scripts/check-packages.ts']),
     },
