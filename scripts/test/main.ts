@@ -15,7 +15,7 @@ import { lastLines } from './last-lines.js'
 import { QUICK, STAGES, type Step } from './steps.js'
 
 const FLAGS = ['--list', '--soak', '--record']
-const LONG_FILE_SECONDS = 15
+const LONG_FILE_SECONDS = 90
 
 const steps = STAGES.flat()
 const words = process.argv.slice(2)

@@ -14,7 +14,22 @@ export interface Summary {
   readonly seconds: Record<string, number>
 }
 
+const ERRORS_PER_FILE = 5
+
 export default class SummaryReporter implements Reporter {
+  /** Prints the errors of a file at once. The default reporter prints them only when the whole run has ended. */
+  onTestModuleEnd(module: TestModule): void {
+    const file = relative(ROOT, module.moduleId)
+    const errors = [
+      ...[module, ...module.children.allSuites()].flatMap((suite) => (missingFor(suite) ? [] : suite.errors())),
+      ...[...module.children.allTests('failed')].flatMap((test) => test.result().errors ?? []),
+    ]
+    for (const { message, diff = '', stacks = [] } of errors.slice(0, ERRORS_PER_FILE)) {
+      const place = stacks.find((frame) => frame.file === module.moduleId)
+      console.log(`failed in ${file}:${place?.line ?? ''}: ${`${message}\n${diff}`.slice(0, 2_000)}`)
+    }
+  }
+
   onTestRunEnd(modules: readonly TestModule[]): void {
     const summary: Summary = { passed: 0, failed: [], unmet: [], seconds: {} }
     for (const module of modules) {
