@@ -6,7 +6,7 @@ import { checkOptions } from '../../../core/options.js'
 import type { Records, RecordsCapabilities } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { tokenBeforeFirst } from '../leases/first-token.js'
+import { leastToken, tokenBeforeFirst } from '../leases/first-token.js'
 
 /** The options of `memoryRecords`. */
 export interface MemoryRecordsOptions {
@@ -43,7 +43,10 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
   let lastToken = tokenBeforeFirst(clock)
 
   /** One counter serves all keys, so the tokens of a key keep rising after it was pruned. */
-  const nextToken = () => ++lastToken
+  const nextToken = () => {
+    lastToken = Math.max(lastToken + 1, leastToken(clock))
+    return lastToken
+  }
 
   function step<Answer>(
     key: string,

@@ -1,7 +1,7 @@
-// The first token of a memory store. A fence can outlive the process, so tokens must be higher after a restart.
+// The least tokens of a memory store. A fence can outlive the process, so tokens must be higher after a restart.
 import { type Clock, systemClock } from '../../../core/clock.js'
 
-/** The starting token of this process's latest store. Stores created in the same millisecond start 1,000 apart. */
+/** The latest start or time that a store of this process has used. Stores created in the same millisecond start 1,000 apart. */
 let latest = 0
 
 /**
@@ -12,4 +12,12 @@ export function tokenBeforeFirst(clock: Clock): number {
   if (clock !== systemClock) return 0
   latest = Math.max(latest + 1_000, Math.floor(clock.wallMs() * 1_000))
   return latest
+}
+
+/** The least token of a grant: the time in µs, since a Redis fence refuses tokens that are older than its data. */
+export function leastToken(clock: Clock): number {
+  if (clock !== systemClock) return 0
+  const time = Math.floor(clock.wallMs() * 1_000)
+  latest = Math.max(latest, time)
+  return time
 }

@@ -9,7 +9,7 @@ import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../../protoc
 import * as protocol from '../../../protocol/protocol.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
 import { KeyWatchers } from '../../shared/watches/key-watchers.js'
-import { tokenBeforeFirst } from './first-token.js'
+import { leastToken, tokenBeforeFirst } from './first-token.js'
 
 /** The options of `memoryStore`. */
 export interface MemoryStoreOptions {
@@ -82,7 +82,7 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   let grants = 0
 
   const rules: protocol.Rules = {
-    nextToken: protocol.counterToken,
+    nextToken: (previous, floor) => protocol.microsecondToken(previous, floor, leastToken(clock)),
     endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
       endless: true,
     }),

@@ -40,7 +40,7 @@ export interface FencedScript {
 export interface RedisFence {
   /**
    * Stores the time as the birth mark of the dataset, unless it has one. Call it before the first lease is acquired,
-   * for instance at each start. It sends one command, or in a Cluster one for each of the 16,384 slots.
+   * for instance at each start. In a Cluster it sends a command for each of the 16,384 slots.
    */
   install(): Promise<void>
   /**
@@ -128,7 +128,13 @@ for i = 4, #ARGV - 1 do args[i - 3] = ARGV[i] end
 return { 1, (write(keys, args)) }
 `
 
-const INSTALL = scriptOf(`local time = redis.call('TIME') redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') return 1`)
+/** Returns 1 while the clock is in the millisecond of the mark. */
+const INSTALL = scriptOf(`local time = redis.call('TIME')
+if redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') then return 1 end
+local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
+return math.floor(born / 1000) == time[1] * 1000 + math.floor(time[2] / 1000) and 1 or 0`)
+/** Far more round trips than fit into a millisecond. The bound is for a server whose clock stands still. */
+const INSTALL_REPEATS_MAX = 200
 
 /**
  * A fence for data that the application keeps in Redis, with the application's own client.
@@ -235,11 +241,16 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   return {
     async install() {
       const mark = (...keys: string[]) => server.run('a birth mark', INSTALL, keys, [])
+      // The tokens of some stores count whole milliseconds. In the millisecond of the mark they would be older than it.
+      const markAndOutlast = async (...keys: string[]) => {
+        for (let i = 0; i < INSTALL_REPEATS_MAX; i++) if (Number(await mark(...keys)) === 0) return
+      }
       await retryIfCluster(async () => {
         // The second key is in another slot, so that a Cluster refuses the command.
-        if (!server.clustered) return void (await mark(markOf(0), otherSlot(markOf(0))))
+        if (!server.clustered) return await markAndOutlast(markOf(0), otherSlot(markOf(0)))
         const slots = Array.from({ length: SLOTS }, (_, slot) => slot)
         for (const some of chunks(slots, MARKS_AT_ONCE)) await Promise.all(some.map((slot) => mark(markOf(slot))))
+        await markAndOutlast(markOf(SLOTS - 1))
       })
     },
 
