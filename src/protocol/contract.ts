@@ -15,7 +15,7 @@ import type { CallOptions } from '../core/store-call.js'
 
 export type { CallOptions }
 
-/** The highest `limit`. Each operation on a key reads all its holders, so their number is bounded. */
+/** The highest `limit`. Most stores read all holders of a key in each operation, so their number is bounded. */
 export const LIMIT_MAX = 1_000
 
 /** A value that JSON can carry. */
@@ -59,6 +59,8 @@ export interface AcquireRequest {
    * capability `tokenFloor`.
    */
   readonly tokenFloor?: number
+  /** The claim has the token `tokenFloor` on other nodes of a quorum, so no other claim can have had that token. */
+  readonly restores?: boolean
   /** Shown by `inspect`. At most 4 KiB as JSON. */
   readonly meta?: Json
   /** See `RenewRequest.shares`. */

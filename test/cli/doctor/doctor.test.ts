@@ -73,7 +73,7 @@ describe('doctor on one server', () => {
     expect(get('maxmemory')).toMatchObject({ level: 'note' })
     expect(get('replicas')).toMatchObject({ level: 'note', read: '0 connected, min-replicas-to-write 0' })
     expect(new Set(findings.map(({ what }) => what)).size).toBe(findings.length)
-    await waitUntil('the probe is gone', async () => (await cli(server.port, 'dbsize')) === '0')
+    await waitUntil('the probe is gone', async () => (await cli(server.port, 'keys', '*')) === 'holdfast:\0floor')
   })
 
   it('prints aligned columns, then the advice, then the totals', async () => {
@@ -162,7 +162,7 @@ describe('doctor on one server', () => {
 
 describe('doctor as a user with few rights', () => {
   const rules =
-    '~holdfast:* &holdfast:* +evalsha +eval +get +set +setrange +del +type +pttl +time +publish +subscribe +unsubscribe +scan +info +wait'
+    '~holdfast:* &holdfast:* +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +subscribe +unsubscribe +scan +info +wait'
   const user = async (name: string, ...more: string[]) => {
     await cli(server.port, 'acl', 'setuser', name, 'reset', 'on', '>pw', ...rules.split(' '), ...more)
     return doctor('', server.port, `${name}:pw@`)

@@ -111,7 +111,8 @@ describe('on one server', () => {
     expect(stdout).toMatch(
       /writes to the fenced register with token \d+: refused as stale, since its fence has seen token/,
     )
-    expect((await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n')).toEqual([
+    expect((await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n').sort()).toEqual([
+      'holdfast:\0floor',
       expect.stringMatching(/^holdfast:holdfast-demo-[0-9a-f]+$/),
     ])
     expect(at.processes()).toEqual([])
@@ -131,7 +132,8 @@ describe('on one server', () => {
     const url = own()
     const at = placeOn(`${url}?holdfast.prefix=%7Bbilling%7D%3A`)
     expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-    expect(await cli({ port: server.port, db: databases }, 'keys', '*')).toBe('{billing}:k')
+    const keys = (await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n')
+    expect(keys.sort()).toEqual(['{billing}:\0floor', '{billing}:k'])
     expect((await at.holdfast('ls', '--all', '--store', url)).stdout).not.toContain('k ')
   })
 })

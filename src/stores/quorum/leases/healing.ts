@@ -139,7 +139,7 @@ export class Healing {
       claim,
       holder,
       ttlMs: Math.ceil(untilMs - clock.monoMs()),
-      ...(token === undefined ? {} : { tokenFloor: token }),
+      ...(token === undefined ? {} : { tokenFloor: token, restores: true }),
       ...(meta === undefined ? {} : { meta }),
       ...(isFair ? { queue: { pollMs: Math.ceil(BACKOFF.maxMs + nodeTimeoutMs) } } : {}),
     }

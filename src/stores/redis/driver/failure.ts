@@ -21,7 +21,7 @@ const ADVICE: Record<string, string> = {
   NOAUTH: 'the client has not authenticated: give it a user name and a password',
   WRONGPASS: 'user name or password are wrong',
   NOPERM:
-    'the user lacks rights: the ACL needs +evalsha +eval +get +set +setrange +del +type +pttl +time +publish +spublish +subscribe +ssubscribe +unsubscribe +sunsubscribe +scan +info +wait, and ~prefix* &prefix*',
+    'the user lacks rights: the ACL needs +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +spublish +subscribe +ssubscribe +unsubscribe +sunsubscribe +scan +info +wait, and ~prefix* &prefix*',
   NOSCRIPT: 'the server lost a script and refused its text: allow EVAL',
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
   NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write asks for',

@@ -1,6 +1,6 @@
 // Sends operations in batches: operations of the same turn of the event loop share one script call.
 import { chunks, groupBy } from '../../../core/lists.js'
-import { mayWorkPerKey } from '../driver/failure.js'
+import { failure, mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import type { Script, Scripts } from './scripts.js'
@@ -21,6 +21,8 @@ export interface ScriptCall {
   readonly script: keyof Scripts | Script
   /** The first arguments of the script, sent once for a batch. */
   readonly args: readonly string[]
+  /** One more shared argument, which depends on the slot of the batch. It is given one of the keys. */
+  readonly argOfSlot?: (key: string) => string
   /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm: boolean
   /** A caller waits for the answer: batches are small, and an idle connection sends the operation at once. */
@@ -36,13 +38,18 @@ interface Operation {
   reject(error: unknown): void
 }
 
+type BatchServer = Pick<Server, 'run' | 'ready' | 'idle' | 'clustered'>
+
+const sharedArgs = ({ args, argOfSlot }: ScriptCall, key: string): string[] =>
+  argOfSlot === undefined ? [...args] : [...args, argOfSlot(key)]
+
 export class Batcher {
-  readonly #server: Pick<Server, 'run' | 'idle' | 'clustered'>
+  readonly #server: BatchServer
   #waiting: Operation[] = []
   /** For each group with a refused batch, the remaining number of unbatched sends. */
   readonly #unbatched = new Map<string, number>()
 
-  constructor(server: Pick<Server, 'run' | 'idle' | 'clustered'>) {
+  constructor(server: BatchServer) {
     this.#server = server
   }
 
@@ -52,7 +59,7 @@ export class Batcher {
    */
   run(call: ScriptCall, key: string, args: readonly string[], rare = ''): Promise<unknown> {
     if (call.urgent && this.#waiting.length === 0 && this.#server.idle && rare === '')
-      return this.#server.run(call.label, call.script, [key], [...call.args, ...args], call)
+      return this.#server.run(call.label, call.script, [key], [...sharedArgs(call, key), ...args], call)
     if (this.#waiting.length === 0) void Promise.resolve().then(() => this.#flush())
     return new Promise((resolve, reject) => this.#waiting.push({ call, key, args, rare, resolve, reject }))
   }
@@ -78,10 +85,14 @@ export class Batcher {
 
   async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
     const keys = batch.map(({ key }) => key)
-    const args = [...call.args]
-    for (const operation of batch) args.push(...operation.args)
-    if (batch.some(({ rare }) => rare !== '')) for (const { rare } of batch) args.push(rare)
     try {
+      // Only the check of the server tells whether it has slots.
+      const checking = call.argOfSlot === undefined ? undefined : this.#server.ready()
+      if (checking !== undefined)
+        await checking.catch((error) => Promise.reject(failure(error, call.label, batch.length)))
+      const args = sharedArgs(call, keys[0] as string)
+      for (const operation of batch) args.push(...operation.args)
+      if (batch.some(({ rare }) => rare !== '')) for (const { rare } of batch) args.push(rare)
       const options = { operations: batch.length, confirm: call.confirm }
       const reply = await this.#server.run(call.label, call.script, keys, args, options)
       // For a single key, the reply is not wrapped in a list.

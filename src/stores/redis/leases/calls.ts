@@ -15,21 +15,31 @@ export class LeaseCalls {
   }
   readonly #retentionMs: number
   readonly #inbox: string
+  readonly #floorOf: (name: string) => string
   /** Nearly all acquires of a process have the same call, so the last one is reused. */
   #last: { holder: string; ttlMs: number; pollMs: number | undefined; call: ScriptCall } | undefined
 
-  constructor(retentionMs: number, inbox: string) {
+  constructor(retentionMs: number, inbox: string, floorOf: (name: string) => string) {
+    this.#floorOf = floorOf
     this.#retentionMs = retentionMs
     this.#inbox = inbox
   }
 
-  /** Arguments: holder, ttl, ttl of the record, and the waiter's poll interval with its channel (0: no waiting). */
+  /** Arguments: holder, ttl, ttl of the record, the waiter's poll interval with its channel (0: no waiting), floor. */
   acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
     const last = this.#last
     if (last?.holder === holder && last.ttlMs === ttlMs && last.pollMs === pollMs) return last.call
     const args = [holder, ...this.#ttls(ttlMs), pollMs === undefined ? '0' : `${pollMs} ${this.#inbox}`]
     const id = `acquire ${ttlMs} ${pollMs} ${holder}`
-    const call: ScriptCall = { id, label: 'an acquire', script: 'acquire', args, confirm: true, urgent: true }
+    const call: ScriptCall = {
+      id,
+      label: 'an acquire',
+      script: 'acquire',
+      args,
+      argOfSlot: this.#floorOf,
+      confirm: true,
+      urgent: true,
+    }
     this.#last = { holder, ttlMs, pollMs, call }
     return call
   }
@@ -45,14 +55,16 @@ export class LeaseCalls {
 }
 
 /** A token floor alone is sent as a number, a replaced claim alone after `=`, and everything else as JSON. */
-export function rareOfAcquire({ replaces, tokenFloor, limit = 1, meta = null }: Omit<AcquireRequest, 'key'>): string {
-  if (meta === null && limit === 1) {
+export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
+  const { replaces, tokenFloor, restores, limit = 1, meta = null } = request
+  if (meta === null && limit === 1 && restores !== true) {
     if (tokenFloor === undefined) return replaces === undefined ? '' : `=${replaces}`
     if (replaces === undefined && Number.isSafeInteger(tokenFloor) && tokenFloor > 0) return String(tokenFloor)
   }
   return JSON.stringify({
     replaces,
     floor: tokenFloor,
+    restores,
     limit: limit === 1 ? undefined : limit,
     meta: meta === null ? undefined : JSON.stringify(meta),
   })

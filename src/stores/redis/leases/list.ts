@@ -4,7 +4,7 @@
 import { byText } from '../../../core/keys.js'
 import { chunks, groupBy } from '../../../core/lists.js'
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import { failure, mayWorkPerKey } from '../driver/failure.js'
+import { failure, isCrossSlot, mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { isForeign, readRecord } from './reply.js'
@@ -13,23 +13,50 @@ import { isForeign, readRecord } from './reply.js'
 const SCAN_COUNT = 1_000
 const PAGE = 100
 
-/** The names of all keys in Redis that begin with `prefix`, sorted. */
-async function namesOf(server: Server, prefix: string): Promise<string[]> {
+/** Which records a script returns. */
+type Selection = 'all' | 'in use'
+
+/** One step of a scan. It takes the arguments of SCAN, and returns its reply. */
+type Scan = (args: readonly string[]) => Promise<unknown>
+
+/**
+ * The sorted names of the keys in Redis that begin with `prefix`. On one server a script leaves out all but the
+ * selected records. A script in a Cluster may touch only one slot, so there the names of all strings are returned.
+ */
+async function namesOf(server: Server, prefix: string, selection: Selection): Promise<string[]> {
   await server.ready()
-  const names = new Set<string>()
-  const pattern = `${prefix.replaceAll(/[\\*?[\]^]/g, '\\$&')}*`
-  try {
-    for (const send of await server.driver.masters()) {
-      let cursor = '0'
-      do {
-        const reply = await send(['scan', cursor, 'MATCH', pattern, 'COUNT', String(SCAN_COUNT), 'TYPE', 'string'])
-        const [next, found] = reply as [unknown, unknown[]]
-        cursor = String(next)
-        for (const name of found) if (String(name).startsWith(prefix)) names.add(String(name))
-      } while (cursor !== '0')
+  if (!server.clustered) {
+    // A Cluster behind one address refuses keys of two slots. With a hash tag in the prefix, one shard has all keys.
+    const keys = [`${prefix}\0a`, `${prefix}\0b`]
+    try {
+      return await scanAll([(args) => server.run('a listing', 'scan', keys, [selection, ...args])], prefix)
+    } catch (error) {
+      if (!isCrossSlot(error)) throw error
     }
+  }
+  try {
+    const masters = await server.driver.masters()
+    return await scanAll(
+      masters.map((send) => (args) => send(['scan', ...args])),
+      prefix,
+    )
   } catch (error) {
     throw failure(error, 'a listing')
+  }
+}
+
+async function scanAll(scans: readonly Scan[], prefix: string): Promise<string[]> {
+  const names = new Set<string>()
+  const pattern = `${prefix.replaceAll(/[\\*?[\]^]/g, '\\$&')}*`
+  for (const scan of scans) {
+    let cursor = '0'
+    do {
+      const reply = await scan([cursor, 'MATCH', pattern, 'COUNT', String(SCAN_COUNT), 'TYPE', 'string'])
+      const [next, found] = reply as [unknown, unknown[]]
+      cursor = String(next)
+      // A name with NUL is a token floor.
+      for (const name of found.map(String)) if (name.startsWith(prefix) && !name.includes('\0')) names.add(name)
+    } while (cursor !== '0')
   }
   return [...names].sort(byText)
 }
@@ -40,12 +67,13 @@ export async function* list(
   prefix: string,
   { prefix: beginning = '', free = false }: ListOptions,
 ): AsyncGenerator<LeaseRecord> {
-  for (const page of chunks(await namesOf(server, prefix + beginning), PAGE)) {
-    const replies = await inspectAll(server, page)
+  const selection = free ? 'all' : 'in use'
+  for (const page of chunks(await namesOf(server, prefix + beginning, selection), PAGE)) {
+    const replies = await inspectAll(server, page, selection)
     for (const name of page) {
       const reply = replies.get(name)
       const record = isForeign(reply) ? null : readRecord(reply, name.slice(prefix.length))
-      if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+      if (record !== null) yield record
     }
   }
 }
@@ -53,7 +81,7 @@ export async function* list(
 /** Deletes the records of free keys that were last used `olderThanMs` ago or earlier. Returns their number. */
 export async function prune(server: Server, prefix: string, olderThanMs: number): Promise<number> {
   let count = 0
-  for (const page of chunks(await namesOf(server, prefix), PAGE)) {
+  for (const page of chunks(await namesOf(server, prefix, 'all'), PAGE)) {
     for (const keys of bySlot(server, page)) {
       for (const some of await runInSlot(server, 'a pruning', 'prune', keys, [String(olderThanMs)]))
         count += Number(some)
@@ -63,9 +91,13 @@ export async function prune(server: Server, prefix: string, olderThanMs: number)
 }
 
 /** Returns the reply for each name. The names may be in several slots. */
-async function inspectAll(server: Server, names: readonly string[]): Promise<Map<string | undefined, unknown>> {
+async function inspectAll(
+  server: Server,
+  names: readonly string[],
+  selection: Selection,
+): Promise<Map<string | undefined, unknown>> {
   const groups = bySlot(server, names)
-  const replies = await Promise.all(groups.map((keys) => runInSlot(server, 'a listing', 'inspect', keys, [])))
+  const replies = await Promise.all(groups.map((keys) => runInSlot(server, 'a listing', 'inspect', keys, [selection])))
   const grouped = groups.flat()
   return new Map(replies.flat(2).map((reply, i) => [grouped[i], reply]))
 }

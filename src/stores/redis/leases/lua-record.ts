@@ -7,12 +7,34 @@
 //   2 + n    otherwise, the claim that was released last
 //   8 × 2    time of the grant, ttl
 //   2 + n    holder
-//   tail     MessagePack: [revoked, meta, reserved until, watched, ended claims, queue, shared holders]
+//   tail     MessagePack: [revoked, meta, reserved until, watched, ended claims, queue, shared holders, writes]
 //
-// Instants are µs of the server's clock, which a double holds exactly. Ttls and poll intervals are ms.
+// Instants are µs of the server's clock, which a double holds exactly. Ttls and poll intervals are ms. A small record
+// is read and written whole. A large one has indexes (lua-index.ts).
+import { READ_INDEXED, WRITE_INDEXED } from './lua-index.js'
+import { LISTS } from './lua-lists.js'
 
 /** The `struct` format of the record up to the time of the grant. */
 export const HEAD = '>BdddHc0Hc0'
+
+/** How many bytes of a record are read at first. */
+export const PEEK_BYTES = 1_024
+
+/**
+ * Sets `v` to the first bytes of the value at `key`: empty if it has none, and a table for an error. A user without
+ * the right to GETRANGE gets the whole value, and `isWhole`.
+ */
+export const PEEK = `v, isWhole = redis.pcall('GETRANGE', key, '0', '${PEEK_BYTES - 1}'), false
+  if v.err then v, isWhole = redis.pcall('GET', key) or '', true end`
+
+/** A record with more entries gets indexes. It keeps them until a quarter of that number is left. */
+const PLAIN_ENTRIES_MAX = 32
+
+/**
+ * An older version drops the indexes, and the count of writes. Indexes are built only after this many writes in a row,
+ * so that they are not built for every call while two versions take turns.
+ */
+const WRITES_BEFORE_INDEX = 8
 
 /**
  * Needs `now` in µs and `retention` in ms. In the state `s` of a key, `s.main` is the lease in the fixed part of the
@@ -24,56 +46,98 @@ local CLAIM, HOLDER, GRANTED, TOKEN, EXPIRES, REVOKED, LIMIT, META = 1, 2, 3, 4,
 -- A waiter also has HOLDER and EXPIRES. Its limit is absent if it is 1. Older versions use its fields 7 and 8.
 local SINCE, POLL, CHANNEL, WAITER_LIMIT = 3, 4, 6, 9
 local UNTIL, FORCED, ANSWER = 2, 3, 4 -- an ended claim
-
--- The entries whose time in this field has not passed.
-local function unexpired(entries, field)
-  local kept = {}
-  for i = 1, #entries do if entries[i][field] > now then kept[#kept + 1] = entries[i] end end
-  return kept
+${READ_INDEXED}${LISTS}${WRITE_INDEXED}
+local function newLists(s)
+  s.ended, s.queue, s.shared = newList(UNTIL, 0), newList(EXPIRES, WAITER_LIMIT), newList(EXPIRES, LIMIT)
+  s.lists, s.isIndexed = { s.ended, s.queue, s.shared }, false
 end
 
-local function latest(entries, field, time)
-  for i = 1, #entries do if entries[i][field] > time then time = entries[i][field] end end
-  return time
+-- Loads all entries into the arrays. The next write stores the record anew.
+local function loadAll(s)
+  if not s.isIndexed then return end
+  local ended, queue, shared = all(s.ended), all(s.queue), all(s.shared)
+  newLists(s)
+  s.ended.added, s.queue.added, s.shared.added = ended, queue, shared
 end
 
--- Returns the state. For a foreign value, returns nil and its type. v is the value, if it was read already.
-local function read(key, v)
-  if v == nil then v = redis.pcall('GET', key) end
-  local main = { '', '', 0, 0, 0, 0, 1, '' }
-  local s = { key = key, main = main, changes = 0, last = '', ttl = 0, reserved = 0, watched = 0,
-    ended = {}, queue = {}, shared = {} }
-  if not v then return s end
+local function readFixed(s, v)
+  local main, _, at = s.main
+  _, main[EXPIRES], main[TOKEN], s.changes, main[CLAIM], s.last, main[GRANTED], s.ttl, main[HOLDER], at =
+    struct.unpack('${HEAD}ddHc0', v)
+  if main[EXPIRES] == 0 and main[CLAIM] ~= '' then main[CLAIM], s.last = '', main[CLAIM] end
+  return at
+end
+
+local function readTail(s, tail)
+  s.main[REVOKED], s.main[META], s.reserved, s.watched = unpack(tail, 1, 4)
+  s.writes = tonumber(tail[8]) or 0
+  for i, list in ipairs(s.lists) do
+    -- An older version may have copied the gaps of an indexed record.
+    for _, entry in ipairs(tail[4 + i] or {}) do if entry[list.time] ~= 0 then add(list, entry) end end
+  end
+end
+
+local function peek(key)
+  local v, isWhole
+  ${PEEK}
+  return v, isWhole
+end
+
+-- Returns the state. For a foreign value, returns nil and its type. v and isWhole are those of an earlier peek.
+local function read(key, v, isWhole)
+  if v == nil then v, isWhole = peek(key) end
   if type(v) == 'table' then
     if string.find(v.err, 'WRONGTYPE', 1, true) then return nil, redis.call('TYPE', key).ok end
     error(v.err)
   end
-  local kind, at = string.byte(v), nil
+  local s = { key = key, main = { '', '', 0, 0, 0, 0, 1, '' }, changes = 0, last = '', ttl = 0, reserved = 0,
+    watched = 0, writes = 0, mayIndex = not isWhole }
+  newLists(s)
+  if v == '' and not redis.call('GET', key) then return s end
+  local kind = string.byte(v)
   if #v < 47 or kind < 0xF1 or kind > 0xF3 then return nil, 'string' end
-  kind, main[EXPIRES], main[TOKEN], s.changes, main[CLAIM], s.last, main[GRANTED], s.ttl, main[HOLDER], at =
-    struct.unpack('${HEAD}ddHc0', v)
-  if main[EXPIRES] == 0 and main[CLAIM] ~= '' then main[CLAIM], s.last = '', main[CLAIM] end
+  local isCut = not isWhole and #v == ${PEEK_BYTES}
+  local hasFixed, at = pcall(readFixed, s, v)
+  if not hasFixed or (isCut and at > #v) then
+    v, isCut = redis.call('GET', key), false
+    at = readFixed(s, v)
+  end
   if kind == 0xF1 then return s end
-  local tail = cmsgpack.unpack(string.sub(v, at))
-  main[REVOKED], main[META], s.reserved, s.watched, s.ended, s.queue = unpack(tail)
-  if kind == 0xF3 then s.shared = unexpired(tail[7], EXPIRES) end
+  if s.mayIndex and string.byte(v, at) == ARRAY then
+    s.isIndexed, s.writes = true, ${WRITES_BEFORE_INDEX}
+    readDirectory(s, v, at)
+  else
+    readTail(s, cmsgpack.unpack(string.sub(isCut and redis.call('GET', key) or v, at)))
+  end
+  sweep(s.shared)
   return s
 end
 
--- Redis keeps the record for the retention after its last lease, and while it has ended claims or waiters. It is also
--- kept until the clock has passed its token, since the next token would otherwise be smaller (G2).
+-- Redis keeps the record for the retention after its last lease, and while it has ended claims or waiters. A token
+-- that is ahead of the clock counts like a lease (G2).
+local function keptUntil(s)
+  local time = latest(s.shared, math.max(s.main[EXPIRES], now + s.ttl * 1000, s.main[TOKEN]))
+  return latest(s.queue, latest(s.ended, s.changes == 0 and now + 60000000 or time + retention * 1000))
+end
+
 local function write(s)
-  local main, kind, tail = s.main, 0xF1, ''
-  local keptUntil = latest(s.shared, EXPIRES, math.max(main[EXPIRES], now + s.ttl * 1000, main[TOKEN]))
-  keptUntil = s.changes == 0 and now + 60000000 or keptUntil + retention * 1000
-  keptUntil = latest(s.queue, EXPIRES, latest(s.ended, UNTIL, keptUntil))
-  if main[REVOKED] + s.reserved + s.watched + #s.ended + #s.queue + #s.shared > 0 or main[META] ~= '' then
-    local fields = { main[REVOKED], main[META], s.reserved, s.watched, s.ended, s.queue }
-    if #s.shared > 0 then kind, fields[7] = 0xF3, s.shared else kind = 0xF2 end
-    tail = cmsgpack.pack(fields)
-  end
+  local main, total = s.main, size(s.ended) + size(s.queue) + size(s.shared)
+  local hasTail = main[REVOKED] + s.reserved + s.watched + total > 0 or main[META] ~= ''
+  local kind = size(s.shared) > 0 and 0xF3 or hasTail and 0xF2 or 0xF1
   local fixed = struct.pack('${HEAD}ddHc0', kind, main[EXPIRES], main[TOKEN], s.changes, #main[CLAIM], main[CLAIM],
     #s.last, s.last, main[GRANTED], s.ttl, #main[HOLDER], main[HOLDER])
-  redis.call('SET', s.key, fixed .. tail, 'PX', math.ceil((keptUntil - now) / 1000))
+  if s.isIndexed and total > ${PLAIN_ENTRIES_MAX / 4} and keptUntil(s) <= s.keptUntil and patch(s, fixed) then return end
+  loadAll(s)
+  local isLarge = total > ${PLAIN_ENTRIES_MAX}
+  if isLarge and s.mayIndex and s.writes >= ${WRITES_BEFORE_INDEX} then
+    -- A patch leaves the ttl in Redis as it is, so the record gets a minute more than it needs.
+    s.keptUntil = keptUntil(s) + 60000000
+    return writeIndexed(s, fixed, total)
+  end
+  local tail = { main[REVOKED], main[META], s.reserved, s.watched, s.ended.added, s.queue.added }
+  if isLarge or kind == 0xF3 then tail[7] = s.shared.added end
+  if isLarge then tail[8] = s.writes + 1 end
+  redis.call('SET', s.key, hasTail and fixed .. cmsgpack.pack(tail) or fixed, 'PX',
+    math.ceil((keptUntil(s) - now) / 1000))
 end
 `

@@ -11,21 +11,15 @@ end
 
 local function msUntil(time) return math.max(0, math.ceil((time - now) / 1000)) end
 
-local function find(entries, claim)
-  for i = 1, #entries do if entries[i][CLAIM] == claim then return entries[i], i end end
-end
-
--- Returns the former index of the claim, or nil.
-local function remove(entries, claim)
-  local _, index = find(entries, claim)
-  if index then table.remove(entries, index) end
-  return index
-end
-
 local function isHeldExclusively(s) return s.main[CLAIM] ~= '' and now < s.main[EXPIRES] end
-local function isHeld(s) return isHeldExclusively(s) or #s.shared > 0 end
-local function holdersOf(s) return isHeldExclusively(s) and { s.main } or s.shared end
-local function leaseOf(s, claim) return (find(holdersOf(s), claim)) end
+local function isHeld(s) return isHeldExclusively(s) or size(s.shared) > 0 end
+local function holdersOf(s) return isHeldExclusively(s) and { s.main } or all(s.shared) end
+
+local function leaseOf(s, claim)
+  if not isHeldExclusively(s) then return find(s.shared, claim) end
+  return s.main[CLAIM] == claim and s.main or nil
+end
+
 local function hasEnded(s, claim) return s.last == claim or find(s.ended, claim) ~= nil end
 
 -- Whether this claim released the key last. A repeated release or handover then gets the same answer again.
@@ -43,36 +37,42 @@ local function whyLost(s, claim)
   return s.main[CLAIM] == '' and 0 or -1
 end
 
+local function leaveQueue(s, claim)
+  local waiter = find(s.queue, claim)
+  if not waiter then return end
+  if s.reserved ~= 0 and waiter == first(s.queue) then s.reserved = 0 end
+  remove(s.queue, waiter)
+end
+
 -- Removes a claim from the queue, and ends its lease if it has one.
 local function endClaim(s, claim)
-  local main = s.main
-  if remove(s.queue, claim) == 1 then s.reserved = 0 end
+  local main, shared = s.main, find(s.shared, claim)
+  leaveQueue(s, claim)
   if main[CLAIM] == claim then main[CLAIM], main[EXPIRES], main[REVOKED], s.last = '', 0, 0, claim
-  elseif remove(s.shared, claim) then s.last = claim end
+  elseif shared then
+    remove(s.shared, shared)
+    s.last = claim
+  end
 end
 
 -- Ends a claim and remembers it, so that a late acquire of it is refused (G6).
 local function forget(s, claim, forced, answer)
-  s.ended[#s.ended + 1] = { claim, now + math.max(keep, 2 * s.ttl) * 1000, forced, answer }
+  local earlier = find(s.ended, claim)
+  if earlier then remove(s.ended, earlier) end
+  add(s.ended, { claim, now + math.max(keep, 2 * s.ttl) * 1000, forced, answer })
   endClaim(s, claim)
 end
 
 -- Reserves a free key for the first waiter, for one of its poll intervals. Drops a waiter that has let its reservation
 -- pass, and all waiters that have stopped polling.
 local function passTurn(s)
-  if #s.queue == 0 or isHeld(s) then return end
-  local before = s.queue[1]
-  if s.reserved ~= 0 and now >= s.reserved then table.remove(s.queue, 1) end
-  s.queue = unexpired(s.queue, EXPIRES)
-  local first = s.queue[1]
-  if not first then s.reserved = 0
-  elseif first ~= before or s.reserved == 0 then s.reserved = now + first[POLL] * 1000 end
-end
-
-local function smallest(entries, field)
-  local least = math.huge
-  for i = 1, #entries do if entries[i][field] < least then least = entries[i][field] end end
-  return least
+  if size(s.queue) == 0 or isHeld(s) then return end
+  local before = first(s.queue)
+  if s.reserved ~= 0 and now >= s.reserved then remove(s.queue, before) end
+  sweep(s.queue)
+  local waiter = first(s.queue)
+  if not waiter then s.reserved = 0
+  elseif waiter ~= before or s.reserved == 0 then s.reserved = now + waiter[POLL] * 1000 end
 end
 
 -- Wakes the waiter, or else the watchers outside the queue. Clients of every version expect a number after the "!".
@@ -85,14 +85,29 @@ local function wake(s, waiter)
   end
 end
 
+-- An indexed queue remembers that its first waiters have room and were woken: queue.woken waiters before queue.cursor.
+-- That stays true while all waiters have the same limit and none has expired. Returns the number of holders and woken
+-- waiters, the smallest of their limits, and whether the queue can remember.
+local function placesTaken(s, limit)
+  local queue = s.queue
+  local common = queue.count > 0 and next(queue.limits)
+  local remembers = common and not next(queue.limits, common) and (limit or common) == common and not oneExpired(queue)
+  if not remembers then queue.cursor, queue.woken = 0, 0 end
+  local places = math.min(smallestLimit(s.shared), queue.woken > 0 and common or math.huge)
+  return size(s.shared) + queue.woken, places, remembers
+end
+
 local function wakeWaitersWithRoom(s)
-  if #s.queue == 0 or isHeldExclusively(s) then return end
-  local count, places = #s.shared, smallest(s.shared, LIMIT)
-  for _, waiter in ipairs(s.queue) do
+  local queue = s.queue
+  if size(queue) == 0 or isHeldExclusively(s) then return end
+  local count, places, remembers = placesTaken(s)
+  for waiter, after in each(queue, queue.cursor) do
     if waiter[EXPIRES] > now then
       count, places = count + 1, math.min(places, waiter[WAITER_LIMIT] or 1)
       if count > places then return end
       wake(s, waiter)
+      if remembers and after then queue.cursor, queue.woken = after, queue.woken + 1 end
+      if count == places then return end
     end
   end
 end
@@ -101,34 +116,39 @@ end
 local function freed(s)
   if isHeldExclusively(s) then return end
   passTurn(s)
-  if #s.queue == 0 then wake(s) else wakeWaitersWithRoom(s) end
+  if size(s.queue) == 0 then wake(s) else wakeWaitersWithRoom(s) end
 end
 `
 
 /**
  * Returns the function for operation `i` of a batch. Its reply is code, token, replaced, and for a refusal ms and
- * holder.
+ * holder. Needs `holder`, `ttl` and `nextToken`.
  */
 export const ACQUIRE = `
 local function refusal(s, because)
-  local holders = holdersOf(s)
-  local first = holders[1] or s.queue[1]
-  local remaining = msUntil(#holders > 0 and smallest(holders, EXPIRES) or s.reserved)
-  return { because, exact(s.main[TOKEN]), -1, first and remaining or 0, first and first[HOLDER] or '' }
+  local token, isShared = exact(s.main[TOKEN]), size(s.shared) > 0
+  if isHeldExclusively(s) then return { because, token, -1, msUntil(s.main[EXPIRES]), s.main[HOLDER] } end
+  local oldest = first(isShared and s.shared or s.queue)
+  if not oldest then return { because, token, -1, 0, '' } end
+  return { because, token, -1, msUntil(isShared and soonest(s.shared) or s.reserved), oldest[HOLDER] }
 end
 
 -- The holders, the waiters ahead of the claim and the claim itself must not outnumber the smallest of their limits.
 local function hasRoom(s, claim, limit)
   if isHeldExclusively(s) then return false end
-  local count, places = #s.shared + 1, math.min(limit, smallest(s.shared, LIMIT))
-  for _, waiter in ipairs(s.queue) do
-    if waiter[CLAIM] == claim or count > places then break end
+  local queue, count, places = s.queue, placesTaken(s, limit)
+  local own = queue.woken > 0 and cellOf(queue, find(queue, claim) or false)
+  if own and own.at < queue.cursor then return count <= places end
+  count, places = count + 1, math.min(places, limit)
+  if count > places then return false end
+  for waiter in each(queue, queue.cursor) do
+    if waiter[CLAIM] == claim then break end
     if waiter[EXPIRES] > now then count, places = count + 1, math.min(places, waiter[WAITER_LIMIT] or 1) end
+    if count > places then return false end
   end
-  return count <= places
+  return true
 end
 
-local holder, ttl = ARGV[1], tonumber(ARGV[2])
 local poll, channel = string.match(ARGV[4], '^(%d+) ?(.*)$')
 poll = tonumber(poll)
 
@@ -137,18 +157,20 @@ local function joinQueue(s, claim, limit)
   local waiter = find(s.queue, claim)
   if not waiter then
     waiter = { claim, holder, now }
-    s.queue = unexpired(s.queue, EXPIRES)
-    s.queue[#s.queue + 1] = waiter
+    sweep(s.queue)
+    add(s.queue, waiter)
   end
   waiter[POLL], waiter[EXPIRES], waiter[CHANNEL] = poll, now + 2000 * poll, channel
   if limit > 1 then waiter[7], waiter[8], waiter[WAITER_LIMIT] = 0, 0, limit else waiter[WAITER_LIMIT] = nil end
+  changed(s.queue, waiter)
 end
 
-local function decide(s, claim, limit, floor, meta)
+local function decide(s, claim, limit, floor, meta, restores)
   local own, expires = leaseOf(s, claim), now + ttl * 1000
   if own then
     if own[REVOKED] ~= 0 then return refusal(s, -4) end
     own[TOKEN], own[EXPIRES] = math.max(own[TOKEN], floor), math.max(own[EXPIRES], expires)
+    changed(s.shared, own)
     return { 1, exact(own[TOKEN]) }
   end
   if not hasRoom(s, claim, limit) then
@@ -156,38 +178,40 @@ local function decide(s, claim, limit, floor, meta)
     if poll > 0 then joinQueue(s, claim, limit) end
     return answer
   end
-  -- One token is skipped, since the last holder may have used it for a local handover. A quorum (floor) never does.
-  local token = floor > 0 and math.max(s.main[TOKEN] + 1, floor) or math.max(s.main[TOKEN] + 2, now)
+  local token = nextToken(s.main[TOKEN], floor, restores)
   if token > 9007199254740991 then return { -8 } end
-  remove(s.queue, claim)
-  s.ended, s.ttl, s.changes, s.reserved = unexpired(s.ended, UNTIL), ttl, s.changes + 1, 0
+  s.ttl, s.changes, s.reserved = ttl, s.changes + 1, 0
+  leaveQueue(s, claim)
+  sweep(s.ended)
   s.main = { claim, holder, now, token, expires, 0, limit, meta }
   if limit > 1 then
-    s.shared[#s.shared + 1] = s.main
+    add(s.shared, s.main)
     s.main = { '', holder, now, token, 0, 0, 1, meta }
   end
   return { 1, exact(token) }
 end
 
-return function(key, v, claim, i)
-  local s, foreign = read(key, v)
+return function(key, v, isWhole, claim, i)
+  local rangesBefore, s, foreign = rangesRead, stateOf(key, v, isWhole)
   if not s then return { -9, foreign } end
   if hasEnded(s, claim) then return refusal(s, -3) end
-  local text = ARGV[4 + #KEYS + i] or ''
+  local text = ARGV[5 + #KEYS + i] or ''
   local rare = (text == '' and {}) or (tonumber(text) and { floor = tonumber(text) })
     or (string.sub(text, 1, 1) == '=' and { replaces = string.sub(text, 2) }) or cjson.decode(text)
-  local replaced, reservedBefore, waitersBefore = -1, s.reserved, #s.queue
+  local replaced, reservedBefore, waitersBefore = -1, s.reserved, size(s.queue)
   if rare.replaces then
     replaced = (leaseOf(s, rare.replaces) or wasReleased(s, rare.replaces)) and 1 or 0
     endClaim(s, rare.replaces)
   end
   passTurn(s)
   local mayHaveRoom = rare.replaces or s.reserved ~= reservedBefore
-  local answer = decide(s, claim, rare.limit or 1, rare.floor or 0, rare.meta or '')
+  local answer = decide(s, claim, rare.limit or 1, rare.floor or 0, rare.meta or '', rare.restores)
   if answer[1] == -8 then return answer end
   answer[3] = replaced
   if mayHaveRoom then wakeWaitersWithRoom(s) end
-  if answer[1] == 1 or poll > 0 or mayHaveRoom or #s.queue ~= waitersBefore then write(s) end
+  -- If many gaps and expired entries were skipped, the write spares the next call that work.
+  local hasSkippedMany = rangesRead - rangesBefore > 16
+  if answer[1] == 1 or poll > 0 or mayHaveRoom or size(s.queue) ~= waitersBefore or hasSkippedMany then save(s) end
   return answer
 end
 `
@@ -199,12 +223,13 @@ local function handOver(s, claim, token, previous)
   if main[CLAIM] ~= previous or not isHeldExclusively(s) or main[REVOKED] ~= 0 then return false end
   if token <= main[TOKEN] then return false end
   main[CLAIM], main[TOKEN], main[GRANTED], main[META] = claim, token, now, ''
-  s.ended, s.last, s.changes = unexpired(s.ended, UNTIL), previous, s.changes + 1
+  s.last, s.changes = previous, s.changes + 1
+  sweep(s.ended)
   return true
 end
 
-return function(key, v, claim, i)
-  local s = read(key, v)
+return function(key, v, isWhole, claim, i)
+  local s = stateOf(key, v, isWhole)
   if not s then return -9 end
   local rare = ARGV[2 + #KEYS + i] or ''
   local token, previous = string.match(rare, '^(%d+) (.*)$')
@@ -217,21 +242,22 @@ return function(key, v, claim, i)
   local expires = now + s.ttl * 1000
   if rare ~= 'last' then expires = math.max(expires, lease[EXPIRES]) end
   -- If the lease is shortened, the first waiter has to learn the new expiry.
-  if expires < lease[EXPIRES] then wake(s, s.queue[1]) end
+  if expires < lease[EXPIRES] then wake(s, first(s.queue)) end
   lease[EXPIRES] = expires
-  write(s)
+  changed(s.shared, lease)
+  save(s)
   return 1
 end
 `
 
 export const RELEASE = `
-return function(key, v, claim)
-  local s, foreign = read(key, v)
+return function(key, v, isWhole, claim)
+  local s, foreign = stateOf(key, v, isWhole)
   if not s then return { -9, foreign } end
   if not leaseOf(s, claim) then return wasReleased(s, claim) and 1 or whyLost(s, claim) end
   endClaim(s, claim)
   freed(s)
-  write(s)
+  save(s)
   return 1
 end
 `
@@ -239,8 +265,7 @@ end
 export const WITHDRAW = `
 local s, foreign = read(KEYS[1])
 if not s then return { -9, foreign } end
-s.ended = unexpired(s.ended, UNTIL)
-remove(s.ended, ARGV[1])
+sweep(s.ended)
 forget(s, ARGV[1], 0)
 freed(s)
 write(s)
@@ -252,15 +277,19 @@ const DESCRIBE = `
 local function msSince(time) return math.max(0, math.floor((now - time) / 1000)) end
 
 local function describe(s)
-  if s.changes == 0 and #s.queue == 0 then return false end
-  local held, oldest, waiters, holders = isHeld(s), s.shared[1] or s.main, {}, {}
-  for i, waiter in ipairs(unexpired(s.queue, EXPIRES)) do waiters[i] = { waiter[HOLDER], msSince(waiter[SINCE]) } end
-  for i, lease in ipairs(s.shared) do
+  if s.changes == 0 and size(s.queue) == 0 then return false end
+  local held, oldest, waiters, holders = isHeld(s), first(s.shared) or s.main, {}, {}
+  local expires = isHeldExclusively(s) and s.main[EXPIRES] or 0
+  for _, waiter in ipairs(all(s.queue)) do
+    if waiter[EXPIRES] > now then waiters[#waiters + 1] = { waiter[HOLDER], msSince(waiter[SINCE]) } end
+  end
+  for i, lease in ipairs(all(s.shared)) do
+    expires = math.max(expires, lease[EXPIRES])
     holders[i] = { lease[HOLDER], lease[CLAIM], exact(lease[TOKEN]), lease[LIMIT], msSince(lease[GRANTED]),
       msUntil(lease[EXPIRES]), lease[META] }
   end
   return { held and 1 or 0, oldest[HOLDER], oldest[CLAIM], exact(s.main[TOKEN]), s.ttl,
-    msUntil(latest(holdersOf(s), EXPIRES, 0)), held and msSince(oldest[GRANTED]) or 0, s.changes,
+    msUntil(expires), held and msSince(oldest[GRANTED]) or 0, s.changes,
     held and oldest[REVOKED] or 0, oldest[META], waiters, holders }
 end
 `
@@ -275,10 +304,11 @@ if not s then return { -9, foreign } end
 local earlier = find(s.ended, ARGV[2])
 if earlier then return earlier[ANSWER] end
 if not isHeld(s) then return 0 end
+loadAll(s)
 local before = describe(s)
 forget(s, ARGV[2], 0, before)
 if ARGV[1] == '1' then
-  s.ended = unexpired(s.ended, UNTIL)
+  sweep(s.ended)
   for _ = 1, #holdersOf(s) do forget(s, holdersOf(s)[1][CLAIM], 1) end
   freed(s)
 else
@@ -288,13 +318,40 @@ write(s)
 return before
 `
 
-export const INSPECT = `${DESCRIBE}
+/** Whether `list` shows a key without its option `free`. */
+const IS_IN_USE = `
+local function isInUse(s)
+  if isHeld(s) then return true end
+  for waiter in each(s.queue) do if waiter[EXPIRES] > now then return true end end
+end
+`
+
+/** Argument: `in use` to leave out the other keys. */
+export const INSPECT = `${DESCRIBE}${IS_IN_USE}
 local out = {}
 for i = 1, #KEYS do
   local s, foreign = read(KEYS[i])
-  out[i] = s and describe(s) or (foreign and { -9, foreign }) or false
+  out[i] = s and (ARGV[1] ~= 'in use' or isInUse(s)) and describe(s) or (foreign and { -9, foreign }) or false
 end
 return out
+`
+
+/** One step of SCAN that returns only the names of records. Arguments: as for INSPECT, then those of SCAN. */
+export const SCAN = `${IS_IN_USE}
+local page, names = redis.call('SCAN', unpack(ARGV, 2)), {}
+for _, key in ipairs(page[2]) do
+  local v, isWhole = peek(key)
+  -- The error of a key without permission is reported when its record is read.
+  local isListed = type(v) == 'table'
+  local kind = not isListed and #v >= 47 and string.byte(v)
+  if kind == 0xF1 then
+    isListed = ARGV[1] ~= 'in use' or now < struct.unpack('>xd', v)
+  elseif kind == 0xF2 or kind == 0xF3 then
+    isListed = ARGV[1] ~= 'in use' or isInUse(read(key, v, isWhole))
+  end
+  if isListed then names[#names + 1] = key end
+end
+return { page[1], names }
 `
 
 /** Registers a claim outside the queue for a notification when the key becomes free. */
@@ -312,7 +369,8 @@ export const PRUNE = `
 local count, older = 0, tonumber(ARGV[1])
 for i = 1, #KEYS do
   local s = read(KEYS[i])
-  if s and s.changes > 0 and not isHeld(s) and latest(s.queue, EXPIRES, latest(s.ended, UNTIL, s.main[TOKEN])) <= now
+  if s then loadAll(s) end
+  if s and s.changes > 0 and not isHeld(s) and latest(s.queue, latest(s.ended, s.main[TOKEN])) <= now
     and (older == 0 or s.ttl + retention - redis.call('PTTL', KEYS[i]) >= older) then
     count = count + redis.call('DEL', KEYS[i])
   end

@@ -1,5 +1,5 @@
 // Leases in Redis: one string for each key, and one script for each operation, which decides by the server's clock.
-// Redis runs one script at a time, so operations are atomic (G1). The record outlives the lease, so tokens rise (G2).
+// Redis runs one script at a time, so operations are atomic (G1). Tokens rise (G2) by the record and token-floor.ts.
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -7,7 +7,7 @@ import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
+import { closedError, renewEach } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { serverIdOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
@@ -16,13 +16,14 @@ import { LeaseCalls, rareOfAcquire, rareOfRenewal } from './calls.js'
 import { list, prune } from './list.js'
 import { checkNotForeign, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
 import { timeMsOf } from './time.js'
+import { floorOf } from './token-floor.js'
 import { watchesOf } from './watch.js'
 
 /** Options of `redisStore`. */
 export interface RedisStoreOptions {
   /** The prefix of the keys in Redis. Default `holdfast:`. In a Cluster, a part in braces puts all into one slot. */
   readonly prefix?: string
-  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
+  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 5 minutes. */
   readonly retentionMs?: number
   /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
   readonly endedRetentionMs?: number
@@ -55,6 +56,8 @@ export interface RedisStore extends LeaseStore {
   /** Yields when the key may be free for this claim. The server pushes these wake-ups (G8). */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
 }
+
+const RETENTION_MS = 300_000
 
 /** The capabilities of the Redis store. */
 export const redisCapabilities: StoreCapabilities = {
@@ -99,7 +102,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
   const driver = driverOf(client)
   const { clock = systemClock, random = systemRandom, prefix = 'holdfast:' } = options
   checkKey('prefix', prefix, 128)
-  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
+  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? RETENTION_MS)
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
   const replicas = checkInteger('replicas', options.replicas ?? 0)
   const server = new Server({
@@ -122,7 +125,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
   }
 
   const batcher = new Batcher(server)
-  const calls = new LeaseCalls(retentionMs, inbox)
+  const calls = new LeaseCalls(retentionMs, inbox, (name) => floorOf(prefix, name, server.clustered))
 
   return checkingOptions({
     name: 'redis',

@@ -5,6 +5,7 @@ import { BATCH_MAX, Batcher, type ScriptCall } from '../../../../src/stores/redi
 function setUp(more: Partial<ScriptCall> = {}) {
   const sent: string[] = []
   const server = {
+    ready: () => undefined,
     idle: false,
     clustered: false,
     isMoving: false,

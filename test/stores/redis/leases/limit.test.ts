@@ -2,26 +2,9 @@
 import type { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
 import { redisFence } from '../../../../src/stores/redis/index.js'
-import { RECORD } from '../../../../src/stores/redis/leases/lua-record.js'
 import { sameAsProtocol } from '../../shared/histories.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
-
-/** Moves all instants in the records back, since the clock of the server cannot be moved forward. */
-const AGE = `local now, retention = redis.call('TIME')[1] * 1000000, 86400000
-${RECORD}
-local function age(entries, ...)
-  for _, entry in ipairs(entries) do
-    for _, field in ipairs({ ... }) do if entry[field] ~= 0 then entry[field] = entry[field] - ARGV[1] * 1000 end end
-  end
-end
-for _, key in ipairs(KEYS) do
-  local s = read(key)
-  age({ s.main, unpack(s.shared) }, GRANTED, EXPIRES)
-  age(s.queue, SINCE, EXPIRES)
-  age(s.ended, UNTIL)
-  age({ s }, 'reserved')
-  write(s)
-end`
+import { age } from './records.js'
 
 describe('limit in Redis', () => {
   const bench = Bench.here()
@@ -33,8 +16,7 @@ describe('limit in Redis', () => {
 
   it('random histories, with and without limits, get the same answers as from the memory store', async () => {
     const { store, redis } = await setUp()
-    const passes = async (keys: readonly string[], ms: number) =>
-      void (await redis.eval(AGE, keys.length, ...keys.map((key) => store.prefix + key), ms))
+    const passes = (keys: readonly string[], ms: number) => age(redis, keys, ms)
     await sameAsProtocol(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
   }, 300_000)
 

@@ -33,7 +33,7 @@ describe('commands', () => {
     const key = fresh()
     await granted(store, key, 'a', { queue: { pollMs: 1_000 } })
     await store.release(grantOf(key, 'a'))
-    expect(await commands()).toEqual({ evalsha: 2, get: 2, set: 1, setrange: 1, time: 2 })
+    expect(await commands()).toEqual({ evalsha: 2, getrange: 2, set: 2, setrange: 1, time: 2 })
   })
 
   it('a lease changes hands between processes by two commands: a release, and the acquire of the waiter that it wakes', async () => {
@@ -146,6 +146,7 @@ describe('keys in Redis', () => {
   it('each lease has one key, which Redis deletes when the retention is over', async () => {
     const store = await bench.store({ retentionMs: 50_000 })
     const key = fresh('a {b} c')
+    await granted(store, fresh(), 'creates the token floor')
     const before = Number(await on('dbsize'))
     await granted(store, key, 'a', { ttlMs: 10_000, queue: { pollMs: 100 } })
     expect(Number(await on('pttl', `holdfast:${key}`))).toBeGreaterThan(55_000)

@@ -1,0 +1,50 @@
+// Keeps tokens rising after the record of a key is gone (G2), also if a clock steps back. A server, or a slot of a
+// Cluster, has one floor for each prefix: the latest time of a grant, or the highest token that came from that clock.
+//
+// The floor is not among the declared keys of the script, and its errors are ignored. Otherwise every acquire would
+// fail while its slot migrates, or if an ACL allows only some keys of the prefix.
+import { slotOf, tagOf } from '../driver/slot.js'
+
+/** The name of the floor for a record in Redis. No lease has this name, since keys cannot contain NUL. */
+export function floorOf(prefix: string, name: string, isClustered: boolean): string {
+  if (!isClustered) return `${prefix}\0floor`
+  const slot = slotOf(name)
+  const floor = `${prefix}\0floor{${tagOf(slot)}}`
+  // An unmatched brace in the prefix disables the tag. An empty name means that there is no floor.
+  return slotOf(floor) === slot ? floor : ''
+}
+
+/**
+ * Defines `nextToken(before, asked, restores)`. `before` is the key's last token, or 0 without a record. `asked` is the
+ * request's `tokenFloor`, or 0. Needs `floorName`, `now` and `retention`.
+ */
+export const NEXT_TOKEN = `
+local floor, stored = nil, now
+local function nextToken(before, asked, restores)
+  if not floor then
+    -- One command reads the floor and raises it, for the whole batch.
+    local bytes = floorName ~= '' and redis.pcall('SET', floorName, struct.pack('>d', now), 'GET')
+    floor = bytes and #bytes == 8 and struct.unpack('>d', bytes) or 0
+  end
+  if asked == 0 and before + 2 <= now and floor + 2 <= now then return now end
+  local token
+  if asked == 0 then
+    -- One token is skipped, since the last holder may have used it for a local handover. A quorum never does.
+    token = math.max(before + 2, floor + 2, now)
+  elseif before > 0 or floor == 0 or restores then
+    token = math.max(before + 1, asked)
+  else
+    -- The nodes of a quorum should all grant the asked token. A record outlives its token by the retention, so only a
+    -- token that is older than the retention can repeat, unless the server's clock has stepped back.
+    token = math.max(asked, floor > now and floor + 1 or now - retention * 1000 + 1)
+  end
+  -- A token that a client has asked for may be far ahead. It stays in its record, and does not raise other keys.
+  local isOfClock = (asked == 0 or floor > now) and token <= math.max(floor, now) + 1000
+  local highest = isOfClock and token or floor
+  if highest > stored and floorName ~= '' then
+    stored = highest
+    redis.pcall('SET', floorName, struct.pack('>d', highest))
+  end
+  return token
+end
+`

@@ -1,0 +1,44 @@
+// Changes stored records in ways that the store cannot. All keys have the default prefix.
+import type { Redis } from 'ioredis'
+import { RECORD } from '../../../../src/stores/redis/leases/lua-record.js'
+
+async function change(redis: Redis, keys: readonly string[], lua: string): Promise<void> {
+  const script = `local now, retention = redis.call('TIME')[1] * 1000000, 86400000
+${RECORD}
+for _, key in ipairs(KEYS) do
+  local s = read(key)
+  loadAll(s)
+  ${lua}
+  write(s)
+end`
+  await redis.eval(script, keys.length, ...keys.map((key) => `holdfast:${key}`))
+}
+
+/** Moves all instants in the records back, since the clock of the server cannot be moved forward. */
+export const age = (redis: Redis, keys: readonly string[], ms: number): Promise<void> =>
+  change(
+    redis,
+    keys,
+    `local function age(entries, ...)
+      for _, entry in ipairs(entries) do
+        for _, field in ipairs({ ... }) do if entry[field] ~= 0 then entry[field] = entry[field] - ${ms} * 1000 end end
+      end
+    end
+    age({ s.main, unpack(s.shared.added) }, GRANTED, EXPIRES)
+    age(s.queue.added, SINCE, EXPIRES)
+    age(s.ended.added, UNTIL)
+    age({ s }, 'reserved')`,
+  )
+
+/** Makes a record large enough for indexes, with ended claims that last for a year. */
+export const enlarge = (redis: Redis, key: string): Promise<void> =>
+  change(redis, [key], `for i = 1, 33 do add(s.ended, { 'ballast ' .. i, now + 3e13, 0 }) end s.writes = 100`)
+
+/** Whether the tail of the record begins with the mark of the indexed layout. */
+export async function isIndexed(redis: Redis, key: string): Promise<boolean> {
+  const record = await redis.getBuffer(`holdfast:${key}`)
+  if (record === null) return false
+  let at = 25
+  for (const skipped of [0, 16, 0]) at += 2 + record.readUInt16BE(at) + skipped
+  return record[at] === 0xdd
+}

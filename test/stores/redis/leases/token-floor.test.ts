@@ -1,0 +1,100 @@
+// Released keys leave Redis after minutes. Their tokens keep rising, whatever the clocks do.
+import type { Redis } from 'ioredis'
+import { expect, it } from 'vitest'
+import { systemClock } from '../../../../src/core/clock.js'
+import { quorumStore } from '../../../../src/stores/quorum/index.js'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { redisStore } from '../../../../src/stores/redis/index.js'
+import { floorOf } from '../../../../src/stores/redis/leases/token-floor.js'
+import { RedisServer, waitUntil } from '../../../servers/redis.js'
+import { clientKind } from '../clients.js'
+import { Bench, fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+
+const bench = Bench.here()
+const HOUR_US = HOUR_MS * 1_000
+
+async function setUp() {
+  const prefix = `${fresh('prefix')}:`
+  const redis = (await bench.client()) as unknown as Redis
+  /** The clock of the server cannot be set, so the floor gets the time of a grant before the step. */
+  async function stepBackAnHour(): Promise<number> {
+    const floor = Buffer.alloc(8)
+    floor.writeDoubleBE(Number((await redis.time())[0]) * 1_000_000 + HOUR_US)
+    await redis.set(floorOf(prefix, '', false), floor)
+    return floor.readDoubleBE()
+  }
+  return { store: await bench.store({ prefix }), redis, prefix, stepBackAnHour }
+}
+
+it('released keys are kept for minutes, and one floor with their highest token stays', async () => {
+  const { store, redis, prefix } = await setUp()
+  let token = 0
+  for (const key of ['a', 'b', 'c']) {
+    token = await granted(store, key, 'a', { ttlMs: 30_000 })
+    await store.release(grantOf(key, 'a'))
+    expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000)
+    await redis.del(prefix + key)
+  }
+  expect(await redis.keys(`${prefix}*`)).toEqual([floorOf(prefix, '', false)])
+  expect((await redis.getBuffer(floorOf(prefix, '', false)))?.readDoubleBE()).toBe(token)
+})
+
+it.each([
+  ['a lock', {}],
+  ['a semaphore', { limit: 2 }],
+  ['a node of a quorum', { tokenFloor: Date.now() * 1_000 }],
+])('after the clock has stepped back, the tokens of %s rise without a record', async (_, more) => {
+  const { store, redis, prefix, stepBackAnHour } = await setUp()
+  let last = await stepBackAnHour()
+  for (const claim of ['a', 'b', 'c']) {
+    const token = await granted(store, 'key', claim, more)
+    expect(token).toBeGreaterThan(last)
+    last = token
+    await redis.del(`${prefix}key`)
+  }
+})
+
+it('a node grants the token that a quorum asks for, unless a forgotten record may have had it', async () => {
+  const { store } = await setUp()
+  const now = await granted(store, 'first', 'a')
+  expect(await granted(store, 'recent', 'a', { tokenFloor: now - 1e6 })).toBe(now - 1e6)
+  expect(await granted(store, 'old', 'a', { tokenFloor: now - HOUR_US })).toBeGreaterThan(now - 300e6)
+  expect(await granted(store, 'healed', 'a', { tokenFloor: now - HOUR_US, restores: true })).toBe(now - HOUR_US)
+})
+
+it('a token far ahead of the clock does not raise the tokens of other keys', async () => {
+  const { store } = await setUp()
+  const ahead = await granted(store, 'ahead', 'a', { tokenFloor: Date.now() * 1_000 + 2 * HOUR_US })
+  await store.release(grantOf('ahead', 'a'))
+  await granted(store, 'ahead', 'b')
+  expect(await granted(store, 'other', 'a')).toBeLessThan(ahead - HOUR_US)
+})
+
+it('in a quorum, a client whose clock is behind gets a higher token after the records have expired', async () => {
+  const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
+  bench.closing({ close: () => Promise.all(servers.map((server) => server.stop())) })
+  const clients = (await Promise.all(servers.map(({ port }) => bench.client(undefined, port)))) as unknown as Redis[]
+  const quorumOf = (offsetMs: number) =>
+    bench.closing(
+      quorumStore(
+        clients.map((client) => redisStore(client, { retentionMs: 0 })),
+        { clock: { ...systemClock, wallMs: () => Date.now() + offsetMs }, nodeTimeoutMs: 5_000 },
+      ),
+    )
+  const first = await granted(quorumOf(0), 'key', 'a', { ttlMs: 1_000 })
+  await waitUntil('the records are gone', async () => {
+    return (await Promise.all(clients.map((client) => client.exists('holdfast:key')))).every((count) => count === 0)
+  })
+  expect(await granted(quorumOf(-HOUR_MS), 'key', 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
+})
+
+it('in a Cluster each slot has its own floor, from the first acquire of a store', async () => {
+  const server = await RedisServer.clustered()
+  bench.closing({ close: () => server.stop() })
+  const client = (await bench.client(clientKind('ioredis 6'), server.port)) as unknown as Redis
+  const store = bench.closing(redisStore(client))
+  for (const key of ['{a}1', '{a}2', '{b}']) await granted(store, key, 'a')
+  const floors = (await client.keys('*floor*')).map(slotOf)
+  expect(floors.sort()).toEqual([slotOf('a'), slotOf('b')].sort())
+  expect(floorOf('{}', '{}key', true)).toBe('')
+})
