@@ -188,8 +188,8 @@ describe('a user that lacks a right', () => {
   it.each(clientKinds)(
     'without the right to EVALSHA, TIME, a key, PUBLISH, SUBSCRIBE or a channel, the error names what the ACL needs: $name',
     async (kind) => {
-      for (const rule of ['-evalsha', '-time', '-get', '-set']) {
-        const store = await withoutRight(kind, rule)
+      for (const rule of ['-evalsha', '-time', '-get -getrange', '-set']) {
+        const store = await withoutRight(kind, ...rule.split(' '))
         await expect(store.acquire(request(fresh(), 'a')), rule).rejects.toMatchObject(noRight)
       }
       const elsewhere = await withoutRight(kind, 'resetkeys', '~other:*')
