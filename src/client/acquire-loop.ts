@@ -46,7 +46,7 @@ export class AcquireLoop {
     this.#fullKey = context.prefix + key
     this.#joinsQueue = context.store.capabilities.fair && waiter.settings.waitMs > 0
     this.#sleeper = new Sleeper(context, key)
-    this.#claim = new Claim(context.newClaim())
+    this.#claim = this.#newClaim()
     this.#repeats = new Repeats(context, 'an acquire', waiter.settings)
     this.#previous = previous
   }
@@ -258,11 +258,15 @@ export class AcquireLoop {
   }
 
   #changeClaim(): void {
-    this.#claim = new Claim(this.#context.newClaim())
+    this.#claim = this.#newClaim()
     this.#repeats.end()
     this.#repeats = new Repeats(this.#context, 'an acquire', this.waiter.settings)
     // A store with a queue addresses its wake-ups to a claim, so the old subscription is useless.
     if (this.#context.store.capabilities.fair) this.#sleeper.stop()
+  }
+
+  #newClaim(): Claim {
+    return new Claim(this.#context.newClaim() + this.#context.taskKinds.markOf(this.#key))
   }
 
   #withdraw(claim: Claim): void {

@@ -8,6 +8,7 @@ import { checkKey } from '../core/keys.js'
 import { claims, type Random, systemRandom } from '../core/random.js'
 import { RequestLimit } from '../core/request-limit.js'
 import { Caller } from '../core/store-call.js'
+import { addReadable, type Reading } from '../core/telemetry.js'
 import { Timeline } from '../core/timeline.js'
 import { Alarms } from '../core/timers.js'
 import type { LeaseStore } from '../protocol/contract.js'
@@ -15,6 +16,7 @@ import { AbortHub } from './abort-hub.js'
 import { HeldLeases } from './held-leases.js'
 import { type ClientOptions, holderLabel } from './options.js'
 import { Renewals } from './renewals.js'
+import { TaskKinds } from './task-kinds.js'
 import { StoreHealth } from './troubles.js'
 import { Withdrawals } from './withdrawals.js'
 
@@ -40,6 +42,7 @@ export class Context {
   readonly reads: RequestLimit
   readonly aborts = new AbortHub()
   readonly held = new HeldLeases()
+  readonly taskKinds = new TaskKinds()
   readonly renewals: Renewals = new Renewals(this)
   readonly withdrawals: Withdrawals = new Withdrawals(this)
   /** `close()` was called: the client acquires nothing new. */
@@ -73,5 +76,12 @@ export class Context {
     this.acquires = new RequestLimit(this.timeline)
     this.releases = new RequestLimit(this.timeline)
     this.reads = new RequestLimit(this.timeline)
+    addReadable(this)
+  }
+
+  *readings(): Iterable<Reading> {
+    if (!this.closing) for (const [name, kind] of this.taskKinds.all()) yield { is: 'task', name, kind }
+    for (const { key, endError } of this.held.all())
+      if (endError === undefined) yield { is: 'held', name: key, kind: this.taskKinds.kindOf(key) }
   }
 }

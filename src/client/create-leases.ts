@@ -4,6 +4,7 @@ import { checkBoolean, checkDuration, checkFunction } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, LeaseHeldError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
+import { telemetry } from '../core/telemetry.js'
 import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
 import type { LockClient, TryHeld, Work } from './api.js'
@@ -222,6 +223,7 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
     outcome = { is: 'returned', value: await work(lease as never) }
   } catch (error) {
     outcome = { is: 'threw', error }
+    telemetry.observer?.workFailed('grants' in lease ? lease.grants : [lease.grant])
   }
   const lost = await lease.releaseAndCheck()
   if (lost !== undefined) {

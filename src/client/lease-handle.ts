@@ -5,6 +5,7 @@
 
 import { LeaseLostError, type LostReason } from '../core/errors.js'
 import { lateMsIfSlow } from '../core/repeats.js'
+import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import type { Alarm } from '../core/timers.js'
 import type { CallOptions, Grant, RenewRequest } from '../protocol/contract.js'
 import type { Acquired, Claim } from './claim.js'
@@ -146,6 +147,7 @@ export class LeaseHandle implements Lease {
     this.assertHeld()
     this.#released = Promise.resolve({ is: 'released' })
     this.#end('released')
+    this.#observeEnd(undefined)
     this.finishDetach()
     this.#queue?.remove(this)
     this.#abort(undefined)
@@ -160,6 +162,10 @@ export class LeaseHandle implements Lease {
 
   get lost(): LeaseLostError | undefined {
     return this.#lost
+  }
+
+  get kind(): LeaseKind {
+    return this.#context.taskKinds.kindOf(this.key)
   }
 
   /** How the lease ended, or undefined while it is held. */
@@ -181,6 +187,7 @@ export class LeaseHandle implements Lease {
     if (this.#state !== 'held') return
     this.#lost = (reason === 'revoked' && this.#revoked) || new LeaseLostError(this.key, this.token, reason)
     this.#end('lost')
+    this.#observeEnd(reason)
     this.#abort(this.#lost)
     this.#context.held.delete(this)
     this.#queue?.remove(this)
@@ -210,6 +217,7 @@ export class LeaseHandle implements Lease {
     if (this.#state !== 'held') return
     const { events, random } = this.#context
     const { key, token, settings } = this
+    telemetry.observer?.renewal(this, (this.expiresMs - nowMs) / settings.ttlMs, outcome.is === 'unknown')
     if (outcome.is === 'renewed') {
       this.expiresMs = Math.max(this.expiresMs, sentMs + Math.min(settings.ttlMs, outcome.ttlMs))
       this.#renewAt(renewalDueMs(settings, sentMs, this.#renewalLateMs, random.unit()))
@@ -273,7 +281,16 @@ export class LeaseHandle implements Lease {
     if (released.is === 'lost') this.#reportLoss(new LeaseLostError(key, token, released.reason))
     else if (released.is === 'unknown') events.emit({ type: 'release-failed', key, token, cause: released.cause })
     else events.emit({ type: 'released', key, token })
+    if (this.#resolveRelease !== undefined)
+      this.#observeEnd(released.is === 'lost' ? released.reason : this.#revoked?.reason)
     this.#resolveRelease?.(released)
+    this.#resolveRelease = undefined
+  }
+
+  #observeEnd(reason: LostReason | undefined): void {
+    if (telemetry.observer === undefined) return
+    if (reason === 'deadline' && this.settings.renew) telemetry.observer.renewal(this, 0, true)
+    telemetry.observer.holdEnded(this, this.#context.timeline.now() - this.receivedMs, reason)
   }
 
   protected releaseClaim(nowMs: number): void {

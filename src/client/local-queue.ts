@@ -2,10 +2,12 @@
 // releases while another caller waits, a single command ends the old lease and requests the new one: a handover.
 
 import { ClosedError, StoreError, TooManyWaitersError } from '../core/errors.js'
+import { telemetry } from '../core/telemetry.js'
 import { AcquireLoop } from './acquire-loop.js'
 import type { Context } from './context.js'
 import { LeaseHandle, type LeaseQueue } from './lease-handle.js'
 import { LocalHandover } from './local-handover.js'
+import { observedCallbacks } from './observed-wait.js'
 import type { LeaseSettings } from './options.js'
 import { WaitList, type WaitListOwner } from './wait-list.js'
 import { type Callbacks, type Refusal, type Taken, Waiter } from './waiter.js'
@@ -34,9 +36,18 @@ export class LocalQueues {
     if (this.#context.closing) throw new ClosedError()
     settings.signal?.throwIfAborted()
     const queue = this.#queues.get(key) ?? this.#create(key)
-    const waiter = new Waiter(this.#context, key, settings, callbacks)
+    const wait = telemetry.observer?.waitBegan(key, this.#context.taskKinds.kindOf(key))
+    const waiter = new Waiter(
+      this.#context,
+      key,
+      settings,
+      wait ? observedCallbacks(wait, settings, callbacks) : callbacks,
+    )
     queue.add(waiter)
-    return () => queue.cancel(waiter)
+    return () => {
+      queue.cancel(waiter)
+      wait?.dropped()
+    }
   }
 
   /** Rejects every waiting caller with `ClosedError`. */
@@ -82,6 +93,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
 
   add(waiter: Waiter): void {
     const refusal = this.knownRefusal(waiter) // This must come first: it also ends overdue leases.
+    if (refusal?.is === 'held') waiter.callbacks.onHeld?.(refusal.holder)
     if (!this.#waiting?.size && this.#mayAsk(waiter, this.#leases)) void this.#acquire(waiter)
     else if (refusal !== undefined && waiter.settings.waitMs === 0) waiter.refuse(refusal)
     else {

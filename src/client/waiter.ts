@@ -29,6 +29,8 @@ export interface Callbacks {
   reject(error: unknown): void
   /** True for callers of `coalesce`. They share one run, so they do not count towards `maxLocalWaiters`. */
   readonly isCoalesced?: boolean
+  /** Receives the name of the holder that the caller waits for. */
+  onHeld?(holder: string): void
 }
 
 export class Waiter {
@@ -100,6 +102,7 @@ export class Waiter {
     if (this.#isAnnounced || refusal.is !== 'held') return
     this.#isAnnounced = true
     const { holder, remainingMs } = refusal
+    this.callbacks.onHeld?.(holder)
     this.#context.events.emit({ type: 'waiting', key: this.#key, holder, remainingMs })
   }
 

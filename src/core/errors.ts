@@ -1,6 +1,7 @@
 // The error classes. Every failure that Holdfast reports is a HoldfastError with a stable `code`. `instanceof` compares
 // a registered symbol and the code, so it also works between two copies of the package in one process.
 import { hidePasswords, hidePasswordsIn, namesPassword } from './passwords.js'
+import { telemetry } from './telemetry.js'
 
 const BRAND: unique symbol = Symbol.for('holdfast.error') as never
 
@@ -171,6 +172,7 @@ export class StaleTokenError extends HoldfastError {
     this.resource = resource
     this.token = token
     this.admitted = admitted
+    telemetry.observer?.writeRefused(resource) // Every fence makes this error, also those that users write.
   }
 }
 

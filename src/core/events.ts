@@ -3,6 +3,7 @@
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
 import { hidePasswordsIn } from './passwords.js'
+import { telemetry } from './telemetry.js'
 import { type Trouble, warn } from './warnings.js'
 
 /** Something that happened to a lease, or on its behalf in the background. */
@@ -102,6 +103,7 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
 
   /** Emits an event that means trouble. Without a listener it prints a warning, so that trouble is never silent. */
   report(event: Event, trouble: Trouble): void {
+    telemetry.observer?.trouble(event)
     if (this.wanted(event.type)) this.emit(event)
     else warn(this.#clock, trouble)
   }

@@ -6,6 +6,7 @@ import type { Lease } from '../client/lease.js'
 import type { LeaseHandle } from '../client/lease-handle.js'
 import { describeDuration } from '../core/durations.js'
 import { ClosedError, DrainTimeoutError, LeaseLostError } from '../core/errors.js'
+import { telemetry } from '../core/telemetry.js'
 import type { Alarm } from '../core/timers.js'
 
 /** An election or a schedule that runs in the background. `leases.close()` stops it too. */
@@ -144,7 +145,9 @@ export class BackgroundTask implements Task {
       await Promise.race([work(), abandoned])
       return undefined
     } catch (cause) {
-      return isCausedByAbort(cause, signal) ? undefined : { cause }
+      if (isCausedByAbort(cause, signal)) return undefined
+      telemetry.observer?.workFailed([lease.grant])
+      return { cause }
     } finally {
       this.#lease = undefined
       signal.removeEventListener('abort', onAbort)

@@ -24,7 +24,9 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
   checkOptions(options, TASK_OPTIONS)
   checkFunction('work', work)
   host.settings(options)
-  return new BackgroundTask(host, name, (task) => campaign(host, task, options, (lease) => lead(host, lease, work)))
+  const task = new BackgroundTask(host, name, (own) => campaign(host, own, options, (lease) => lead(host, lease, work)))
+  host.context.taskKinds.add(name, 'leader', task.done)
+  return task
 }
 
 /** Runs `work` whenever this process gets the lease of the task's key. `onFailure` gets the pause before the retry. */

@@ -19,6 +19,7 @@ export class LocalPartitions implements KeyOwners {
   constructor(group: Group) {
     this.#partitions = Array.from({ length: group.count }, (_, number) => new Partition(group, number))
     this.#task = new BackgroundTask(group.host, group.name, (task) => new Member(group, this.#partitions, task).run())
+    group.host.context.taskKinds.add(group.name, 'partition', this.#task.done)
   }
 
   get owned(): readonly number[] {

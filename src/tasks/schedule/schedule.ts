@@ -54,6 +54,7 @@ export class Schedules {
     for (const problem of problemsOfCronObject(when)) reports.misconfigured(problem)
     if (this.#tasks.get(name)?.stopped === false) reports.misconfigured(SAME_NAME)
     this.#tasks.set(name, task)
+    host.context.taskKinds.add(name, 'schedule', task.done)
     void task.done.then(() => this.#tasks.get(name) === task && this.#tasks.delete(name))
     return task
   }

@@ -1,0 +1,22 @@
+// Tells the observer of `holdfast/otel` how a caller's wait ends.
+import { HoldfastError } from '../core/errors.js'
+import type { ObservedWait } from '../core/telemetry.js'
+import type { LeaseSettings } from './options.js'
+import { type Callbacks, isTaken } from './waiter.js'
+
+export function observedCallbacks(wait: ObservedWait, settings: LeaseSettings, callbacks: Callbacks): Callbacks {
+  return {
+    ...callbacks,
+    onHeld: (holder) => wait.heldBy(holder),
+    resolve(result) {
+      if (!isTaken(result)) wait.granted(result)
+      else if (settings.waitMs === 0) wait.dropped()
+      else wait.gaveUp('LEASE_HELD')
+      callbacks.resolve(result)
+    },
+    reject(error) {
+      wait.gaveUp(error instanceof HoldfastError ? error.code : 'aborted')
+      callbacks.reject(error)
+    },
+  }
+}

@@ -1,0 +1,36 @@
+// Which keys of a client belong to elections, schedules and partitions. The page and the metrics need to know, because
+// a standby that waits for days is healthy and a caller that waits for minutes is not.
+import type { LeaseKind } from '../core/telemetry.js'
+
+/** Ends the claims of leaders. Claims are opaque to stores and to other versions, unlike the user's `meta`. */
+const LEADER_MARK = '.leader'
+
+export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
+
+export class TaskKinds {
+  readonly #tasks = new Map<string, { readonly kind: LeaseKind; count: number }>()
+
+  /** `done` resolves when the task has ended. */
+  add(name: string, kind: LeaseKind, done: Promise<void>): void {
+    const entry = this.#tasks.get(name) ?? { kind, count: 0 }
+    this.#tasks.set(name, entry)
+    entry.count++
+    void done.then(() => --entry.count === 0 && this.#tasks.delete(name))
+  }
+
+  kindOf(key: string): LeaseKind {
+    if (this.#tasks.size === 0) return 'lease'
+    const kind = this.#tasks.get(key)?.kind
+    if (kind !== undefined) return kind
+    return this.#tasks.get(key.replace(/#(\d+|members)$/, ''))?.kind === 'partition' ? 'partition' : 'lease'
+  }
+
+  /** The text to append to a new claim for this key. */
+  markOf(key: string): string {
+    return this.#tasks.size > 0 && this.#tasks.get(key)?.kind === 'leader' ? LEADER_MARK : ''
+  }
+
+  all(): [name: string, kind: LeaseKind][] {
+    return Array.from(this.#tasks, ([name, { kind }]) => [name, kind])
+  }
+}

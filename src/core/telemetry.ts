@@ -1,0 +1,78 @@
+// The hooks through which `holdfast/otel` observes all clients and caches of a process. They are separate from events,
+// because a listener for an event switches off its warning. Without an observer, a hook reads one property.
+
+/** What a key is used for. */
+export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
+
+export interface ObservedLease {
+  readonly key: string
+  readonly kind: LeaseKind
+  readonly token: number
+  readonly grant: object
+}
+
+/** A call that waits for a lease. One of the last three methods ends it. */
+export interface ObservedWait {
+  heldBy(holder: string): void
+  granted(lease: ObservedLease): void
+  /** `code` is that of the caller's error. */
+  gaveUp(code: string): void
+  /** The wait does not count: it was a single attempt on a taken key, or another caller's run has served it. */
+  dropped(): void
+}
+
+export interface Observer {
+  /** Called in the caller's async context. */
+  waitBegan(key: string, kind: LeaseKind): ObservedWait
+  /** `remainingShare`: how much of the ttl was left when the renewal succeeded or failed. */
+  renewal(lease: ObservedLease, remainingShare: number, hasFailed: boolean): void
+  workFailed(grants: readonly object[]): void
+  holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void
+  writeRefused(resource: string): void
+  /** Receives the events that mean trouble. */
+  trouble(event: { readonly type: string }): void
+}
+
+/** A current number of a client or a cache. `name` is a key, the name of a task, or a namespace. */
+export type Reading =
+  | { readonly is: 'held' | 'task'; readonly name: string; readonly kind: LeaseKind }
+  | { readonly is: 'stats'; readonly name: string; readonly stats: Readonly<Record<CacheCounter, number>> }
+  | { readonly is: 'follow-lag' | 'unsaved-age'; readonly name: string; readonly ms: number }
+
+export type CacheCounter =
+  | 'memoryHits'
+  | 'hits'
+  | 'staleHits'
+  | 'misses'
+  | 'loads'
+  | 'loadMs'
+  | 'failedLoads'
+  | 'discardedLoads'
+
+/** Asked for its numbers when metrics are collected. */
+export interface Readable {
+  readings(): Iterable<Reading>
+}
+
+interface Telemetry {
+  observer: Observer | undefined
+  readonly readables: Set<WeakRef<Readable>>
+}
+
+const shared = globalThis as { [name: symbol]: Telemetry | undefined }
+const SLOT = Symbol.for('holdfast.telemetry.1')
+shared[SLOT] ??= { observer: undefined, readables: new Set() }
+
+/** One for each process, also if it has loaded the library both as ES modules and as CommonJS. */
+export const telemetry: Telemetry = shared[SLOT]
+
+let collected: FinalizationRegistry<WeakRef<Readable>> | undefined
+
+/** Registers also without an observer, because `holdfast/otel` may be imported later. It keeps nothing alive. */
+export function addReadable(readable: Readable): void {
+  if (typeof FinalizationRegistry !== 'function') return // as on some edge platforms
+  const reference = new WeakRef(readable)
+  collected ??= new FinalizationRegistry((gone) => telemetry.readables.delete(gone))
+  collected.register(readable, reference)
+  telemetry.readables.add(reference)
+}
