@@ -3,6 +3,7 @@ import { systemClock } from '../core/clock.js'
 import { ClosedError } from '../core/errors.js'
 import { Events } from '../core/events.js'
 import { type Random, systemRandom } from '../core/random.js'
+import { addReadable, type Reading } from '../core/telemetry.js'
 import { Connection } from './backend/connection.js'
 import type { Backend } from './backend/contract.js'
 import { MemoryCacheStore } from './backend/memory-store.js'
@@ -48,6 +49,9 @@ export class Context {
   reads = 0
   /** The functions that stop followers and write-behind. */
   readonly tasks = new Map<unknown, () => Promise<void>>()
+  readonly followers = new Set<{ readonly lagMs: number }>()
+  /** The default of the namespaces. */
+  readonly verifyRate: number
   readonly #epochs = new Map<string, Epoch>()
   #closing: Promise<void> | undefined
 
@@ -59,6 +63,7 @@ export class Context {
     this.random = options.random ?? systemRandom
     this.events = new Events(options.onEvent, clock)
     this.types = { ...options.types }
+    this.verifyRate = options.verifyRate ?? 0
     this.isShared = options.store !== undefined
     this.storePrefix = store.prefix ?? ''
     this.loadLimit = new LoadLimit(maxFallbackLoads, this.time)
@@ -69,6 +74,15 @@ export class Context {
       if (event.type === 'store-up' || event.type === 'store-full') this.loadLimit.warmUp()
       report(this.events, event)
     })
+    addReadable(this)
+  }
+
+  get isClosing(): boolean {
+    return this.#closing !== undefined
+  }
+
+  *readings(): Iterable<Reading> {
+    for (const { lagMs } of this.followers) yield { is: 'follow-lag', name: 'follow', ms: lagMs }
   }
 
   epochOf(namespace: string): Epoch {

@@ -10,6 +10,7 @@ import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'
 import { type Answer, Reader } from './read/reader.js'
 import { type Loader, Source, type Target } from './read/source.js'
+import { Verifier } from './read/verifier.js'
 import type { CacheKey, GetOptions, Load, Namespace, NamespaceOptions, NamespaceStats, WriteContext } from './types.js'
 import type { Change } from './write/invalidator.js'
 import { WriteBehind } from './write/write-behind.js'
@@ -37,6 +38,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#writeBehind = options.writeBehind && new WriteBehind(context, this.#source, this.#update.bind(this))
     this.#isStrong = options.consistency === 'strong'
     context.hasEventual ||= this.#local !== undefined
+    const { verifyRate = context.verifyRate, load, loadMany } = options
+    if (verifyRate > 0 && (load ?? loadMany) !== undefined) this.#source.verifier = this.#verifier(verifyRate)
   }
 
   get stats(): NamespaceStats {
@@ -135,6 +138,15 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#context.checkOpen()
     const change: Change = { invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace }
     await this.#context.transactions.submit([change])
+  }
+
+  #verifier(rate: number): Verifier<Key, Value> {
+    const fromTable = this.#source.loaderForMany()
+    return new Verifier(this.#context, this.#source, rate, {
+      loader: this.#writeBehind?.withJournal(fromTable) ?? fromTable,
+      peek: (targets) => (this.#owned ?? this.#reader).peek(targets),
+      invalidate: (key) => this.#context.invalidator.send(this.#changesOf([key])),
+    })
   }
 
   #getUntilAborted(key: Key, load: Load<Key, Value> | undefined, options: GetOptions): Promise<Value> {

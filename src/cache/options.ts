@@ -17,6 +17,7 @@ export function checkCacheOptions(options: CacheOptions): void {
     'maxFallbackLoads',
     'maxMemoryBytes',
     'types',
+    'verifyRate',
     'clock',
     'random',
   ])
@@ -24,12 +25,18 @@ export function checkCacheOptions(options: CacheOptions): void {
   if (store !== undefined && store?.kind !== 'cache-store') {
     throw new InvalidArgumentError('store', store, "must be made by redisCacheStore(client) of 'holdfast/redis'")
   }
+  checkVerifyRate(options.verifyRate)
   if (options.types !== undefined) checkTypes(options.types)
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
   if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {
     if (options[name] !== undefined) checkInteger(name, options[name], { endless: true })
   }
+}
+
+function checkVerifyRate(rate: unknown): void {
+  if (rate === undefined || (typeof rate === 'number' && rate >= 0 && rate <= 1)) return
+  throw new InvalidArgumentError('verifyRate', rate, 'must be a share from 0 to 1, such as 0.01')
 }
 
 function checkTypes(types: CacheTypes): void {
@@ -59,10 +66,15 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
     'codec',
     'shapeVersion',
     'hitsInTransactions',
+    'verifyRate',
     'writeBehind',
     'owners',
   ])
   checkWriters(options)
+  checkVerifyRate(options.verifyRate)
+  if (options.verifyRate && options.load === undefined && options.loadMany === undefined) {
+    throw new InvalidArgumentError('verifyRate', options.verifyRate, "needs the namespace's own load or loadMany")
+  }
   const { ttlMs, consistency, codec, writeTimeoutMs } = options
   const isGiven = (name: keyof typeof options) => options[name] !== undefined
 

@@ -1,5 +1,6 @@
 // The warnings of the cache. An event that means trouble is printed if it has no listener.
 import { messageOf } from '../core/causes.js'
+import { describeDuration } from '../core/durations.js'
 import type { Events } from '../core/events.js'
 import type { Trouble } from '../core/warnings.js'
 import { keyText } from './names.js'
@@ -60,6 +61,13 @@ function troubleOf(event: CacheEvent): Trouble | undefined {
         key: event.namespace,
         summary: `every read of ${keyText(event.key)} of "${event.namespace}" goes to the database`,
         nextStep: 'Change the loader or the option that the cause names',
+      }
+    case 'stale-entry':
+      return {
+        code: 'HOLDFAST_STALE_ENTRY',
+        key: event.namespace,
+        summary: `the entry ${keyText(event.key)} of "${event.namespace}", at most ${describeDuration(event.ageMs)} old, differed from the database and was invalidated`,
+        nextStep: 'Look for a write that does not invalidate this key',
       }
     default:
       return undefined

@@ -26,6 +26,8 @@ export interface CacheOptions {
   readonly maxMemoryBytes?: number
   /** The classes whose instances can be cached, at any depth of a value. Their names are stored. Default: none. */
   readonly types?: CacheTypes
+  /** The `verifyRate` of all namespaces that have a loader. Default 0. */
+  readonly verifyRate?: number
   /** For tests: a `VirtualClock`. Default: the clocks of this machine. */
   readonly clock?: Clock
   /** For tests: a `seededRandom`. Default: the generator of the platform. */
@@ -120,6 +122,8 @@ export interface NamespaceOptions<Key, Value> {
   readonly shapeVersion?: number | string
   /** Serves hits inside `transaction` and `update`, unless the transaction has invalidated them. Default false. */
   readonly hitsInTransactions?: boolean
+  /** The share of hits, from 0 to 1, that are loaded again to find forgotten invalidations. Default: the cache's. */
+  readonly verifyRate?: number
   /** How long a load may take. If a process dies while loading, others wait this long. Default 5,000. */
   readonly loadTimeoutMs?: number
   /** How long a 'strong' write may take. If its process dies, the next write waits this long. Default 30,000. */
@@ -211,5 +215,7 @@ export type CacheEvent =
   | { readonly type: 'changes-lost'; readonly cause: unknown }
   /** A value was returned without being cached. `cause` is a `NotCacheableError`. */
   | { readonly type: 'not-cacheable'; readonly namespace: string; readonly key: CacheKey; readonly cause: unknown }
+  /** `verifyRate` has found and invalidated an entry that differed from the database for 10 seconds. */
+  | { readonly type: 'stale-entry'; readonly namespace: string; readonly key: CacheKey; readonly ageMs: number }
   /** A value of more than 1 MiB was loaded or saved: it blocks the event loop whenever it is read. */
   | { readonly type: 'large-value'; readonly namespace: string; readonly key: CacheKey; readonly bytes: number }

@@ -47,11 +47,13 @@ function register(context: Context, id: unknown, running: LogFollower | StreamFo
   const close = (): Promise<void> => {
     closing ??= running.close().finally(() => {
       context.tasks.delete(id)
+      context.followers.delete(running)
       onClosed()
     })
     return closing
   }
   context.tasks.set(id, close)
+  context.followers.add(running)
   const closeLater = () => void context.time.inBackground(AFTER_END_MS, close)
   end?.then(closeLater, closeLater)
   return {

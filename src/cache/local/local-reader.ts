@@ -44,6 +44,7 @@ export class LocalReader<Key extends CacheKey, Value> {
     if (nowMs >= copy.expiresAtMs || nowMs >= this.#context.subscriber.trustedUntilMs) return undefined
     copy.item.wasRead = true
     this.#source.stats.memoryHits++
+    this.#source.verifier?.onHit(key)
     if (typeof copy.content !== 'string') return copy.content
     const value = this.#source.decode(copy.content)
     deepFreeze(value)

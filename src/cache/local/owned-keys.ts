@@ -10,6 +10,7 @@ import type { Epoch } from '../read/epoch.js'
 import type { Payload } from '../read/outcome.js'
 import type { Answer } from '../read/reader.js'
 import type { Loader, Source, Target } from '../read/source.js'
+import type { Cached } from '../read/verifier.js'
 import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
@@ -22,6 +23,7 @@ interface Copy {
   readonly item: Item
   readonly lease: PartitionLease
   readonly epoch: string
+  readonly loadedMs: number
   readonly expiresAtMs: number
   readonly payload: string
 }
@@ -55,11 +57,23 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const misses = targets.filter(({ name }) => payloads.get(name) === undefined)
     this.#source.stats.memoryHits += targets.length - misses.length
     this.#source.stats.misses += misses.length
+    const { verifier } = this.#source
+    if (verifier !== undefined)
+      for (const { key, name } of targets) if (payloads.get(name) !== undefined) verifier.onHit(key)
     for (const part of chunks(misses, loader.takesMany ? misses.length : SINGLE_LOADS_MAX)) {
       const loaded = await this.#resolve(part, loader, status?.epoch)
       for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
     }
     return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as Payload) }))
+  }
+
+  async peek(targets: readonly Target<Key>[]): Promise<(Cached | undefined)[]> {
+    const { time } = this.#context
+    const { epoch } = this.#epoch.known(time.now()) ?? (await this.#epoch.ask())
+    return targets.map((target) => {
+      const copy = this.#cached(target, epoch) === undefined ? undefined : this.#copies.get(target.name)
+      return copy && { version: copy, payload: copy.payload, ageMs: time.now() - copy.loadedMs }
+    })
   }
 
   /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it loses any of them. */
@@ -144,7 +158,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
         this.#copies.delete(name),
       )
       if (item === undefined) source.stats.discardedLoads++
-      else this.#copies.set(name, { item, lease, epoch, expiresAtMs: startMs + ttlMs, payload })
+      else this.#copies.set(name, { item, lease, epoch, loadedMs: startMs, expiresAtMs: startMs + ttlMs, payload })
       return payload
     })
   }

@@ -10,6 +10,7 @@ import { Flights, type Miss, type Starter } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
 import type { Failure, Outcome, Payload, Success } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
+import type { Cached } from './verifier.js'
 
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
@@ -53,11 +54,23 @@ export class Reader<Key extends CacheKey, Value> {
     return this.#lookup.find(targets).then(
       (found) => {
         if (!found.hits.every(isFresh)) return this.#complete(targets, loader, number, found)
-        this.#source.stats.hits += targets.length
+        const { stats, verifier } = this.#source
+        stats.hits += targets.length
+        if (verifier !== undefined) for (const { key } of targets) verifier.onHit(key)
         return found.hits
       },
       () => this.#complete(targets, loader, number, undefined),
     )
+  }
+
+  async peek(targets: readonly Target<Key>[]): Promise<(Cached | undefined)[]> {
+    const { hits } = await this.#lookup.find(targets)
+    return hits.map((hit, i) => {
+      if (!isFresh(hit)) return undefined
+      const { freshUntilMs, payload, ttlMs } = hit.entry
+      const ageMs = (ttlMs || this.#source.ttlOf((targets[i] as Target<Key>).key, hit.value)) + hit.expiredMs
+      return { version: freshUntilMs, payload, ageMs: Math.max(0, ageMs) }
+    })
   }
 
   /** A transaction sees uncommitted rows. Its loads therefore stay out of the cache and away from other callers. */
@@ -112,6 +125,7 @@ export class Reader<Key extends CacheKey, Value> {
       const hasStale = hit !== undefined && hit.expiredMs < staleIfErrorMs
       const isUsable = hit !== undefined && hit.expiredMs < usableMs
       if (isUsable) read.answers[index] = hit
+      if (isFresh(hit)) this.#source.verifier?.onHit(target.key)
       if (isFresh(hit)) return
       const list = isUsable ? expired : misses
       list.push({ ...target, index, hasStale, unusable: startOf(found?.texts.get(target.name)) })

@@ -4,6 +4,7 @@
 import { Buffer } from 'node:buffer'
 import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { addReadable, type Reading } from '../../core/telemetry.js'
 import { warn } from '../../core/warnings.js'
 import { runAsLoader } from '../async-slot.js'
 import { decode, encode } from '../backend/codec.js'
@@ -68,6 +69,8 @@ export class Source<Key extends CacheKey, Value> {
     invalidations: 0,
   }
   readonly nameOf: (key: unknown) => string
+  /** Set if the namespace has a `verifyRate`. */
+  verifier: { onHit(key: Key): void } | undefined
   readonly #context: Context
 
   constructor(context: Context, namespace: string, options: NamespaceOptions<Key, Value>) {
@@ -84,6 +87,11 @@ export class Source<Key extends CacheKey, Value> {
     if (ttlMs === 0 && this.staleMs > 0) {
       this.#warn(`"${namespace}" caches nothing, because ttlMs 0 also turns off the stale times`, 'Use ttlMs: 1')
     }
+    addReadable(this)
+  }
+
+  readings(): Reading[] {
+    return [{ is: 'stats', name: this.namespace, stats: this.stats }]
   }
 
   /** Copies an object key, because the caller may change the object before the loader gets it. */

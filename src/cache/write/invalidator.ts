@@ -85,6 +85,13 @@ export class Invalidator {
     this.#repeats.set(timer, changes)
   }
 
+  /** Whether a failed write has left an invalidation for later that can concern this namespace. */
+  willRepeat(namespace: string): boolean {
+    for (const changes of this.#repeats.values())
+      if (changes.some((change) => change.namespace === namespace || change.namespace === '')) return true
+    return false
+  }
+
   /** Sends the scheduled repeats at once, and waits for all invalidations in flight. */
   async flush(): Promise<void> {
     for (const timer of this.#repeats.keys()) this.#repeat(timer)

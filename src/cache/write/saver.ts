@@ -3,6 +3,7 @@
 import { StoreError } from '../../core/errors.js'
 import type { Events } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
+import { addReadable, type Reading } from '../../core/telemetry.js'
 import { withTimeLimit } from '../../core/time-limit.js'
 import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
@@ -58,6 +59,8 @@ export class Saver<Key extends CacheKey, Value> {
   #singles = 0
   /** True after a full or a last batch. Failed entries are the oldest, so constant retries would starve the others. */
   #mayRetry = true
+  /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
+  #oldestMs: number | undefined
 
   constructor(
     context: SaverContext,
@@ -72,6 +75,12 @@ export class Saver<Key extends CacheKey, Value> {
     this.#limit = journal.maxEntries
     this.#loop = new Loop(context.time, () => this.#saveAll({ wait: false }).then(() => journal.everyMs))
     this.#loop.startAfter(journal.everyMs)
+    addReadable(this)
+  }
+
+  readings(): Reading[] {
+    const ms = this.#oldestMs === undefined ? 0 : this.#context.time.now() - this.#oldestMs
+    return [{ is: 'unsaved-age', name: this.#scope.namespace, ms }]
   }
 
   /** Saves what it can after `appended` resolves, until `timeUp` aborts. Unsaved entries stay in the journal. */
@@ -86,11 +95,13 @@ export class Saver<Key extends CacheKey, Value> {
       if (!timeUp.aborted) await this.#saveAll({ wait: true })
     }
     for (const { key, cause } of locked()) this.#report(key, cause)
+    this.#oldestMs = undefined
   }
 
   async #saveAll({ wait }: { readonly wait: boolean }): Promise<void> {
     try {
       const backlog = await this.#unlessClosed(() => this.#journal.backlog(this.#scope))
+      this.#oldestMs = backlog.ageMs === undefined ? undefined : this.#context.time.now() - backlog.ageMs
       this.#warnOfStranded(backlog)
       if (backlog.ageMs === undefined) return await this.#forgetFailures()
       for (let failures = 0; failures < FAILURES_PER_ROUND; ) {

@@ -1,0 +1,144 @@
+// `verifyRate`: loads a share of the hits again, to find entries whose invalidation was forgotten. A single difference
+// proves nothing, because a correct writer invalidates just after its commit. So the entry is checked again later.
+import { AsyncResource } from 'node:async_hooks'
+import { isDeepStrictEqual } from 'node:util'
+import { encode } from '../backend/codec.js'
+import type { Context } from '../context.js'
+import { report } from '../trouble.js'
+import type { CacheKey } from '../types.js'
+import type { Loader, Source, Target } from './source.js'
+
+const RECHECK_MS = 10_000
+/** A follower that is further behind may not deliver an invalidation before the second check. */
+const LAG_MS_MAX = RECHECK_MS / 2
+/** Hits are not sampled while this many keys wait for a check. */
+const PENDING_MAX = 1_000
+const BATCH_MAX = 100
+
+/** An async context without a caller. An ORM finds its current transaction through the context. */
+const detached = new AsyncResource('HoldfastVerifier')
+
+/** A valid entry. Two loads of one key differ in `version`. */
+export interface Cached {
+  readonly version: unknown
+  readonly payload: string
+  /** Up to a tenth of the ttl too high, because an entry stores only its randomly shortened expiry. */
+  readonly ageMs: number
+}
+
+/** What the verifier needs from its namespace. */
+export interface Verified<Key, Value> {
+  readonly loader: Loader<Key, Value>
+  /** Reads entries without loading or counting them. */
+  peek(targets: readonly Target<Key>[]): Promise<(Cached | undefined)[]>
+  invalidate(key: Key): Promise<void>
+}
+
+interface Check<Key> extends Target<Key> {
+  /** The entry that differed at the first check. */
+  readonly suspect?: Cached
+}
+
+/** One for each namespace. It runs one load at a time. */
+export class Verifier<Key extends CacheKey, Value> {
+  readonly #context: Context
+  readonly #source: Source<Key, Value>
+  readonly #namespace: Verified<Key, Value>
+  readonly #rate: number
+  readonly #queue: Check<Key>[] = []
+  /** The names of the entries that are queued, being checked, or waiting for their second check. */
+  readonly #pending = new Set<string>()
+  #isWorking = false
+
+  constructor(context: Context, source: Source<Key, Value>, rate: number, namespace: Verified<Key, Value>) {
+    this.#context = context
+    this.#source = source
+    this.#rate = rate
+    this.#namespace = namespace
+  }
+
+  onHit(key: Key): void {
+    if (this.#context.random.unit() >= this.#rate || this.#pending.size >= PENDING_MAX) return
+    const target = this.#source.target(key)
+    if (this.#pending.has(target.name)) return
+    this.#pending.add(target.name)
+    this.#queue.push(target)
+    this.#wake()
+  }
+
+  #wake(): void {
+    if (this.#isWorking) return
+    this.#isWorking = true
+    detached.runInAsyncScope(() => this.#context.time.inBackground(0, () => void this.#work()))
+  }
+
+  async #work(): Promise<void> {
+    while (this.#queue.length > 0) {
+      const checks = this.#queue.splice(0, this.#namespace.loader.takesMany ? BATCH_MAX : 1)
+      const suspects = await this.#check(checks).catch((error: unknown) => {
+        if (!this.#isPaused) this.#source.reportFailure((checks[0] as Check<Key>).key, error)
+        return []
+      })
+      for (const { name } of checks) this.#pending.delete(name)
+      if (suspects.length === 0) continue
+      for (const { name } of suspects) this.#pending.add(name)
+      this.#context.time.inBackground(RECHECK_MS, () => {
+        this.#queue.unshift(...suspects)
+        this.#wake()
+      })
+    }
+    this.#isWorking = false
+  }
+
+  /** Reports the entries that differ for the second time, and returns those that differ for the first time. */
+  async #check(checks: readonly Check<Key>[]): Promise<Check<Key>[]> {
+    if (this.#isPaused) return []
+    const { loader, peek, invalidate } = this.#namespace
+    const before = await peek(checks)
+    const valid = checks.flatMap((check, i) => {
+      const cached = before[i]
+      return cached !== undefined && isSame(check.suspect ?? cached, cached) ? [{ check, cached }] : []
+    })
+    if (valid.length === 0) return []
+    const values = await this.#source.load(
+      valid.map(({ check }) => check),
+      loader,
+    )
+    const differing = valid.filter(({ cached }, i) => this.#differs(cached.payload, values[i] as Value))
+    if (differing.length === 0) return []
+
+    const after = await peek(differing.map(({ check }) => check))
+    const suspects: Check<Key>[] = []
+    for (const [i, { check, cached }] of differing.entries()) {
+      if (this.#isPaused || !isSame(cached, after[i])) continue
+      if (check.suspect === undefined) suspects.push({ ...check, suspect: cached })
+      else {
+        const { namespace } = this.#source
+        await invalidate(check.key)
+        report(this.#context.events, {
+          type: 'stale-entry',
+          namespace,
+          key: check.key,
+          ageMs: Math.round(cached.ageMs),
+        })
+      }
+    }
+    return suspects
+  }
+
+  /** The texts of equal values can differ: in the order of their fields, or because a codec encrypts. */
+  #differs(payload: string, value: Value): boolean {
+    const source = this.#source
+    const loaded = encode(value, source.options.codec, this.#context.types)
+    return loaded !== payload && !isDeepStrictEqual(source.decode(loaded), source.decode(payload))
+  }
+
+  /** True while a correct invalidation may be on its way. After an outage, other processes still deliver theirs. */
+  get #isPaused(): boolean {
+    const { isClosing, connection, loadLimit, invalidator, followers } = this.#context
+    if (isClosing || connection.failure !== undefined || loadLimit.isWarmingUp) return true
+    return invalidator.willRepeat(this.#source.namespace) || [...followers].some(({ lagMs }) => lagMs > LAG_MS_MAX)
+  }
+}
+
+const isSame = (a: Cached, b: Cached | undefined): boolean => a.version === b?.version && a.payload === b?.payload

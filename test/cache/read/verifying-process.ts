@@ -1,0 +1,43 @@
+// A process of verifier-processes.test.ts. A hash in Redis stands for the table. Argument: the port of Redis.
+import { type CacheEvent, createCache } from 'holdfast/cache'
+import { redisCacheStore } from 'holdfast/redis'
+import { Redis } from 'ioredis'
+import { pass } from '../../servers/waiting.js'
+import { serve } from '../remote.js'
+
+const IDS = Array.from({ length: 500 }, (_, id) => id)
+const redis = new Redis(Number(process.argv[2]), '127.0.0.1')
+const events: CacheEvent[] = []
+const onEvent = (event: CacheEvent) => events.push(event)
+const cache = createCache({ store: redisCacheStore(redis), storeTimeoutMs: 60_000, verifyRate: 1, onEvent })
+let loadedKeys = 0
+const counters = cache.namespace('counters', {
+  ttlMs: () => 600_000,
+  loadTimeoutMs: 60_000,
+  async loadMany(ids: readonly number[]) {
+    loadedKeys += ids.length
+    const values = await redis.hmget('counters', ...ids.map(String))
+    return ids.map((id, i) => [id, Number(values[i])] as const)
+  },
+})
+const increment = (id: number) => redis.hincrby('counters', String(id), 1)
+let isWriting = true
+
+const functions = {
+  /** Each invalidation comes 20 ms after its commit, so that checks see differences. Returns the number of writes. */
+  async writeCorrectly(): Promise<number> {
+    let writes = 0
+    for (; isWriting; writes++) await counters.update(writes % 100, () => increment(writes % 100).then(() => pass(20)))
+    return writes
+  },
+  stopWriting() {
+    isWriting = false
+  },
+  writeWithoutInvalidation: increment,
+  async readUntilVerified(count: number): Promise<void> {
+    while (loadedKeys - counters.stats.misses < count) await Promise.all([counters.getMany(IDS), pass(10)])
+  },
+  read: async (id: number) => ({ value: await counters.get(id), events }),
+}
+export type Program = typeof functions
+serve(functions)
