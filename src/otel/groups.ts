@@ -1,0 +1,32 @@
+// Names the group under which a key is counted. The number of groups is limited, and with it the number of time series.
+import type { LeaseKind } from '../core/telemetry.js'
+
+const GROUPS_MAX = 100
+
+/** The attributes that every metric of a lease has. */
+export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
+
+export class Groups {
+  /** Each kind has its own limit, so that many locks cannot push an election into `other`. */
+  readonly #known = new Map<LeaseKind | 'cache', Set<string>>()
+
+  /** A task keeps its whole name: the sum over `mailer:eu` and `mailer:us` would hide that one has no leader. */
+  ofLease(key: string, kind: LeaseKind): LeaseAttributes {
+    const end = kind === 'lease' ? key.search(/.[:/]/) + 1 : kind === 'partition' ? key.search(/#(\d+|members)$/) : 0
+    return { 'holdfast.group': this.#limited(kind, end > 0 ? key.slice(0, end) : key), 'holdfast.kind': kind }
+  }
+
+  ofCache(namespace: string): { readonly 'holdfast.group': string } {
+    return { 'holdfast.group': this.#limited('cache', namespace) }
+  }
+
+  #limited(kind: LeaseKind | 'cache', name: string): string {
+    let names = this.#known.get(kind)
+    if (names === undefined) {
+      names = new Set()
+      this.#known.set(kind, names)
+    }
+    if (names.size < GROUPS_MAX) names.add(name)
+    return names.has(name) ? name : 'other'
+  }
+}

@@ -1,0 +1,56 @@
+// The metrics, with their units and buckets.
+import type { Attributes, Histogram, MeterProvider, Observable } from '@opentelemetry/api'
+
+const SECONDS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 2.5, 5, 10, 30, 120, 600, 3_600]
+/** The alert for late renewals reads the bucket 0.25. */
+const SHARES = [0.1, 0.25, 0.4]
+
+/** The metrics that are read when they are collected: name, type, unit and description. */
+const OBSERVED = {
+  held: ['lease.held', 'UpDownCounter', '{lease}', 'Leases that this process holds'],
+  waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers that wait for a key'],
+  rejections: ['fence.rejections', 'Counter', '{write}', 'Late writes that a fence refused'],
+  skips: ['schedule.skips', 'Counter', '{run}', 'Scheduled times that passed without a run'],
+  requests: ['cache.requests', 'Counter', '{request}', 'Reads of the cache, by where the answer came from'],
+  loads: ['cache.loads', 'Counter', '{load}', 'Calls of a loader'],
+  loadTime: ['cache.load.time', 'Counter', 's', 'Time spent in loaders'],
+  staleEntries: ['cache.stale_entries', 'Counter', '{entry}', 'Outdated entries that verifyRate found'],
+  followLag: ['cache.follow.lag', 'Gauge', 's', 'How far a follower is behind the database'],
+  unsavedAge: ['cache.unsaved.age', 'Gauge', 's', 'Age of the oldest write that write-behind has not saved'],
+} as const
+
+export type ObservedName = keyof typeof OBSERVED
+
+export interface Point {
+  readonly name: ObservedName
+  readonly attributes: Attributes
+  value: number
+}
+
+export interface Histograms {
+  readonly wait: Histogram
+  readonly hold: Histogram
+  readonly renewal: Histogram
+}
+
+/** Creates all metrics. `collect` supplies the points of those that are not histograms. */
+export function createInstruments(provider: MeterProvider, collect: () => Iterable<Point>): Histograms {
+  const meter = provider.getMeter('holdfast')
+  const observables = new Map<string, Observable>()
+  for (const [id, [name, type, unit, description]] of Object.entries(OBSERVED))
+    observables.set(id, meter[`createObservable${type}`](`holdfast.${name}`, { unit, description }))
+  meter.addBatchObservableCallback(
+    (result) => {
+      for (const { name, attributes, value } of collect())
+        result.observe(observables.get(name) as Observable, value, attributes)
+    },
+    [...observables.values()],
+  )
+  const histogram = (name: string, unit: string, explicitBucketBoundaries: number[], description: string) =>
+    meter.createHistogram(`holdfast.lease.${name}`, { unit, description, advice: { explicitBucketBoundaries } })
+  return {
+    wait: histogram('wait.duration', 's', SECONDS, 'How long callers waited for a key'),
+    hold: histogram('hold.duration', 's', SECONDS, 'How long keys were held'),
+    renewal: histogram('renewal.remaining', '1', SHARES, 'Share of the ttl that was left at a renewal'),
+  }
+}

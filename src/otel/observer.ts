@@ -1,0 +1,110 @@
+// Turns the hooks of clients and caches into metrics and spans.
+import { context, type MeterProvider, metrics, type Span, SpanStatusCode, trace } from '@opentelemetry/api'
+import { systemClock } from '../core/clock.js'
+import type { LeaseKind, ObservedLease, ObservedWait, Observer } from '../core/telemetry.js'
+import { Collector } from './collect.js'
+import { Groups } from './groups.js'
+import { createInstruments, type Histograms } from './instruments.js'
+
+const PROVIDER_CHECK_MS = 1_000
+
+export class OtelObserver implements Observer {
+  readonly #groups = new Groups()
+  readonly #collector = new Collector(this.#groups)
+  readonly #holdSpans = new WeakMap<ObservedLease, Span>()
+  readonly #failedGrants = new WeakSet<object>()
+  #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
+
+  /** A process that only stands by, or only caches, calls no hook. A timer notices its meter provider. */
+  constructor() {
+    const check = (nextMs: number): void => {
+      this.#histograms()
+      systemClock.setTimer(nextMs, () => check(PROVIDER_CHECK_MS)).keepAlive(false)
+    }
+    check(0)
+  }
+
+  waitBegan(key: string, kind: LeaseKind): ObservedWait {
+    const attributes = this.#groups.ofLease(key, kind)
+    const waiting = this.#collector.totals.at('waiting', attributes)
+    // Calls share round trips, so the answer may arrive in the async context of another request.
+    const parent = context.active()
+    const startMs = systemClock.monoMs()
+    let previousHolder: string | undefined
+    let isOver = false
+    waiting.value++
+    const finish = (): void => {
+      if (!isOver) waiting.value--
+      isOver = true
+    }
+    // Tasks get no spans, and their waits are not timed: a standby waits for days.
+    const end = (lease: ObservedLease | undefined, error?: string): void => {
+      finish()
+      if (kind !== 'lease') return
+      const waitedMs = systemClock.monoMs() - startMs
+      this.#histograms().wait.record(waitedMs / 1_000, withError(attributes, error))
+      const tracer = trace.getTracer('holdfast')
+      const group = attributes['holdfast.group']
+      const named = { 'holdfast.key': key, 'holdfast.token': lease?.token }
+      const nowMs = systemClock.wallMs()
+      const ofWait = {
+        startTime: nowMs - waitedMs,
+        attributes: { ...named, 'holdfast.previous_holder': previousHolder },
+      }
+      markError(tracer.startSpan(`wait for ${group}`, ofWait, parent), error).end(nowMs)
+      if (lease === undefined) return
+      const span = tracer.startSpan(`hold ${group}`, { attributes: named }, parent)
+      if (span.isRecording()) this.#holdSpans.set(lease, span)
+    }
+    return {
+      heldBy(holder) {
+        previousHolder = holder
+      },
+      granted: (lease) => end(lease),
+      gaveUp: (code) => end(undefined, code),
+      dropped: finish,
+    }
+  }
+
+  renewal({ key, kind }: ObservedLease, remainingShare: number, hasFailed: boolean): void {
+    const attributes = withError(this.#groups.ofLease(key, kind), hasFailed ? 'failed' : undefined)
+    this.#histograms().renewal.record(remainingShare, attributes)
+  }
+
+  workFailed(grants: readonly object[]): void {
+    for (const grant of grants) this.#failedGrants.add(grant)
+  }
+
+  holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void {
+    const error = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
+    this.#histograms().hold.record(heldMs / 1_000, withError(this.#groups.ofLease(lease.key, lease.kind), error))
+    const span = this.#holdSpans.get(lease)
+    if (span !== undefined) markError(span, error).end()
+  }
+
+  writeRefused(resource: string): void {
+    this.#collector.totals.at('rejections', this.#groups.ofLease(String(resource), 'lease')).value++
+  }
+
+  trouble(event: { readonly type: string }): void {
+    const { totals } = this.#collector
+    const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>
+    if (type === 'run-skipped') totals.at('skips', withError(this.#groups.ofLease(key, 'schedule'), because)).value++
+    if (type === 'stale-entry') totals.at('staleEntries', this.#groups.ofCache(namespace)).value++
+  }
+
+  /** Instruments that were made before the global provider stay silent for ever, so a new provider gets new ones. */
+  #histograms(): Histograms {
+    const provider = metrics.getMeterProvider()
+    if (this.#instruments?.provider !== provider)
+      this.#instruments = { provider, histograms: createInstruments(provider, () => this.#collector.collect()) }
+    return this.#instruments.histograms
+  }
+}
+
+const withError = <Attributes extends object>(attributes: Attributes, error: string | undefined): Attributes =>
+  error === undefined ? attributes : { ...attributes, 'error.type': error }
+
+function markError(span: Span, error: string | undefined): Span {
+  return error === undefined ? span : span.setAttribute('error.type', error).setStatus({ code: SpanStatusCode.ERROR })
+}
