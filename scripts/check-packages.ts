@@ -42,6 +42,7 @@ const SETTINGS = [
 /** What the programs import beside the clients of @holdfast/cli, in the versions that the tests use. */
 const IMPORTED = [
   ...versionsIn(root, ['libsql', 'postgres', 'redis', 'express', 'fastify', 'hono', '@types/express', '@types/pg']),
+  ...versionsIn(root, ['@opentelemetry/api']),
   ...versionsIn(clients, ['@kubernetes/client-node', '@types/better-sqlite3', '@types/node']),
 ]
 
@@ -56,6 +57,7 @@ const NODE_22 = join(clients, 'node_modules/.bin/node')
 const entries = Object.entries<unknown>(manifest(root).exports)
   .filter(([, target]) => typeof target === 'object')
   .map(([name]) => name.replace('.', 'holdfast'))
+  .filter((entry) => entry !== 'holdfast/otel') // It needs its peer, and is checked once that is installed.
 const importAll = entries.map((entry, i) => `export * as entry${i} from '${entry}'\n`).join('')
 
 const work = mkdtempSync(join(tmpdir(), 'holdfast-packages-'))
@@ -137,6 +139,12 @@ async function fromTarball(repository: string): Promise<void> {
     withBun(packed('holdfast')),
     ...Object.keys(COMPILERS).map((version) => compilePrograms(user, version)),
     ...SETTINGS.map((settings) => compileEntries(user, settings)),
+    run(
+      'holdfast/otel with its peer',
+      process.execPath,
+      ['--import', 'holdfast/otel', '-e', "require('holdfast/otel')"],
+      user,
+    ),
     run('attw', bin('attw'), [packed('holdfast'), '--exclude-entrypoints', 'cli'], root),
     ...['holdfast', '@holdfast/cli'].map((name) => run(`publint ${name}`, bin('publint'), lint, join(modules, name))),
   ])

@@ -81,6 +81,8 @@ describe('layers', () => {
     { of: 'tasks', may: ['tasks', 'client', 'protocol/contract', 'core'] },
     { of: 'cache', may: ['cache', 'tasks/partitions/types', 'core'] },
     { of: 'idempotency', may: ['idempotency', 'client', 'protocol/contract', 'core'] },
+    { of: 'ui', may: ['ui', 'tasks', 'client', 'protocol/contract', 'core'] },
+    { of: 'otel', may: ['otel', 'core'] },
     { of: 'http', may: ['http', 'idempotency', 'fence', 'client', 'protocol/contract', 'core'] },
   ]
   it.each(rules)('$of imports only from $may', ({ of, may }) => {
@@ -121,9 +123,15 @@ describe('layers', () => {
     expect(cycles).toEqual([])
   })
 
-  it('the library imports no package, except croner at the first use of a cron pattern', () => {
+  it('no other entry loads the page or OpenTelemetry', () => {
+    const isOperating = (path: string) => /^src\/(ui|otel)\//.test(path)
+    expect(inLibrary.filter((path) => !isOperating(path) && importsOf(path).some(isOperating))).toEqual([])
+  })
+
+  it('the library imports no package, except the peer of holdfast/otel, and croner at the first cron pattern', () => {
+    const isPeer = (path: string, to: string) => path.startsWith('src/otel/') && to === '@opentelemetry/api'
     const wrong = inLibrary.flatMap((path) =>
-      importsOf(path).filter((to) => !to.startsWith('src/') && !to.startsWith('node:')),
+      importsOf(path).filter((to) => !to.startsWith('src/') && !to.startsWith('node:') && !isPeer(path, to)),
     )
     expect(wrong).toEqual(['croner'])
     expect(read('src/tasks/schedule/cron.ts')).toContain("await import('croner')")

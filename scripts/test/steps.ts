@@ -72,7 +72,7 @@ export const STAGES: readonly (readonly Step[])[] = [
       needs: ['build', 'clients'],
       // The compiler gets only the processor time that the tests beside it leave.
       async run(job) {
-        for (const project of ['tsconfig.check.json', 'test/clients/orms']) {
+        for (const project of ['tsconfig.check.json', 'page', 'test/clients/orms']) {
           await job.check(['nice', '-n', '19', 'npx', 'tsc', '-p', project])
         }
       },

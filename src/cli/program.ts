@@ -14,6 +14,7 @@ import { addRun } from './commands/run.js'
 import { addSchedule } from './commands/schedule.js'
 import { addSchema } from './commands/schema.js'
 import { addShow } from './commands/show.js'
+import { addUi } from './commands/ui.js'
 import { addWatch } from './commands/watch.js'
 import { EXIT, usageError } from './exit.js'
 import { SCHEMES } from './stores/index.js'
@@ -49,7 +50,19 @@ function program(): Command {
     })
     .addHelpText('after', HELP)
     .hook('preAction', (_, command) => checkOptionValues(command))
-  for (const add of [addDemo, addRun, addElect, addSchedule, addLs, addShow, addWatch, addRevoke, addDoctor, addSchema])
+  for (const add of [
+    addDemo,
+    addRun,
+    addElect,
+    addSchedule,
+    addLs,
+    addShow,
+    addWatch,
+    addUi,
+    addRevoke,
+    addDoctor,
+    addSchema,
+  ])
     add(root)
   return root
 }

@@ -26,6 +26,7 @@ const POSTGRES = { apt: 'postgresql', conda: 'postgresql', brew: 'postgresql' }
 const MARIADB = { apt: 'mariadb-server', brew: 'mariadb' }
 const REDIS = { conda: 'redis-server', brew: 'redis' }
 const ETCD = { conda: 'etcd', brew: 'etcd' }
+const PROMETHEUS = { apt: 'prometheus', brew: 'prometheus' }
 
 const TABLE = {
   postgres: { ...POSTGRES, variable: 'HOLDFAST_POSTGRES' },
@@ -45,6 +46,10 @@ const TABLE = {
   etcdctl: { ...ETCD, apt: 'etcd-client' },
   'nats-server': { apt: 'nats-server', brew: 'nats-server' },
   'kube-apiserver': { conda: 'kubernetes-server' },
+  chromium: { apt: 'chromium', variable: 'HOLDFAST_CHROMIUM' },
+  nginx: { apt: 'nginx-light', brew: 'nginx' },
+  prometheus: PROMETHEUS,
+  promtool: PROMETHEUS,
   openssl: { apt: 'openssl', conda: 'openssl', brew: 'openssl' },
   ps: { apt: 'procps' },
   faketime: { apt: 'faketime', file: 'libfaketimeMT.so.1', linuxOnly: true },

@@ -18,6 +18,7 @@ import { postgresStore } from '../../src/stores/postgres/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
+import { createUi } from '../../src/ui/index.js'
 import { EtcdServer } from '../servers/etcd.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
 import { MysqlServer } from '../servers/mysql.js'
@@ -26,6 +27,7 @@ import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { clientOf } from '../stores/kubernetes/harness.js'
+import { keyOf, listOf } from '../ui/answers.js'
 import { untilAborted } from './cluster.js'
 
 const cleanups: (() => unknown)[] = []
@@ -197,6 +199,25 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     await waitUntil('the abort', () => lease.signal.aborted)
     expect(lease.held).toBe(false)
     expect(await b.inspect('forced')).toMatchObject({ holders: [], stopping: false })
+  })
+
+  it('the page shows a leader with its standby, a schedule, and how a term ended', async () => {
+    const [a, b, c] = clients as [LeaseClient, LeaseClient, LeaseClient]
+    const ui = createUi({ leases: c })
+    const leader = a.elect('shown/leader', { ttlMs: 120_000 }, untilAborted)
+    await waitUntil('a leader', () => leader.lease)
+    const others = [b.elect('shown/leader', untilAborted), b.schedule('shown/job', 3_600_000, () => {})]
+    const standbys = ['nats', 'kubernetes', 'quorum'].includes(name) ? undefined : 1
+    const rows = await waitUntil('both rows', async () => {
+      const { rows } = await listOf(ui, { search: 'shown/' })
+      return rows[0]?.waiting?.count === standbys && rows[1]?.schedule && rows
+    })
+    expect(rows).toMatchObject([{ kind: 'leader', holders: [{ holder: 'a' }] }, { kind: 'schedule' }])
+    await leader.stop()
+    const terms = async () => (await keyOf(ui, 'shown/leader')).row.terms
+    await waitUntil('the next term', async () => (await terms()).length === 2)
+    expect(await terms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
+    await Promise.all(others.map(stop))
   })
 
   const share = () => clients.map((leases) => leases.partition('orders', { count: 12, settleMs: 0 }))

@@ -1,0 +1,198 @@
+// One key: its state, its timeline, and a table of its holders.
+import type { ComponentChildren } from 'preact'
+import { useEffect, useRef, useState } from 'preact/hooks'
+import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../src/ui/views.js'
+import { counted, duration } from '../src/ui/words.js'
+import { Actions } from './actions.js'
+import { LastRunText, NextRunText, tookText } from './cells.js'
+import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
+import { Frame, Problems, Process } from './frame.js'
+import { usePolled } from './server.js'
+import { Timeline } from './timeline.js'
+
+const TERMS_SHOWN = 200
+/** A shorter time without a holder is within the error of polling. */
+const GAP_MS_MIN = 1_000
+
+const ENDINGS: Record<Ending, [text: string, explanation: string]> = {
+  released: ['released', ''],
+  'stopped-renewing': ['stopped renewing', 'it crashed, was frozen, or lost the store'],
+  expired: ['ran out', 'it ended before its first renewal, or was not meant to renew'],
+  revoked: ['asked to stop', ''],
+  unknown: ['not known', 'the store was not read at that time'],
+}
+
+export function KeyPage({ name }: { name: string }) {
+  // A change of the query polls at once, which shows the effect of an action.
+  const [result, setResult] = useState({ text: '', count: 0 })
+  const polled = usePolled<KeyView>({ data: 'key', key: name, actions: String(result.count) })
+  const { view, nowMs } = polled
+  const [chosenMs, setChosenMs] = useState<number>()
+  const allTerms = useMergedTerms(view)
+  const heading = useRef<HTMLHeadingElement>(null)
+  useEffect(() => {
+    document.title = `${shown(name)} · Holdfast`
+    heading.current?.focus()
+  }, [name])
+  const knownMs = nowMs - (view?.sinceMs ?? nowMs)
+  const rangeMs = chosenMs ?? rangeFor(knownMs)
+  const terms = allTerms.filter(({ end }) => end === undefined || end.atMs > nowMs - rangeMs)
+  return (
+    <Frame polled={polled}>
+      <a class="back" href="#all">
+        All keys
+      </a>
+      <div class="title">
+        <h1 class="key" tabIndex={-1} ref={heading}>
+          {shown(name)}
+        </h1>
+        {view && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
+        {view?.row.isStopping && <span class="tag is-bad">asked to stop</span>}
+        {view?.hasActions && view.row.kind !== 'partition' && (
+          <Actions view={view} onResult={(text) => setResult({ text, count: result.count + 1 })} />
+        )}
+      </div>
+      <div role="status">{result.text && <p class="notice">{shown(result.text)}</p>}</div>
+      {view?.polledMs !== undefined && (
+        <>
+          <Problems problems={view.row.problems} isOfKey />
+          <Facts view={view} nowMs={nowMs} />
+          <section class="card" aria-label="History">
+            <div class="tools">
+              <h2>History</h2>
+              <div class="tabs">
+                {RANGES_MS.map((ms) => (
+                  <button key={ms} type="button" aria-pressed={ms === rangeMs} onClick={() => setChosenMs(ms)}>
+                    {RANGE_NAMES[ms]}
+                  </button>
+                ))}
+              </div>
+            </div>
+            {terms.length === 0 && <p class="empty">No holder was seen in this time.</p>}
+            {terms.length > 0 && <Timeline terms={terms} range={{ nowMs, rangeMs, sinceMs: view.sinceMs }} />}
+            {allTerms.length > 0 && <Terms terms={allTerms} nowMs={nowMs} hasGaps={view.row.kind === 'leader'} />}
+            <p class="more">The history begins at {moment(view.sinceMs, nowMs)}.</p>
+          </section>
+        </>
+      )}
+    </Frame>
+  )
+}
+
+/** Behind a load balancer, each answer may come from another instance with its own history. A token names a term. */
+function useMergedTerms(view: KeyView | undefined): Term[] {
+  const { current: ended } = useRef(new Map<string, Term>())
+  const idOf = ({ partition, token }: Term): string => `${partition} ${token}`
+  const terms = view?.row.terms ?? []
+  for (const term of terms) {
+    if (term.end === undefined) ended.delete(idOf(term))
+    else if (term.end.how !== 'unknown' || !ended.has(idOf(term))) ended.set(idOf(term), term)
+  }
+  return [...ended.values(), ...terms.filter(({ end }) => end === undefined)].sort((a, b) => a.startMs - b.startMs)
+}
+
+const Fact = ({ name, children }: { name: ComponentChildren; children: ComponentChildren }) => (
+  <div>
+    <dt>{name}</dt>
+    <dd>{children}</dd>
+  </div>
+)
+
+function Facts({ view: { row, lease }, nowMs }: { view: KeyView; nowMs: number }) {
+  const { kind, holders, waiting, schedule, partitions } = row
+  const processes = (names: readonly string[], count = names.length) => (
+    <>
+      {count === 0 && <span class="quiet">none</span>}
+      {names.slice(0, 10).map((name) => (
+        <Process key={name} name={name} />
+      ))}
+      {count > 10 && <span class="quiet">and {count - 10} more</span>}
+    </>
+  )
+  return (
+    <dl class="card facts">
+      {partitions?.owners.map(({ holder, partitions }) => (
+        <Fact key={holder} name={<Process name={holder} />}>
+          {numberRanges(partitions)}
+        </Fact>
+      ))}
+      {partitions && <Fact name="Moving">{numberRanges(partitions.moving) || <span class="quiet">none</span>}</Fact>}
+      {schedule && (
+        <>
+          <Fact name="Last run">
+            <LastRunText run={schedule.lastRun} nowMs={nowMs} />
+          </Fact>
+          {schedule.lastRun && <Fact name="On">{processes([schedule.lastRun.holder])}</Fact>}
+          {schedule.lastRun && <Fact name="Took">{tookText(schedule.lastRun, nowMs) || 'not known'}</Fact>}
+          <Fact name="Next run">
+            <NextRunText schedule={schedule} nowMs={nowMs} />
+          </Fact>
+        </>
+      )}
+      {!schedule && !partitions && (
+        <>
+          <Fact name={kind === 'leader' ? 'Led by' : 'Held by'}>{processes(holders.map(({ holder }) => holder))}</Fact>
+          {holders[0] && <Fact name="For">{duration(nowMs - holders[0].sinceMs)}</Fact>}
+          {lease && (
+            <Fact name="Runs out">
+              in {duration(lease.expiresMs - nowMs)} <span class="quiet">of {duration(lease.ttlMs)}</span>
+            </Fact>
+          )}
+          {lease && <Fact name="Fencing token">{lease.token}</Fact>}
+          <Fact name={kind === 'leader' ? 'Standing by' : 'Waiting'}>
+            {waiting ? processes(waiting.holders, waiting.count) : <span class="quiet">not known on this store</span>}
+          </Fact>
+        </>
+      )}
+      {lease?.meta !== undefined && (
+        <Fact name="Meta">
+          <pre>{lease.meta.split('\n').map(shown).join('\n')}</pre>
+        </Fact>
+      )}
+    </dl>
+  )
+}
+
+function Terms({ terms, nowMs, hasGaps }: { terms: readonly Term[]; nowMs: number; hasGaps: boolean }) {
+  const line = (id: string, startMs: number, who: ComponentChildren, endMs: number, ended?: ComponentChildren) => (
+    <tr key={id}>
+      <td>{moment(startMs, nowMs)}</td>
+      <td>{who}</td>
+      <td>{duration(endMs - startMs)}</td>
+      <td>{ended}</td>
+    </tr>
+  )
+  const lines = terms.slice(-TERMS_SHOWN).flatMap(({ holder, token, partition, startMs, end }, i, all) => {
+    const [text, explanation] = end === undefined ? ['', ''] : ENDINGS[end.how]
+    const who = (
+      <>
+        <Process name={holder} /> {partition !== undefined && <span class="tag">partition {partition}</span>}
+      </>
+    )
+    const ended = end && (
+      <>
+        <span class={end.how === 'stopped-renewing' ? 'warning' : ''}>{text}</span>{' '}
+        {explanation && <span class="quiet">({explanation})</span>}
+      </>
+    )
+    const own = line(`${partition} ${token}`, startMs, who, end?.atMs ?? nowMs, ended)
+    const { startMs: nextMs = nowMs, unseen = 0 } = all[i + 1] ?? {}
+    if (end === undefined || partition !== undefined) return [own]
+    const isGap = hasGaps && end.how !== 'unknown' && nextMs - end.atMs >= GAP_MS_MIN
+    const between = unseen > 0 ? counted(unseen, 'short holder') : isGap ? 'no leader' : undefined
+    return between ? [own, line(`after ${token}`, end.atMs, <span class="quiet">{between}</span>, nextMs)] : [own]
+  })
+  return (
+    <table class="terms">
+      <thead>
+        <tr>
+          <th>From</th>
+          <th>Holder</th>
+          <th>For</th>
+          <th>Ended</th>
+        </tr>
+      </thead>
+      <tbody>{lines.reverse()}</tbody>
+    </table>
+  )
+}

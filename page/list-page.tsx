@@ -1,0 +1,181 @@
+// The list of all keys, with the problems on top.
+import { useEffect, useRef, useState } from 'preact/hooks'
+import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
+import { counted, duration } from '../src/ui/words.js'
+import { LastRunText, NextRunText, Shares, tookText } from './cells.js'
+import { KIND_NAMES, linkTo, RANGE_NAMES, shown } from './format.js'
+import { Frame, Problems, Process } from './frame.js'
+import { usePolled } from './server.js'
+import { type Range, Track } from './timeline.js'
+
+type Filter = { readonly search: string; readonly kind: string }
+
+const TABS: readonly [Kind, string][] = [
+  ['lease', 'Locks'],
+  ['leader', 'Leaders'],
+  ['schedule', 'Schedules'],
+  ['partition', 'Partitions'],
+]
+
+export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter: Filter): void }) {
+  const polled = usePolled<ListView>({ data: 'list', ...filter })
+  const { view, nowMs } = polled
+  useEffect(() => {
+    document.title = view?.problemCount ? `(${view.problemCount}) Holdfast` : 'Holdfast'
+  }, [view?.problemCount])
+  if (view?.polledMs === undefined) return <Frame polled={polled}>{null}</Frame>
+  const total = Object.values(view.counts).reduce((sum, count) => sum + count)
+  const tabs = TABS.filter(([kind]) => kind === filter.kind || (view.counts[kind] > 0 && view.counts[kind] < total))
+  const tab = (kind: string, name: string, count: number) => (
+    <button key={kind} type="button" aria-pressed={filter.kind === kind} onClick={() => onFilter({ ...filter, kind })}>
+      {name} <span class="quiet">{count.toLocaleString('en')}</span>
+    </button>
+  )
+  return (
+    <Frame polled={polled}>
+      <h1 class={view.problemCount > 0 || view.error || polled.failure ? '' : 'is-good'}>
+        {view.problemCount > 0 ? counted(view.problemCount, 'problem') : 'No problems seen'}
+      </h1>
+      <Problems problems={view.problems} more={view.problemCount - view.problems.length} />
+      <section class="card" aria-label="Keys">
+        <div class="tools">
+          <input
+            type="search"
+            aria-label="Find a key or a process"
+            placeholder="Find a key or a process"
+            value={filter.search}
+            onInput={({ currentTarget }) => onFilter({ ...filter, search: currentTarget.value })}
+          />
+          {tabs.length > 0 && (
+            <div class="tabs">
+              {tab('', 'All', total)}
+              {tabs.map(([kind, name]) => tab(kind, name, view.counts[kind]))}
+            </div>
+          )}
+        </div>
+        {view.rows.length > 0 ? (
+          <Table rows={view.rows} range={{ ...view, nowMs }} isOfSchedules={filter.kind === 'schedule'} />
+        ) : (
+          <p class="empty">{filter.search ? 'No key or process has this name.' : 'No key is held at the moment.'}</p>
+        )}
+        {view.matches > view.rows.length && (
+          <p class="more">
+            First {view.rows.length} of {view.matches.toLocaleString('en')}. Search to see others.
+          </p>
+        )}
+      </section>
+    </Frame>
+  )
+}
+
+function Table({
+  rows,
+  range,
+  isOfSchedules,
+}: {
+  rows: readonly RowWithTerms[]
+  range: Range
+  isOfSchedules: boolean
+}) {
+  // While the pointer is over the rows, they keep their places.
+  const [isPointedAt, setPointedAt] = useState(false)
+  const placed = useRef(rows)
+  const current = new Map(rows.map((row) => [row.key, row]))
+  const gone = (row: RowWithTerms): RowWithTerms => ({ ...row, holders: [], waiting: undefined, problems: [] })
+  const isSteady = isPointedAt && document.activeElement?.tagName !== 'INPUT'
+  placed.current = isSteady ? placed.current.map((row) => current.get(row.key) ?? gone(row)) : rows
+  const last = `Last ${RANGE_NAMES[range.rangeMs]?.replace(/^1 /, '')}`
+  const headings = isOfSchedules
+    ? ['Schedule', 'On', 'Took', 'Last run', 'Next run']
+    : ['Key', 'Held by', 'For', 'Waiting', last]
+  return (
+    <table class="keys">
+      <thead>
+        <tr>
+          {headings.map((heading) => (
+            <th key={heading}>{heading}</th>
+          ))}
+        </tr>
+      </thead>
+      <tbody onPointerEnter={() => setPointedAt(true)} onPointerLeave={() => setPointedAt(false)}>
+        {placed.current.map((row) => (
+          <tr key={row.key}>
+            <td>
+              <a class={row.problems.length > 0 ? 'key warning' : 'key'} href={linkTo(row.key)}>
+                {shown(row.key)}
+              </a>{' '}
+              {row.kind !== 'lease' && !isOfSchedules && <span class="tag">{KIND_NAMES[row.kind]}</span>}
+              {row.limit > 1 && <span class="tag">{`${row.holders.length} of ${row.limit}`}</span>}
+              {row.isStopping && <span class="tag is-bad">asked to stop</span>}
+            </td>
+            {isOfSchedules ? <ScheduleCells row={row} range={range} /> : <Cells row={row} range={range} />}
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  )
+}
+
+type CellsProps = { row: RowWithTerms; range: Range }
+
+function Cells({ row, range }: CellsProps) {
+  const { holders, partitions, schedule } = row
+  const { nowMs } = range
+  if (partitions !== undefined) {
+    return (
+      <>
+        <td>{counted(partitions.owners.length, 'process', 'processes')}</td>
+        <td />
+        <td class="quiet">{counted(partitions.count, 'partition')}</td>
+        <td>
+          <Shares partitions={partitions} />
+        </td>
+      </>
+    )
+  }
+  const [oldest] = holders
+  return (
+    <>
+      <td>
+        {oldest && <Process name={oldest.holder} />}
+        {holders.length > 1 && <span class="quiet"> +{holders.length - 1}</span>}
+        {!oldest && schedule?.lastRun && <LastRunText run={schedule.lastRun} nowMs={nowMs} />}
+        {!oldest && !schedule?.lastRun && <span class="quiet">{row.kind === 'leader' ? 'no leader' : 'free'}</span>}
+      </td>
+      <td>{oldest && duration(nowMs - oldest.sinceMs)}</td>
+      <td>
+        {schedule ? (
+          <>
+            <span class="quiet">next</span> <NextRunText schedule={schedule} nowMs={nowMs} />
+          </>
+        ) : (
+          waitingText(row, nowMs)
+        )}
+      </td>
+      <td>
+        <Track terms={row.terms} range={range} />
+      </td>
+    </>
+  )
+}
+
+function ScheduleCells({ row: { schedule }, range: { nowMs } }: CellsProps) {
+  const run = schedule?.lastRun
+  return (
+    <>
+      <td>{run && <Process name={run.holder} />}</td>
+      <td>{tookText(run, nowMs)}</td>
+      <td>
+        <LastRunText run={run} nowMs={nowMs} />
+      </td>
+      <td>{schedule && <NextRunText schedule={schedule} nowMs={nowMs} />}</td>
+    </>
+  )
+}
+
+function waitingText({ waiting, kind, holders }: RowWithTerms, nowMs: number) {
+  if (waiting === undefined) return holders.length > 0 && <span class="quiet">not known</span>
+  if (waiting.count === 0) return null
+  if (kind === 'leader') return <span class="quiet">{waiting.count} standing by</span>
+  return `${counted(waiting.count, 'caller')}, for ${duration(nowMs - waiting.sinceMs)}`
+}

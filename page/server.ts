@@ -1,0 +1,62 @@
+// The page's requests to its server.
+import { useEffect, useState } from 'preact/hooks'
+import { ACTION_HEADER, type Status } from '../src/ui/views.js'
+
+const POLL_MS = 2_000
+const TIMEOUT_MS = 15_000
+
+async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}): Promise<Answer> {
+  const response = await fetch(`?${new URLSearchParams(query)}`, { ...init, signal: AbortSignal.timeout(TIMEOUT_MS) })
+  const type = response.headers.get('content-type') ?? ''
+  if (response.ok && type.startsWith('application/json')) return response.json()
+  if (type.startsWith('text/plain')) throw new Error(await response.text())
+  throw new Error(`The server answered with status ${response.status} and no data. You may have to log in again.`)
+}
+
+export const messageOf = (error: unknown): string =>
+  error instanceof Error && error.name === 'Error' ? error.message : 'The server does not answer.'
+
+/** Returns false if the key has changed hands. */
+export async function act(action: 'stop' | 'free', key: string, token: number): Promise<boolean> {
+  const init = { method: 'POST', headers: { [ACTION_HEADER]: action } }
+  return (await ask<{ isDone: boolean }>({ key, token: String(token) }, init)).isDone
+}
+
+export interface Polled<View> {
+  readonly view: View | undefined
+  /** Why the last request failed. */
+  readonly failure: string | undefined
+  /** The time by the server's clock. It counts on between answers. */
+  readonly nowMs: number
+}
+
+/** Asks at once whenever `query` changes, and then regularly while the tab is visible. */
+export function usePolled<View extends Status>(query: Record<string, string>): Polled<View> {
+  const [answer, setAnswer] = useState<{ view: View; receivedMs: number }>()
+  const [failure, setFailure] = useState<string>()
+  const [, setTick] = useState(0)
+  useEffect(() => {
+    const timer = setInterval(() => setTick(Date.now()), 1_000)
+    return () => clearInterval(timer)
+  }, [])
+  useEffect(() => {
+    let isCurrent = true
+    const poll = async (): Promise<void> => {
+      if (!isCurrent) return
+      try {
+        const view = document.hidden ? undefined : await ask<View>(query)
+        if (!isCurrent) return
+        if (view !== undefined) setAnswer({ view, receivedMs: Date.now() })
+        setFailure(undefined)
+      } catch (error) {
+        if (isCurrent) setFailure(messageOf(error))
+      }
+      setTimeout(poll, POLL_MS)
+    }
+    void poll()
+    return () => {
+      isCurrent = false
+    }
+  }, [JSON.stringify(query)])
+  return { view: answer?.view, failure, nowMs: answer ? answer.view.nowMs + Date.now() - answer.receivedMs : 0 }
+}

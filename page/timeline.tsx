@@ -1,0 +1,76 @@
+// Bars that show which process held a key when. Screen readers skip them, because a table says the same.
+import type { Term } from '../src/ui/views.js'
+import { colourOf, shown, timeOfDay } from './format.js'
+import { Process } from './frame.js'
+
+const LANES_MAX = 5
+const PROCESSES_MAX = 20
+const TICKS = 6
+
+export interface Range {
+  readonly nowMs: number
+  readonly rangeMs: number
+  /** The page knows nothing of the time before, except how long the first holders had held their keys. */
+  readonly sinceMs: number
+}
+
+const percent = ({ nowMs, rangeMs }: Range, ms: number): number =>
+  Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
+
+/** Terms that overlap get separate lanes. */
+export function Track({ terms, range }: { terms: readonly Term[]; range: Range }) {
+  const laneEnds: number[] = []
+  const bars = terms.map((term) => {
+    const free = laneEnds.findIndex((endMs) => endMs <= term.startMs + 600)
+    const lane = free < 0 ? laneEnds.length : free
+    laneEnds[lane] = term.end?.atMs ?? Number.POSITIVE_INFINITY
+    return { term, lane: lane % LANES_MAX }
+  })
+  const height = 100 / Math.min(laneEnds.length, LANES_MAX)
+  return (
+    <div class="track" aria-hidden="true">
+      <span class="unknown" style={{ width: `${percent(range, range.sinceMs)}%` }} />
+      {bars.map(({ term: { holder, token, partition, startMs, end }, lane }) => {
+        const [from, to] = [percent(range, startMs), percent(range, end?.atMs ?? range.nowMs)]
+        return (
+          <span
+            key={`${partition} ${token}`}
+            class={`term ${colourOf(holder)} is-${end?.how ?? 'held'}`}
+            style={{ right: `${100 - to}%`, width: `${to - from}%`, top: `${lane * height}%`, height: `${height}%` }}
+            title={`${shown(holder)}, from ${timeOfDay(startMs)}`}
+          />
+        )
+      })}
+    </div>
+  )
+}
+
+/** One line for each process, and a time axis. */
+export function Timeline({ terms, range }: { terms: readonly Term[]; range: Range }) {
+  const holders = [...new Set(terms.map(({ holder }) => holder))].slice(-PROCESSES_MAX)
+  const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
+  const stepMs = Math.ceil(range.rangeMs / TICKS / unitMs) * unitMs
+  const ticks = Array.from({ length: TICKS }, (_, i) => (Math.floor(range.nowMs / stepMs) - i) * stepMs)
+  return (
+    <div class="timeline" aria-hidden="true">
+      {holders.map((name) => (
+        <div class="line" key={name}>
+          <Process name={name} />
+          <Track terms={terms.filter(({ holder }) => holder === name)} range={range} />
+        </div>
+      ))}
+      <div class="line">
+        <span />
+        <div class="axis">
+          {ticks
+            .filter((ms) => Math.abs(percent(range, ms) - 50) < 44)
+            .map((ms) => (
+              <span key={ms} class={(ms / stepMs) % 2 ? 'is-minor' : ''} style={{ left: `${percent(range, ms)}%` }}>
+                {timeOfDay(ms).slice(0, stepMs < 60_000 ? 8 : 5)}
+              </span>
+            ))}
+        </div>
+      </div>
+    </div>
+  )
+}

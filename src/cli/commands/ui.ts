@@ -1,0 +1,67 @@
+// `holdfast ui`: serves the page on this computer, until Ctrl-C.
+import type { Command } from 'commander'
+import { createLeases } from '../../index.js'
+import { dashboardOf } from '../../ui/create-ui.js'
+import { connectAs } from '../connect.js'
+import { usageError } from '../exit.js'
+import { quote } from '../text.js'
+import { DEMO_THRESHOLDS, Demo } from '../ui/demo.js'
+import { listen } from '../ui/server.js'
+import { type StoreOptions, withStore } from './options.js'
+
+const HELP = `
+Only this computer can open the page. For a store that only a server can reach:
+  ssh -t -L 4680:localhost:4680 SERVER holdfast ui
+To share the page with your team, add it to your application with createUi of holdfast/ui.
+The page remembers 24 hours while this command runs. The demo has the buttons of --actions.`
+
+interface UiOptions extends StoreOptions {
+  port: string
+  actions?: boolean
+  demo?: boolean
+}
+
+export function addUi(program: Command): void {
+  const command = program
+    .command('ui')
+    .description('show holders, waiting callers and problems as a page in your browser')
+    .option('--port <number>', 'the port on this computer; 0 takes a free one', '4680')
+    .option('--actions', 'add buttons to stop holders and to free keys')
+    .option('--demo', 'show a few processes that are in trouble, on a temporary SQLite file')
+    .addHelpText('after', HELP)
+  withStore(command).action(async (options: UiOptions) => {
+    if (!/^\d+$/.test(options.port) || Number(options.port) > 65_535)
+      throw usageError(`--port must be a number from 0 to 65535; got ${quote(options.port)}`)
+    if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: leave out --store')
+    const stopped = new Promise((resolve) => {
+      for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, resolve)
+    })
+    const demo = options.demo ? new Demo() : undefined
+    try {
+      await serve(options, demo, stopped)
+    } finally {
+      await demo?.stop()
+    }
+  })
+}
+
+async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promise<unknown>): Promise<void> {
+  const { store, shown } = await connectAs(demo ? { store: demo.url } : options, { reads: demo === undefined })
+  const leases = createLeases({ store })
+  try {
+    const dashboard = dashboardOf(leases, {
+      hasActions: options.actions === true,
+      storeName: shown,
+      lingerMs: Number.POSITIVE_INFINITY,
+      ...(demo && { hasActions: true, storeName: 'demo on SQLite', thresholds: DEMO_THRESHOLDS }),
+    })
+    const port = await listen(dashboard, Number(options.port))
+    await dashboard.poller.visit()
+    // The demo's leases are too short for the rare polls of a page that no browser has open.
+    demo?.start(() => void dashboard.poller.visit())
+    process.stdout.write(`${shown}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
+    await stopped
+  } finally {
+    await leases.close()
+  }
+}

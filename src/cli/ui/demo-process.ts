@@ -1,0 +1,54 @@
+// One process of `holdfast ui --demo`. Its arguments are the URL of the store and its name.
+import { systemClock } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
+import { createLeases, type Lease } from '../../index.js'
+import { connect } from '../connect.js'
+
+const [url = '', name = ''] = process.argv.slice(2)
+process.on('disconnect', () => process.exit())
+process.removeAllListeners('warning') // The trouble is staged, and the page shows it.
+
+const { store } = await connect({ url, isDefault: false })
+const leases = createLeases({ store, holder: `${name}:${process.pid}`, ttlMs: 3_000, callTimeoutMs: 1_000 })
+
+const workFor = (ms: number) => (lease: Lease) => sleep(systemClock, ms, { signal: lease.signal })
+const untilStopped = workFor(Number.POSITIVE_INFINITY)
+const between = (minMs: number, maxMs: number): number => minMs + Math.random() * (maxMs - minMs)
+
+async function repeat(pauseMs: () => number, call: () => Promise<unknown>): Promise<never> {
+  for (;;) {
+    await call().catch(() => {})
+    await sleep(systemClock, pauseMs())
+  }
+}
+
+if (name.startsWith('worker')) {
+  const meta = { customer: 'ACME Corp.', step: 'waiting for the payment provider' }
+  void repeat(
+    () => 5_000,
+    () => leases.hold('invoice:42', { meta }, untilStopped),
+  )
+  leases.schedule('clean-up', 10_000, workFor(2_500))
+  leases.schedule('send-reminders', 4_000, async (run) => {
+    await workFor(200)(run)
+    throw new Error('the mail server refuses the login')
+  })
+} else {
+  leases.elect('mailer', (lease) => {
+    process.send?.('leading')
+    return untilStopped(lease)
+  })
+  leases.partition('orders', { count: 12, settleMs: 1_000 }, untilStopped)
+  void repeat(
+    () => between(500, 4_000),
+    () => leases.hold('export', { limit: 2 }, workFor(between(3_000, 8_000))),
+  )
+  void repeat(
+    () => between(200, 1_500),
+    () => leases.hold(`cart:${Math.floor(between(101, 104))}`, workFor(between(2_000, 5_000))),
+  )
+  void repeat(
+    () => 500,
+    () => leases.hold('invoice:42', { waitMs: 600_000 }, workFor(1_000)),
+  )
+}

@@ -1,0 +1,50 @@
+// `holdfast ui --demo`: starts the processes of a small shop on a temporary SQLite file, and kills its leader.
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { THRESHOLDS, type Thresholds } from '../../ui/problems.js'
+import { sqliteUrl } from '../stores/sqlite/url.js'
+
+export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 3_000, noLeaderMs: 5_000 }
+
+const PROGRAM = fileURLToPath(new URL('./demo-process.js', import.meta.url))
+const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
+/** How long a process leads before it is killed. The first leader has renewed its lease once by then. */
+const FIRST_TERM_MS = 3_000
+const LATER_TERM_MS = 45_000
+const RESTART_MS = 4_000
+
+export class Demo {
+  readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  readonly url: string = sqliteUrl(join(this.#folder, 'leases.db'))
+  readonly #children = new Set<ChildProcess>()
+  #terms = 0
+  #isStopped = false
+
+  /** `everySecond` is called until the process exits. */
+  start(everySecond: () => void): void {
+    for (const name of NAMES) this.#fork(name)
+    setInterval(everySecond, 1_000)
+  }
+
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    await Promise.all(Array.from(this.#children, (child) => child.kill('SIGKILL') && once(child, 'exit')))
+    rmSync(this.#folder, { recursive: true, force: true, maxRetries: 3 })
+  }
+
+  #fork(name: string): void {
+    if (this.#isStopped) return
+    const child = fork(PROGRAM, [this.url, name], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
+    this.#children.add(child)
+    // The only message says that the process has become the leader.
+    child.once('message', () => setTimeout(() => child.kill('SIGKILL'), this.#terms++ ? LATER_TERM_MS : FIRST_TERM_MS))
+    child.once('exit', () => {
+      this.#children.delete(child)
+      setTimeout(() => this.#fork(name), RESTART_MS)
+    })
+  }
+}

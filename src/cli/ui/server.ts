@@ -1,0 +1,28 @@
+// The server of `holdfast ui`. It has no login, so it answers only to this computer.
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { messageOf } from '../../core/causes.js'
+import { send, uiOf } from '../../ui/create-ui.js'
+import type { Dashboard } from '../../ui/dashboard.js'
+import { refusal } from '../../ui/routes.js'
+import { CliError, EXIT } from '../exit.js'
+
+/** A website can point its own name at 127.0.0.1, but the browser then sends that name. A tunnel may change the port. */
+const OWN_HOST = /^(localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i
+
+/** Returns the port. The server runs until the process exits. */
+export async function listen(dashboard: Dashboard, port: number): Promise<number> {
+  const ui = uiOf(dashboard)
+  const server = createServer((request, response) => {
+    if (OWN_HOST.test(request.headers.host ?? '')) ui(request, response)
+    else send(refusal(403, 'Open this page as http://localhost.'), response)
+  })
+  try {
+    await once(server.listen(port, '127.0.0.1'), 'listening')
+  } catch (cause) {
+    const message = `cannot listen on port ${port} (${messageOf(cause)}): choose another with --port`
+    throw new CliError(EXIT.unavailable, message, { cause })
+  }
+  return (server.address() as AddressInfo).port
+}

@@ -1,0 +1,88 @@
+// `createUi`: the page as a request handler, for Node's own requests and for web-standard ones.
+import type { ClientInternals, LockClient } from '../client/create-leases.js'
+import { checkBoolean } from '../core/checks.js'
+import { InvalidArgumentError } from '../core/errors.js'
+import { checkOptions } from '../core/options.js'
+import { Dashboard, type DashboardOptions } from './dashboard.js'
+import { THRESHOLDS } from './problems.js'
+import { type Answer, route } from './routes.js'
+
+const LINGER_MS = 3_600_000
+
+/** Options of `createUi`. */
+export interface UiOptions {
+  /** The client whose store and prefix the page shows. */
+  readonly leases: LockClient
+  /** Adds buttons to stop holders and to free keys. Default false. */
+  readonly actions?: boolean | undefined
+}
+
+/** The parts of Node's `IncomingMessage` that the page reads. */
+export interface UiRequest {
+  readonly method?: string | undefined
+  readonly url?: string | undefined
+  readonly headers: Readonly<Record<string, string | string[] | undefined>>
+}
+
+/** The parts of Node's `ServerResponse` that the page uses. */
+export interface UiResponse {
+  statusCode: number
+  readonly headersSent: boolean
+  setHeader(name: string, value: string): unknown
+  end(body: string): unknown
+}
+
+/** A request handler. Call it with Node's request and response, or use `fetch` with web-standard ones. */
+export interface Ui {
+  (request: UiRequest, response: UiResponse): void
+  fetch(request: Request): Promise<Response>
+}
+
+/**
+ * Makes a page that shows locks, leaders, schedules and partitions, with their problems on top. It has no login, so put
+ * it behind yours. It does nothing until its first visit.
+ *
+ * @example
+ * ```ts
+ * import { createUi } from 'holdfast/ui'
+ * const ui = createUi({ leases }) // with Express: app.all('/admin/leases', requireAdmin, ui)
+ * const page = await ui.fetch(new Request('http://localhost/admin/leases'))
+ * console.log(page.status) // 200
+ * ```
+ */
+export function createUi(options: UiOptions): Ui {
+  checkOptions(options, ['leases', 'actions'])
+  const { leases, actions = false } = options
+  return uiOf(dashboardOf(leases, { hasActions: checkBoolean('actions', actions) }))
+}
+
+/** The command has further settings. */
+export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
+  // No instanceof: the client may come from the other of the two builds, ES modules and CommonJS.
+  const internals: ClientInternals | undefined = Object(leases).internals
+  if (internals?.context === undefined) throw new InvalidArgumentError('leases', leases, 'must be made by createLeases')
+  const { store, prefix } = internals.context
+  const storeName = prefix === '' ? store.name : `${store.name} · ${prefix}`
+  const defaults = { hasActions: false, storeName, thresholds: THRESHOLDS, lingerMs: LINGER_MS }
+  return new Dashboard({ leases, internals, ...defaults, ...settings })
+}
+
+export function uiOf(dashboard: Dashboard): Ui {
+  const handle = ({ method = 'GET', url = '', headers }: UiRequest, response: UiResponse): void => {
+    const header = (name: string): string | undefined => headers[name]?.toString()
+    void route(dashboard, { method, url, header }).then((answer) => send(answer, response))
+  }
+  const fetch = async ({ method, url, headers }: Request): Promise<Response> => {
+    const header = (name: string) => headers.get(name) ?? (name === 'host' ? new URL(url).host : undefined)
+    const { body, ...init } = await route(dashboard, { method, url, header })
+    return new Response(method === 'HEAD' ? null : body, init)
+  }
+  return Object.assign(handle, { fetch })
+}
+
+export function send({ status, headers, body }: Answer, response: UiResponse): void {
+  if (response.headersSent) return // A timeout middleware has answered meanwhile.
+  response.statusCode = status
+  for (const [name, value] of Object.entries(headers)) response.setHeader(name, value)
+  response.end(body)
+}

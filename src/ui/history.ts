@@ -1,0 +1,139 @@
+// The page's memory: the latest record of each key, and its earlier holders. A store does not say how a lease ended, so
+// that is worked out from the last poll that saw the lease and the first that did not.
+import { isLeaderClaim } from '../client/task-kinds.js'
+import type { LeaseRecord } from '../protocol/contract.js'
+import type { Ending, Term } from './views.js'
+
+const KEPT_MS = 86_400_000
+const TERMS_PER_KEY_MAX = 200
+const TERMS_MAX = 50_000
+/** A holder renews when half of its ttl is left. With less than this share, a renewal is overdue. */
+const OVERDUE_SHARE = 0.4
+/** etcd counts in seconds, and NATS and Kubernetes count from the poll that saw a renewal. */
+const EXPIRY_ERROR_MS = 1_000
+/** A caller that gives up and tries again within this time has waited without a break. */
+const BREAK_MS = 10_000
+
+export interface SeenTerm extends Term {
+  end: Term['end']
+  /** The time left at the last poll. */
+  remainingMs: number
+  ttlMs: number
+  /** False for a lease that was never renewed, or only extended by `minHoldMs`. Such a lease may be meant to run out. */
+  isRenewed: boolean
+  isRevoked: boolean
+}
+
+export class KeyHistory {
+  /** Undefined if the last poll did not list the key. */
+  record: LeaseRecord | undefined
+  seenMs = Number.NEGATIVE_INFINITY
+  isLeader = false
+  /** Oldest first. */
+  terms: SeenTerm[] = []
+  #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
+  #changes: number | undefined
+
+  get openTerms(): SeenTerm[] {
+    return this.terms.filter(({ end }) => end === undefined)
+  }
+
+  /** Since when callers have waited without a break. */
+  get waitingSinceMs(): number | undefined {
+    return this.#waiting?.sinceMs
+  }
+
+  /** Takes in a record that was read at `atMs`. A listing may be older than an inspection of one key, and is ignored. */
+  see(record: LeaseRecord | undefined, atMs: number): void {
+    if (atMs < this.seenMs) return
+    const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
+    const tokens = new Set(holders.map(({ token }) => token))
+    const open = new Map(this.openTerms.map((term) => [term.token, term]))
+    const arrived = holders.filter(({ token }) => !open.has(token))
+    const nextStartMs = record?.holders === undefined && arrived[0] ? atMs - arrived[0].heldMs : atMs
+    for (const term of open.values()) if (!tokens.has(term.token)) term.end = this.#endOf(term, atMs, nextStartMs)
+
+    if (record?.state === 'held') {
+      const { ttlMs, changes } = record
+      let unseen = Math.max(0, changes - (this.#changes ?? changes) - arrived.length)
+      for (const { holder, token, heldMs, remainingMs } of holders) {
+        const startMs = atMs - heldMs
+        const facts = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
+        const term = open.get(token) ?? this.#begin({ holder, token, startMs, unseen, end: undefined, ...facts })
+        if (!open.has(token)) unseen = 0
+        // The last renewal of `minHoldMs` sets another ttl, and comes earlier than a regular one if the work is short.
+        term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
+        term.remainingMs = remainingMs
+        term.isRevoked ||= record.revoked
+      }
+      this.#changes = changes
+      this.isLeader = isLeaderClaim(record.claim)
+    }
+    this.#seeWaiters(record?.waiters ?? [], atMs)
+    this.record = record
+    this.seenMs = atMs
+  }
+
+  /** A quorum can omit a live lease from one listing. Its term then goes on. */
+  #begin(term: SeenTerm): SeenTerm {
+    this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
+    const oldest = this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
+    if (oldest >= 0) this.terms.splice(oldest, 1)
+    return term
+  }
+
+  #endOf(term: SeenTerm, atMs: number, nextStartMs: number): NonNullable<Term['end']> {
+    const { seenMs } = this
+    const goneMs = Math.max(seenMs, nextStartMs)
+    const how = endingOf(term, atMs - seenMs)
+    if (how === 'stopped-renewing' || how === 'expired')
+      return { how, atMs: Math.min(seenMs + term.remainingMs, goneMs) }
+    if (how === 'unknown') return { how, atMs: seenMs }
+    // A queued caller gets the key at the moment of the release.
+    const wasHandedOver = goneMs < atMs && (this.record?.waiters.length ?? 0) > 0
+    return { how, atMs: wasHandedOver ? goneMs : (seenMs + goneMs) / 2 }
+  }
+
+  #seeWaiters(waiters: LeaseRecord['waiters'], atMs: number): void {
+    if (waiters.length > 0) {
+      const longestMs = waiters.reduce((longest, { waitedMs }) => Math.max(longest, waitedMs), 0)
+      this.#waiting = { sinceMs: Math.min(this.#waiting?.sinceMs ?? atMs, atMs - longestMs), seenMs: atMs }
+    } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= BREAK_MS) this.#waiting = undefined
+  }
+}
+
+/** How a lease ended that is gone `gapMs` after the last poll that saw it. */
+function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs: number): Ending {
+  if (isRevoked) return 'revoked'
+  const isOverdue = remainingMs < ttlMs * OVERDUE_SHARE
+  if (isOverdue && remainingMs <= gapMs + EXPIRY_ERROR_MS) return isRenewed ? 'stopped-renewing' : 'expired'
+  return remainingMs > gapMs ? 'released' : 'unknown'
+}
+
+/** All keys, without the client's prefix. */
+export class History {
+  readonly keys = new Map<string, KeyHistory>()
+
+  see(key: string, record: LeaseRecord | undefined, atMs: number): void {
+    if (record !== undefined && !this.keys.has(key)) this.keys.set(key, new KeyHistory())
+    this.keys.get(key)?.see(record, atMs)
+  }
+
+  /** Ends a listing that began at `startMs`: the keys that it lacked are free. Drops terms beyond the limits. */
+  finishListing(listed: ReadonlySet<string>, startMs: number): void {
+    const ends: number[] = []
+    let count = 0
+    for (const [key, history] of this.keys) {
+      if (history.record !== undefined && !listed.has(key)) history.see(undefined, startMs)
+      count += history.terms.length
+      for (const { end } of history.terms) if (end !== undefined) ends.push(end.atMs)
+    }
+    const excess = Math.min(count - TERMS_MAX, ends.length)
+    const cutMs = Math.max(startMs - KEPT_MS, excess > 0 ? (Float64Array.from(ends).sort()[excess - 1] as number) : 0)
+    const isDropped = ({ end }: Term): boolean => end !== undefined && end.atMs <= cutMs
+    for (const [key, history] of this.keys) {
+      if (history.terms.some(isDropped)) history.terms = history.terms.filter((term) => !isDropped(term))
+      if (history.terms.length === 0 && history.record === undefined) this.keys.delete(key)
+    }
+  }
+}

@@ -1,0 +1,118 @@
+// Reads the store for all browsers together, so that fifty of them cost the store what one costs.
+import type { Context } from '../client/context.js'
+import { describeCauses } from '../core/causes.js'
+import { hidePasswords } from '../core/passwords.js'
+import { singleFlight } from '../core/single-flight.js'
+import { sleep } from '../core/sleep.js'
+import type { Alarm } from '../core/timers.js'
+import type { LeaseRecord } from '../protocol/contract.js'
+import { History } from './history.js'
+
+const POLL_MS = 1_000
+const UNWATCHED_POLL_MS = 10_000
+/** Without a request for this long, the page counts as closed. */
+const WATCHED_MS = 10_000
+/** The pause after a listing is this many times as long as the listing, so that it takes 5 % of the time. */
+const PAUSE_FACTOR = 19
+const LIST_TIMEOUT_MS = 120_000
+const CALL_TIMEOUT_MS = 5_000
+/** A request waits this long for a poll, and then gets the previous state. */
+const WAIT_MS = 2_000
+
+export class Poller {
+  readonly history = new History()
+  sinceMs: number | undefined
+  polledMs: number | undefined
+  error: string | undefined
+  readonly #context: Context
+  readonly #lingerMs: number
+  /** The pause follows the fastest of the last three listings. A single slow one is a hiccup, not a large store. */
+  #durationsMs = [0, 0, 0]
+  #visitedMs = Number.NEGATIVE_INFINITY
+  #dueMs = Number.NEGATIVE_INFINITY
+  #alarm: Alarm | undefined
+  /** The inspections of the last second, by key. */
+  readonly #inspections = new Map<string, Promise<unknown>>()
+
+  /** Polling starts with the first visit, and stops `lingerMs` after the last. */
+  constructor(context: Context, lingerMs: number) {
+    this.#context = context
+    this.#lingerMs = lingerMs
+  }
+
+  /** The time of day. */
+  now(): number {
+    const { timeline } = this.#context
+    timeline.now() // updates wallMs
+    return Math.round(timeline.wallMs)
+  }
+
+  /** Notes that a browser is open, and waits for a poll if one is due. */
+  async visit(): Promise<void> {
+    this.sinceMs ??= this.now()
+    this.#visitedMs = this.#context.timeline.now()
+    if (this.#visitedMs >= this.#dueMs) await this.#briefly(this.#poll())
+  }
+
+  /** Keeps one key current while listings are rare, as they are in a large store. */
+  async refresh(key: string): Promise<void> {
+    if (this.now() - (this.polledMs ?? 0) < 2 * POLL_MS) return
+    const { alarms, timeline } = this.#context
+    const forget = () => alarms.set(timeline.now() + POLL_MS, () => this.#inspections.delete(key), false)
+    // The next listing reports a failing store.
+    const inspection = this.#inspections.get(key) ?? this.inspect(key).then(forget, forget)
+    this.#inspections.set(key, inspection)
+    await this.#briefly(inspection)
+  }
+
+  async inspect(key: string): Promise<LeaseRecord | undefined> {
+    const { caller, store, prefix } = this.#context
+    const record = await caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
+    this.history.see(key, record ?? undefined, this.now())
+    return record ?? undefined
+  }
+
+  async #briefly(pending: Promise<unknown>): Promise<void> {
+    const settled = new AbortController()
+    await Promise.race([pending, sleep(this.#context.alarms, WAIT_MS, { signal: settled.signal })])
+    settled.abort()
+  }
+
+  readonly #poll = singleFlight(async (): Promise<void> => {
+    const { alarms, caller, timeline } = this.#context
+    alarms.cancel(this.#alarm)
+    if (this.#context.closing) {
+      this.error = 'the client is closed'
+      return
+    }
+    const startMs = timeline.now()
+    try {
+      await caller.run('a listing', LIST_TIMEOUT_MS, () => this.#list())
+      this.error = undefined
+    } catch (error) {
+      this.error = hidePasswords(describeCauses(error))
+    }
+    const endMs = timeline.now()
+    // A timeout says nothing about the size of the store.
+    if (this.error === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
+    this.#dueMs = endMs + Math.max(POLL_MS, PAUSE_FACTOR * Math.min(...this.#durationsMs))
+    const unvisitedMs = endMs - this.#visitedMs
+    if (unvisitedMs > this.#lingerMs) return
+    const nextMs = Math.max(this.#dueMs, unvisitedMs > WATCHED_MS ? endMs + UNWATCHED_POLL_MS : 0)
+    this.#alarm = alarms.set(nextMs, () => void this.#poll(), false)
+  })
+
+  async #list(): Promise<void> {
+    const { store, prefix } = this.#context
+    const startMs = this.now()
+    const listed = new Set<string>()
+    for await (const record of store.list({ prefix })) {
+      const key = record.key.slice(prefix.length)
+      if (key === '') continue
+      listed.add(key)
+      this.history.see(key, record, this.now())
+    }
+    this.history.finishListing(listed, startMs)
+    this.polledMs = startMs
+  }
+}

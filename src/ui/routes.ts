@@ -1,0 +1,105 @@
+// The page's one route. Files, data and actions differ only in their query, so the page works under any path.
+import { describeCauses } from '../core/causes.js'
+import { InvalidArgumentError } from '../core/errors.js'
+import { hidePasswords } from '../core/passwords.js'
+import { ICON, SCRIPT, STYLE } from './assets.js'
+import type { Dashboard } from './dashboard.js'
+import { ACTION_HEADER } from './views.js'
+
+export interface Call {
+  readonly method: string
+  readonly url: string
+  header(name: string): string | undefined
+}
+
+export interface Answer {
+  readonly status: number
+  readonly headers: Readonly<Record<string, string>>
+  readonly body: string
+}
+
+const POLICY = [
+  "default-src 'none'",
+  ...['script-src', 'style-src', 'img-src', 'connect-src', 'frame-ancestors'].map((name) => `${name} 'self'`),
+  "base-uri 'none'",
+  "form-action 'none'",
+  "require-trusted-types-for 'script'",
+].join('; ')
+
+const HTML = `<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<title>Holdfast</title>
+<link rel="icon" href="?file=icon">
+<link rel="stylesheet" href="?file=style">
+<script defer src="?file=script"></script>
+</head>
+<body><noscript>This page needs JavaScript.</noscript></body>
+</html>
+`
+
+const FILES = new Map<string | null, readonly [type: string, body: string]>([
+  [null, ['text/html', HTML]],
+  ['script', ['text/javascript', SCRIPT]],
+  ['style', ['text/css', STYLE]],
+  ['icon', ['image/svg+xml', ICON]],
+])
+
+/** Never rejects. */
+export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
+  const query = new URLSearchParams(/\?([^#]*)/.exec(call.url)?.[1])
+  try {
+    if (call.method === 'POST') return await act(dashboard, call, query)
+    if (call.method !== 'GET' && call.method !== 'HEAD') return refusal(405, 'Use GET or POST.')
+    if (query.has('data')) return await read(dashboard, call, query)
+    const file = FILES.get(query.get('file'))
+    return file === undefined ? refusal(404, 'There is no such file.') : answer(200, ...file)
+  } catch (error) {
+    return refusal(error instanceof InvalidArgumentError ? 400 : 503, hidePasswords(describeCauses(error)))
+  }
+}
+
+async function read(dashboard: Dashboard, call: Call, query: URLSearchParams): Promise<Answer> {
+  if (isFromOtherSite(call)) return refusal(403, 'Other sites may not read this page.')
+  const text = (name: string): string => query.get(name) ?? ''
+  if (text('data') === 'list') return json(200, await dashboard.list(text('search'), text('kind')))
+  if (text('data') === 'key') return json(200, await dashboard.key(text('key')))
+  return refusal(404, 'There is no such data.')
+}
+
+async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Promise<Answer> {
+  if (!dashboard.options.hasActions) return refusal(403, 'This page only shows. Its actions are switched off.')
+  const action = call.header(ACTION_HEADER)
+  if (action === undefined || isFromOtherSite(call))
+    return refusal(403, 'The request comes from another site, or a proxy has changed its Host header.')
+  if (action !== 'stop' && action !== 'free') return refusal(400, 'There is no such action.')
+  const isDone = await dashboard.revoke(query.get('key') ?? '', Number(query.get('token')), action === 'free')
+  return json(200, { isDone })
+}
+
+/** Browsers send Sec-Fetch-Site only over HTTPS and to localhost. Elsewhere, the origin has to be the host. */
+function isFromOtherSite(call: Call): boolean {
+  const site = call.header('sec-fetch-site')
+  if (site !== undefined) return site !== 'same-origin' && site !== 'none'
+  const origin = call.header('origin')?.replace(/^https?:\/\//, '')
+  return origin !== undefined && origin !== call.header('host') && origin !== call.header('x-forwarded-host')
+}
+
+export const refusal = (status: number, message: string): Answer => answer(status, 'text/plain', message)
+
+const json = (status: number, value: object): Answer => answer(status, 'application/json', JSON.stringify(value))
+
+function answer(status: number, type: string, body: string): Answer {
+  const headers = {
+    'content-type': `${type}; charset=utf-8`,
+    'content-security-policy': POLICY,
+    'cache-control': 'no-store',
+    'cross-origin-resource-policy': 'same-origin',
+    'x-content-type-options': 'nosniff',
+    ...(status === 405 && { allow: 'GET, HEAD, POST' }),
+  }
+  return { status, headers, body }
+}

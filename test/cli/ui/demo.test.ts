@@ -1,0 +1,84 @@
+// `holdfast ui --demo` in Chromium. The screenshots go to .cache/screenshots.
+// The README's docs/page.png is a copy of list-1280-light.png.
+import { existsSync } from 'node:fs'
+import { fileURLToPath } from 'node:url'
+import type { Page } from 'playwright-core'
+import { expect, it } from 'vitest'
+import { closePages, expectAccessible, newPage } from '../../ui/browser.js'
+import { place, waitUntil } from '../harness.js'
+
+const path = (name: string): string => fileURLToPath(new URL(`../../../${name}`, import.meta.url))
+
+async function checkLooks(page: Page, name: string): Promise<void> {
+  for (const width of [390, 1280]) {
+    for (const colorScheme of ['dark', 'light'] as const) {
+      await page.setViewportSize({ width, height: 800 })
+      await page.emulateMedia({ colorScheme })
+      await page.screenshot({ path: path(`.cache/screenshots/${name}-${width}-${colorScheme}.png`), fullPage: true })
+      await expectAccessible(page)
+    }
+  }
+}
+
+async function tabTo(page: Page, text: string): Promise<void> {
+  for (let presses = 0; presses < 40; presses++) {
+    await page.keyboard.press('Tab')
+    if ((await page.evaluate<string>('document.activeElement.textContent')).startsWith(text)) return
+  }
+  throw new Error(`the keyboard does not reach "${text}"`)
+}
+
+it('the demo shows its staged problems, in every size and scheme and by keyboard, and leaves nothing behind', async () => {
+  const page = await newPage()
+  const at = place()
+  const demo = at.start('ui', '--demo', '--port', '0')
+  const url = await waitUntil('it listens', () => /http:\S+/.exec(demo.stdout())?.[0])
+  await page.goto(url)
+  const problems = page.getByRole('region', { name: 'Problems' })
+  await problems.getByRole('link', { name: /Key stuck invoice:42 .*none served.* worker-1:\d+ has had it/ }).waitFor()
+  await problems.getByRole('link', { name: /Run missed send-reminders The last run failed on worker-1/ }).waitFor()
+  const mailer = page.getByRole('row', { name: /mailer Leader/ })
+  await mailer.locator('.term:not(.is-held)').first().waitFor()
+  await page.getByRole('row', { name: /orders Partitions .* 12 partitions/ }).waitFor()
+  await checkLooks(page, 'list')
+
+  await tabTo(page, 'Schedules')
+  await page.keyboard.press('Enter')
+  await page.getByRole('row', { name: /send-reminders worker-1:\d+ .* failed \d\d:\d\d:\d\d/ }).waitFor()
+  await page.screenshot({ path: path('.cache/screenshots/schedules.png') })
+  await page.getByRole('button', { name: 'All' }).click()
+
+  await mailer.waitFor()
+  await tabTo(page, 'mailer')
+  await page.keyboard.press('Enter')
+  await page
+    .getByRole('cell', { name: /stopped renewing|ran out|not known/ })
+    .first()
+    .waitFor()
+  await checkLooks(page, 'key')
+
+  await page.goto(`${url}#key=orders`)
+  await page.getByText('partition 11').first().waitFor()
+  await page.screenshot({ path: path('.cache/screenshots/partitions.png') })
+
+  await page.goto(`${url}#key=invoice:42`)
+  await page.getByText('The holder is alive and does not finish').waitFor()
+  await page.getByText('waiting for the payment provider').waitFor()
+  await tabTo(page, 'Free now')
+  await page.keyboard.press('Enter')
+  await page.getByRole('dialog').waitFor()
+  await page.screenshot({ path: path('.cache/screenshots/dialog.png') })
+  await expectAccessible(page)
+  await page.keyboard.type('invoice:42')
+  await page.keyboard.press('Enter')
+  await page.getByText('The key was freed.').waitFor()
+  await page.getByRole('row', { name: /worker-1.*asked to stop/ }).waitFor()
+
+  await closePages()
+  const file = /^sqlite:(.*)$/m.exec(demo.stdout())?.[1] ?? ''
+  expect(existsSync(file)).toBe(true)
+  demo.kill('SIGINT')
+  expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
+  expect(at.processes()).toEqual([])
+  expect(existsSync(file)).toBe(false)
+}, 240_000)

@@ -1,0 +1,39 @@
+// Drives Chromium, and fails a test whose page writes anything to the console.
+import axe from 'axe-core'
+import { type Browser, type BrowserContextOptions, chromium, type Page } from 'playwright-core'
+import { afterAll, afterEach, expect } from 'vitest'
+import { programPath } from '../servers/programs.js'
+
+const FLAGS = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking']
+
+let browser: Promise<Browser> | undefined
+const pages: Page[] = []
+const messages: string[] = []
+
+/** Closes the pages. Call it before stopping a server that they poll. */
+export async function closePages(): Promise<void> {
+  await Promise.all(pages.splice(0).map((page) => page.close()))
+  expect(messages.splice(0)).toEqual([])
+}
+
+afterEach(closePages)
+afterAll(async () => (await browser)?.close())
+
+export async function newPage(options: BrowserContextOptions = {}): Promise<Page> {
+  const args = [...FLAGS, '--disable-component-update', '--disable-sync']
+  browser ??= chromium.launch({ executablePath: programPath('chromium'), args })
+  const page = await (await browser).newPage({ viewport: { width: 1280, height: 800 }, ...options })
+  page.setDefaultTimeout(45_000)
+  page.on('console', (message) => messages.push(message.text()))
+  page.on('pageerror', (error) => messages.push(error.message))
+  pages.push(page)
+  return page
+}
+
+/** No violation by axe-core, and nothing wider than the window. */
+export async function expectAccessible(page: Page): Promise<void> {
+  await page.evaluate(`window.axe || (() => { ${axe.source} })()`)
+  const { violations } = await page.evaluate<axe.AxeResults>('axe.run({ resultTypes: ["violations"] })')
+  expect(violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`))).toEqual([])
+  expect(await page.evaluate('document.documentElement.scrollWidth <= innerWidth')).toBe(true)
+}

@@ -1,0 +1,16 @@
+// A process for the page to watch. It prints when it gets and releases the key, and ends in order at SIGTERM.
+import { once } from 'node:events'
+import { createLeases } from 'holdfast'
+import { redisStore } from 'holdfast/redis'
+import { Redis } from 'ioredis'
+
+const [holder = '', port, ttl] = process.argv.slice(2)
+const store = redisStore(new Redis(Number(port), '127.0.0.1'))
+const leases = createLeases({ store, holder, ttlMs: Number(ttl), callTimeoutMs: 1_500 })
+leases.elect('mailer', async ({ signal }) => {
+  console.log(`leads ${Date.now()}`)
+  await once(signal, 'abort')
+  console.log(`ends ${Date.now()}`)
+})
+if (process.argv.includes('partitions')) leases.partition('orders', { count: 10, settleMs: 0 })
+process.once('SIGTERM', () => leases.close().then(() => process.exit()))

@@ -1,0 +1,274 @@
+// What the page's server answers, in virtual time: history, problems, cost and protection.
+import { describe, expect, it, vi } from 'vitest'
+import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { History } from '../../src/ui/history.js'
+import { createUi } from '../../src/ui/index.js'
+import { untilAborted } from '../tasks/cluster.js'
+import { ask, keyOf, listOf } from './answers.js'
+
+function world(actions = false) {
+  const clock = new VirtualClock()
+  const store = memoryStore({ clock })
+  const list = vi.fn(store.list)
+  const own = createLeases({ store: { ...store, list }, clock, prefix: 'shop/', onEvent() {} })
+  const ui = createUi({ leases: own, actions })
+  const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
+  /** A process. After `crash`, its calls get no answer. */
+  const client = (holder: string) => {
+    let isDown = false
+    const call =
+      (method: (...args: unknown[]) => unknown) =>
+      (...args: unknown[]) =>
+        isDown ? new Promise(() => {}) : method(...args)
+    const calls = (['acquire', 'renew', 'release', 'withdraw'] as const).map((name) => [
+      name,
+      call(store[name] as never),
+    ])
+    const cut: LeaseStore = { ...store, ...Object.fromEntries(calls) }
+    const leases = createLeases({ store: cut, clock, holder, prefix: 'shop/', closeStore: false, onEvent() {} })
+    return Object.assign(leases, { crash: () => (isDown = true) })
+  }
+  /** Lets time pass with a browser open. Returns every problem that the page has shown meanwhile. */
+  const watch = async (ms: number): Promise<string[]> => {
+    const seen = new Set<string>()
+    for (let leftMs = ms; leftMs > 0; leftMs -= 2_000) {
+      await listOf(ui)
+      await clock.advance(Math.min(leftMs, 2_000))
+      for (const { name, key } of (await listOf(ui)).problems) seen.add(`${name} ${key}`)
+    }
+    return [...seen]
+  }
+  const endings = async (key: string) => (await keyOf(ui, key)).row.terms.map(({ end }) => end?.how)
+  return { clock, store, list, own, ui, client, watch, endings, pause }
+}
+
+describe('the history', () => {
+  it('tells a release from a crash, a revocation and a lease that is meant to run out', async () => {
+    const { client, watch, endings } = world()
+    const [a, b] = [client('a'), client('b')]
+    const [released] = await Promise.all([a.acquire('released'), b.acquire('crashed'), a.acquire('revoked')])
+    await a.acquire('once', { renew: false })
+    await a.hold('kept', { minHoldMs: 50_000 }, () => {})
+    expect(await watch(20_000)).toEqual([])
+    await released.release()
+    await a.revoke('revoked')
+    b.crash()
+    expect(await watch(40_000)).toEqual(['Renewals late crashed'])
+    const all = await Promise.all(['released', 'crashed', 'revoked', 'once', 'kept'].map(endings))
+    expect(all).toEqual([['released'], ['stopped-renewing'], ['revoked'], ['expired'], ['expired']])
+  })
+
+  it('counts holders between two polls, and does not guess after a time without polls', async () => {
+    const { clock, client, watch, ui, endings } = world()
+    const a = client('a')
+    const first = await a.acquire('key')
+    await watch(2_000)
+    await first.release()
+    for (let i = 0; i < 12; i++) await a.hold('key', () => {})
+    const last = await a.acquire('key')
+    await watch(2_000)
+    expect((await keyOf(ui, 'key')).row.terms.map(({ unseen }) => unseen)).toEqual([0, 12])
+    await clock.advance(3_700_000)
+    await last.release()
+    await clock.advance(60_000)
+    expect(await endings('key')).toEqual(['released', 'unknown'])
+  })
+
+  it('keeps 200 holders a key, 50,000 in all, and none for more than a day', async () => {
+    const store = memoryStore()
+    await store.acquire({ key: 'k', claim: 'c', holder: 'a', ttlMs: 30_000 })
+    const record = Object(await store.inspect('k'))
+    const history = new History()
+    const count = () => [...history.keys.values()].reduce((sum, { terms }) => sum + terms.length, 0)
+    for (let token = 1; token <= 300; token++) history.see('one', { ...record, token }, token)
+    expect(count()).toBe(200)
+    for (let i = 0; i < 60_000; i++) {
+      history.see(`key:${i}`, record, 1_000 + i)
+      history.see(`key:${i}`, undefined, 1_001 + i)
+    }
+    history.finishListing(new Set(), 100_000)
+    expect(count()).toBe(50_000)
+    history.finishListing(new Set(), 86_600_000)
+    expect(history.keys.size).toBe(0)
+  })
+})
+
+describe('problems', () => {
+  it('a key is stuck after 5 minutes of callers that come and give up, but a standby and a busy key never are', async () => {
+    const { client, watch, ui, pause } = world()
+    const [a, b] = [client('a'), client('b')]
+    await a.acquire('invoice:42')
+    const repeat = async (call: () => Promise<unknown>) => {
+      for (;;) await call().catch(() => pause(3_000))
+    }
+    void repeat(() => b.acquire('invoice:42'))
+    for (const each of [a, b]) {
+      each.elect('mailer', untilAborted)
+      void repeat(() => each.hold('busy', { waitMs: 60_000 }, () => pause(20_000)))
+    }
+    expect(await watch(296_000)).toEqual([])
+    expect(await watch(30_000)).toEqual(['Key stuck invoice:42'])
+    expect((await listOf(ui)).counts).toEqual({ lease: 2, leader: 1, schedule: 0, partition: 0 })
+  })
+
+  it('an election has no leader after a minute, also if the page has never seen one', async () => {
+    const { client, watch, own, pause, ui } = world()
+    const task = client('a').elect('mailer', { meta: 'address' }, untilAborted)
+    await watch(4_000)
+    expect((await keyOf(ui, 'mailer')).lease?.meta).toBe('"address"')
+    await task.stop()
+    expect(await watch(56_000)).toEqual([])
+    expect(await watch(6_000)).toEqual(['No leader mailer'])
+    own.elect('broken', () => Promise.reject(new Error('no')))
+    client('b').elect('flapping', () => pause(5_000))
+    expect(await watch(50_000)).toEqual(expect.arrayContaining(['No leader broken', 'Leader keeps changing flapping']))
+  })
+
+  it('a schedule shows its last and next run, and a missed one within 10 s', async () => {
+    const { client, watch, ui, pause } = world()
+    const a = client('a')
+    a.schedule('report', 60_000, () => pause(3_000))
+    expect(await watch(130_000)).toEqual([])
+    const { rows, nowMs } = await listOf(ui)
+    expect(rows).toMatchObject([
+      { key: 'report', kind: 'schedule', schedule: { lastRun: { holder: 'a', durationMs: 3_000, outcome: 'ok' } } },
+    ])
+    a.crash()
+    expect(await watch((rows[0]?.schedule?.nextMs ?? 0) - nowMs + 8_000)).toEqual(['Run missed report'])
+  })
+
+  it('a run that fails, hangs or is cut off is named', async () => {
+    const { client, watch, ui, pause } = world()
+    const [a, b] = [client('a'), client('b')]
+    a.schedule('fails', 60_000, () => Promise.reject(new Error('no')))
+    a.schedule('hangs', 60_000, () => pause(999_000))
+    b.schedule('dies', 60_000, () => {
+      b.crash()
+      return pause(999_000)
+    })
+    const details = async () => (await listOf(ui)).problems.map(({ key, detail }) => `${key}: ${detail}`)
+    await watch(100_000)
+    expect(await details()).toEqual(['dies: The last run was cut off on b.', 'fails: The last run failed on a.'])
+    await watch(30_000)
+    expect((await details()).at(-1)).toMatch(
+      /^hangs: A run was due \d+ s ago, but the previous run is still going on a/,
+    )
+  })
+})
+
+describe('the cost for the store', () => {
+  it('is nothing before the first visit, the same for 50 browsers as for one, and nothing an hour after the last', async () => {
+    const { clock, list, ui, watch } = world()
+    await clock.advance(60_000)
+    expect(list).toHaveBeenCalledTimes(0)
+    await watch(20_000)
+    expect(list).toHaveBeenCalledTimes(21)
+    for (let i = 0; i < 40; i++) {
+      await clock.advance(500)
+      await Promise.all(Array.from({ length: 50 }, (_, n) => (n % 2 ? listOf(ui) : keyOf(ui, `key:${n}`))))
+    }
+    expect(list).toHaveBeenCalledTimes(41)
+    await clock.advance(3_700_000)
+    expect(list.mock.calls.length).toBeLessThan(420)
+    list.mockClear()
+    await clock.advance(600_000)
+    expect(list).toHaveBeenCalledTimes(0)
+  })
+
+  it('is 5 % of the time if listings are slow, while one key stays current', async () => {
+    const { clock, store, list, ui, client, pause } = world()
+    list.mockImplementation(async function* (options) {
+      await pause(500)
+      yield* store.list(options)
+    })
+    for (let i = 0; i < 102; i++) await Promise.all([listOf(ui), clock.advance(1_000)])
+    expect(list).toHaveBeenCalledTimes(3 + 9)
+    await client('a').acquire('new')
+    expect((await listOf(ui)).rows).toEqual([])
+    expect((await keyOf(ui, 'new')).row.holders).toMatchObject([{ holder: 'a' }])
+  })
+})
+
+it('the list has the first 100 keys of the prefix, and finds others by key or process', async () => {
+  const { client, store, ui } = world()
+  await store.acquire({ key: 'neighbour/key', claim: 'c', holder: 'x', ttlMs: 30_000 })
+  const a = client('a')
+  for (let i = 0; i < 150; i++) await a.acquire(`invoice#${i}`)
+  await client('Web-7').acquire('zebra')
+  const all = await listOf(ui)
+  expect([all.rows.length, all.matches]).toEqual([100, 151])
+  for (const search of ['ZEB', 'web-7']) expect((await listOf(ui, { search })).rows).toMatchObject([{ key: 'zebra' }])
+})
+
+describe('protection', () => {
+  const STOP = { 'x-holdfast-action': 'stop' }
+  const FREE = { 'x-holdfast-action': 'free' }
+
+  it.each([
+    ['without actions', false, 'POST', FREE, 403],
+    ['without the header, as from a form', true, 'POST', {}, 403],
+    ['from another site', true, 'POST', { ...FREE, 'sec-fetch-site': 'cross-site' }, 403],
+    ['from a sibling domain', true, 'POST', { ...FREE, 'sec-fetch-site': 'same-site' }, 403],
+    ['from another origin over plain HTTP', true, 'POST', { ...FREE, origin: 'http://other.test' }, 403],
+    ['as GET', true, 'GET', FREE, 200],
+    ['as DELETE', true, 'DELETE', FREE, 405],
+    ['with an unknown name', true, 'POST', { 'x-holdfast-action': 'drop' }, 400],
+  ])('an action %s changes nothing', async (_, actions, method, headers, status) => {
+    const { client, ui, own } = world(actions)
+    const { token } = await client('a').acquire('key')
+    expect((await ask(ui, { key: 'key', token: String(token) }, { method, headers })).status).toBe(status)
+    expect(await own.inspect('key')).toMatchObject({ holders: [{ token }], stopping: false })
+    expect((await keyOf(ui, 'key')).hasActions).toBe(actions)
+  })
+
+  it('an action concerns only the holder that the user saw, and never the record of a schedule', async () => {
+    const { client, ui, own, store, watch } = world(true)
+    const a = client('a')
+    const post = async (key: string, token: unknown, headers: object) =>
+      (
+        await ask(
+          ui,
+          { key, token: String(token) },
+          { method: 'POST', headers: { ...headers, origin: 'http://app.test' } },
+        )
+      ).json()
+    const seen = await a.hold('key', ({ token }) => token)
+    const { token } = await a.acquire('key')
+    expect(await post('key', seen, FREE)).toEqual({ isDone: false })
+    expect(await post('key', token, STOP)).toEqual({ isDone: true })
+    expect(await own.inspect('key')).toMatchObject({ holders: [{ token }], stopping: true })
+    expect(await post('key', token, FREE)).toEqual({ isDone: true })
+    expect((await own.inspect('key')).holders).toEqual([])
+    a.schedule('report', 1_000, () => {})
+    await watch(2_500)
+    expect(await post('report#last', (await store.inspect('shop/report#last'))?.token, FREE)).toEqual({ isDone: false })
+  })
+
+  it('no claim and no password reaches the browser, and no data reaches another site', async () => {
+    const { client, ui, list, clock } = world()
+    const meta = { url: 'postgres://app:hunter2@db/app', login: { password: 'hunter2' } }
+    const leases = await Promise.all(['a', 'b'].map((name) => client(name).acquire('key', { meta, limit: 2 })))
+    const answers = JSON.stringify([await listOf(ui), await keyOf(ui, 'key')])
+    expect(answers).toContain('postgres://app:***@db/app')
+    for (const secret of ['hunter2', ...leases.map(({ grant }) => grant.claim)]) expect(answers).not.toContain(secret)
+    list.mockImplementation(() => {
+      throw new StoreError('cannot reach redis://:hunter2@db', { outcome: 'none' })
+    })
+    await clock.advance(2_000)
+    expect(await listOf(ui)).toMatchObject({
+      error: expect.stringContaining('redis://:***@db'),
+      rows: [{ key: 'key' }],
+    })
+    expect((await ask(ui, { data: 'list' }, { headers: { 'sec-fetch-site': 'cross-site' } })).status).toBe(403)
+  })
+
+  it('wrong options and an invalid key are named', async () => {
+    const { ui, own } = world()
+    expect(() => createUi({ leases: {} as never })).toThrow(/leases must be made by createLeases/)
+    expect(() => createUi({ leases: own, actions: 'false' as never })).toThrow(/actions/)
+    const answer = await ask(ui, { data: 'key', key: '' })
+    expect([answer.status, await answer.text()]).toEqual([400, expect.stringContaining('must not be empty')])
+  })
+})
