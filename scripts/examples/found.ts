@@ -3,6 +3,7 @@
 //   server         it must listen on PORT, and keeps running for the next examples of its page
 //   until-signal   it gets SIGTERM after its first output, and must then end by itself
 //   continued      it is appended to the block before it
+//   excerpt        it quotes the file of examples/ that its first line names, which scripts/applications.ts runs
 //
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
 // A page without its own `leases.mjs` gets that of docs/getting-started.md. Addresses come from servers.ts.
@@ -33,9 +34,20 @@ export interface Example {
 
 export const slugOf = (path: string): string => path.replaceAll(/\W+/g, '-').toLowerCase()
 
+function checkExcerpt(code: string, from: string): void {
+  const [, path = '', quoted = ''] = /^\/\/ (examples\/\S+)\n([\s\S]+)/.exec(code) ?? []
+  const unindented = (text: string) => text.replaceAll(/^ +/gm, '')
+  if (path !== '' && unindented(read(path)).includes(unindented(quoted))) return
+  throw new Error(`${from}: this excerpt is not in a file of examples/:\n${code}`)
+}
+
 function blocks(text: string, from: string): Example[] {
   const examples: Example[] = []
   for (const [, language = '', marks = '', code = ''] of text.matchAll(/^```(js|ts)( .*)?\n([\s\S]*?)^```/gm)) {
+    if (marks === ' excerpt') {
+      checkExcerpt(code, from)
+      continue
+    }
     if (!/^( server| until-signal| continued)*$/.test(marks)) throw new Error(`${from}: unknown mark "${marks}"`)
     const before = marks.includes('continued') ? examples.pop() : undefined
     const given = /^\/\/ ([\w-]+)\.m?[jt]s\b/.exec(code)?.[1]

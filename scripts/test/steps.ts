@@ -86,6 +86,12 @@ export const STAGES: readonly (readonly Step[])[] = [
       run: (job) => job.check(['npx', 'tsx', 'scripts/examples.ts']),
     },
     {
+      name: 'applications',
+      about: 'the applications in examples/, installed from the tarball',
+      needs: ['programs', 'build'],
+      run: (job) => job.check(['npx', 'tsx', 'scripts/applications.ts']),
+    },
+    {
       name: 'packages',
       about: 'the packages as users get them',
       needs: ['programs', 'clients'],

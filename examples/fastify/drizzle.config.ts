@@ -1,0 +1,8 @@
+import { defineConfig } from 'drizzle-kit'
+
+export default defineConfig({
+  dialect: 'postgresql',
+  schema: './src/schema.ts',
+  dbCredentials: { url: process.env.DATABASE_URL ?? '' },
+  tablesFilter: ['!holdfast_*'], // or `drizzle-kit push` offers to delete the locks
+})

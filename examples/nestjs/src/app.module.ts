@@ -1,0 +1,33 @@
+import { Module } from '@nestjs/common'
+import { TypeOrmModule } from '@nestjs/typeorm'
+import { DataSource } from 'typeorm'
+import { CreatePrices1700000000000 } from './create-prices.migration'
+import { Holdfast, HoldfastModule } from './holdfast.module'
+import { Price } from './price.entity'
+import { PricesController } from './prices.controller'
+import { PricesService } from './prices.service'
+
+@Module({
+  imports: [
+    HoldfastModule,
+    TypeOrmModule.forRoot({
+      type: 'postgres',
+      url: process.env.DATABASE_URL,
+      entities: [Price],
+      migrations: [CreatePrices1700000000000],
+    }),
+  ],
+  controllers: [PricesController],
+  providers: [PricesService],
+})
+export class AppModule {
+  constructor(
+    private readonly holdfast: Holdfast,
+    private readonly dataSource: DataSource,
+  ) {}
+
+  // Processes that start together migrate one after the other.
+  async onModuleInit() {
+    await this.holdfast.leases.hold('migrations', { waitMs: 300_000 }, () => this.dataSource.runMigrations())
+  }
+}

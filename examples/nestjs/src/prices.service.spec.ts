@@ -1,0 +1,29 @@
+import { Test, type TestingModule } from '@nestjs/testing'
+import { StaleTokenError } from 'holdfast'
+import { AppModule } from './app.module'
+import { Holdfast } from './holdfast.module'
+import { PricesService } from './prices.service'
+
+let app: TestingModule
+let prices: PricesService
+
+beforeAll(async () => {
+  app = await Test.createTestingModule({ imports: [AppModule] }).compile()
+  await app.init()
+  prices = app.get(PricesService)
+})
+afterAll(() => app.close())
+
+it('returns the new price after a change', async () => {
+  await prices.set('coffee', 400)
+  expect(await prices.get('coffee')).toBe(400)
+  await prices.set('coffee', 450)
+  expect(await prices.get('coffee')).toBe(450)
+})
+
+it('refuses the history of a process that has lost its lease', async () => {
+  const { leases } = app.get(Holdfast)
+  const lost = await leases.hold('price-history-test', ({ grant }) => grant)
+  await leases.hold('price-history-test', ({ grant }) => prices.recordHistory(grant, new Date()))
+  await expect(prices.recordHistory(lost, new Date())).rejects.toThrow(StaleTokenError)
+})

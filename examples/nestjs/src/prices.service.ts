@@ -1,0 +1,48 @@
+import { Injectable } from '@nestjs/common'
+import { Cron } from 'croner'
+import type { Grant } from 'holdfast'
+import { postgresChanges } from 'holdfast/postgres'
+import { DataSource } from 'typeorm'
+import { Holdfast } from './holdfast.module'
+import { Price } from './price.entity'
+
+@Injectable()
+export class PricesService {
+  private readonly cached
+
+  constructor(
+    private readonly holdfast: Holdfast,
+    private readonly dataSource: DataSource,
+  ) {
+    this.cached = holdfast.cache.namespace('prices', {
+      load: async (product: string) => (await dataSource.manager.findOneBy(Price, { product }))?.cents,
+    })
+  }
+
+  async onApplicationBootstrap() {
+    const { cache, leases, pool } = this.holdfast
+    // Each process caches in its own memory, and hears of the others' writes from Postgres.
+    await cache.follow(postgresChanges(pool, { schema: 'holdfast' }), {
+      'public.prices': (row) => this.cached.invalidate(row.product),
+    })
+    const nightly = new Cron(process.env.HISTORY_CRON ?? '0 3 * * *', { timezone: 'UTC' })
+    leases.schedule('price-history', nightly, { finishOnShutdown: true }, ({ grant, scheduledFor }) =>
+      this.recordHistory(grant, scheduledFor),
+    )
+  }
+
+  get(product: string) {
+    return this.cached.get(product)
+  }
+
+  async set(product: string, cents: number) {
+    await this.cached.update(product, () => this.dataSource.manager.upsert(Price, { product, cents }, ['product']))
+  }
+
+  recordHistory(grant: Grant, night: Date) {
+    return this.dataSource.transaction(async (tx) => {
+      await this.holdfast.fence.admit(tx, grant)
+      await tx.query('insert into price_history select $1, product, cents from prices', [night])
+    })
+  }
+}

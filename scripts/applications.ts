@@ -1,0 +1,40 @@
+// Installs each application of examples/ from the tarball, outside of this repository, and runs it with two processes.
+// With an argument, it checks only that application.
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { ROOT } from '../test/runner/projects.js'
+import { PostgresServer } from '../test/servers/postgres.js'
+import { Application, npm } from './applications/application.js'
+import { checkFastify } from './applications/fastify.js'
+import { checkNestjs } from './applications/nestjs.js'
+
+const CHECKS = { nestjs: checkNestjs, fastify: checkFastify }
+
+const [only] = process.argv.slice(2)
+const postgres = await PostgresServer.start()
+const work = mkdtempSync(join(tmpdir(), 'holdfast-applications-'))
+try {
+  const packed = await npm(ROOT, ['pack', '--ignore-scripts', '--silent', '--pack-destination', work])
+  const tarball = join(work, packed.trim())
+  const chosen = Object.entries(CHECKS).filter(([name]) => only === undefined || only === name)
+  await Promise.all(
+    chosen.map(async ([name, check]) => {
+      let application: Application | undefined
+      try {
+        application = await Application.install(name, { work, tarball, postgres })
+        await check(application)
+        console.log(`examples/${name} works with two processes`)
+      } catch (error) {
+        const outputs = application?.processes.map(({ output }) => `\n${output}`) ?? []
+        console.error(`examples/${name} failed:`, error, ...outputs)
+        process.exitCode = 1
+      } finally {
+        await application?.close()
+      }
+    }),
+  )
+} finally {
+  await postgres.stop()
+  rmSync(work, { recursive: true, force: true, maxRetries: 3 })
+}

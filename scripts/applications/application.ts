@@ -1,0 +1,127 @@
+// An installed copy of one application of examples/, with its database and its processes.
+import assert from 'node:assert/strict'
+import { type ChildProcessWithoutNullStreams, execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { cpSync, readFileSync } from 'node:fs'
+import { basename, join } from 'node:path'
+import { promisify } from 'node:util'
+import pg from 'pg'
+import { ROOT } from '../../test/runner/projects.js'
+import { freePort } from '../../test/servers/ports.js'
+import type { PostgresServer } from '../../test/servers/postgres.js'
+import { waitUntil } from '../../test/servers/waiting.js'
+
+/** Other steps of the test run share the machine. */
+const TIMEOUT_MS = 120_000
+
+/** A job that runs every two seconds rightly skips a time on a busy machine. Node adds a hint to the first warning. */
+const EXPECTED_LINES = /^(.*\[HOLDFAST_RUN_SKIPPED\]|\(Use `node --trace-warnings).*\n/gm
+
+export const eventually = <T>(what: string, condition: () => Promise<T> | T): Promise<NonNullable<T>> =>
+  waitUntil(what, condition, TIMEOUT_MS)
+
+/** Returns the output of npm. Rejects with all output if it fails. */
+export async function npm(cwd: string, args: readonly string[], env: NodeJS.ProcessEnv = {}): Promise<string> {
+  return (await promisify(execFile)('npm', args, { cwd, env: { ...process.env, ...env } })).stdout
+}
+
+interface Setting {
+  readonly work: string
+  readonly tarball: string
+  readonly postgres: PostgresServer
+}
+
+export class Application {
+  readonly processes: Process[] = []
+  readonly pool: pg.Pool
+  readonly #folder: string
+  readonly #env: NodeJS.ProcessEnv
+
+  static async install(name: string, { work, tarball, postgres }: Setting): Promise<Application> {
+    const folder = join(work, name)
+    const filter = (path: string) => !['node_modules', 'dist'].includes(basename(path))
+    cpSync(join(ROOT, 'examples', name), folder, { recursive: true, filter })
+    // The other packages come from the application's lock file.
+    await npm(folder, ['install', '--prefer-offline', '--no-audit', '--no-fund', `holdfast@file:${tarball}`])
+    await npm(folder, ['run', 'build'])
+    await postgres.sql(`create database ${name}`)
+    return new Application(folder, `postgres://postgres@127.0.0.1:${postgres.port}/${name}`)
+  }
+
+  private constructor(folder: string, url: string) {
+    this.#folder = folder
+    this.#env = { DATABASE_URL: url }
+    this.pool = new pg.Pool({ connectionString: url })
+  }
+
+  async test(): Promise<void> {
+    await npm(this.#folder, ['test', '--', `--cacheDirectory=${join(this.#folder, 'cache')}`], this.#env)
+  }
+
+  /** Starts two processes at once, with the command that `npm start` runs after its build. */
+  async startTwo(env: NodeJS.ProcessEnv = {}): Promise<[Process, Process]> {
+    const { scripts } = JSON.parse(readFileSync(join(this.#folder, 'package.json'), 'utf8'))
+    const main = scripts.start.replace(`${scripts.build} && node `, '')
+    const start = async () => {
+      const started = new Process(join(this.#folder, main), await freePort(), this.#folder, { ...this.#env, ...env })
+      this.processes.push(started)
+      await started.listens()
+      return started
+    }
+    return Promise.all([start(), start()])
+  }
+
+  async count(query: string): Promise<number> {
+    return (await this.pool.query(query)).rows.length
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.processes.map((one) => one.kill()))
+    await this.pool.end()
+  }
+}
+
+export class Process {
+  output = ''
+  #errors = ''
+  #hasEnded = false
+  readonly #port: number
+  readonly #child: ChildProcessWithoutNullStreams
+  readonly #ended: Promise<unknown>
+
+  constructor(main: string, port: number, cwd: string, env: NodeJS.ProcessEnv) {
+    this.#port = port
+    this.#child = spawn(process.execPath, [main], { cwd, env: { ...env, HOST: '127.0.0.1', PORT: String(port) } })
+    for (const stream of [this.#child.stdout, this.#child.stderr]) stream.on('data', (text) => (this.output += text))
+    this.#child.stderr.on('data', (text) => (this.#errors += text))
+    this.#ended = once(this.#child, 'close').then(() => (this.#hasEnded = true))
+  }
+
+  async listens(): Promise<void> {
+    await eventually('the server listens', () => this.#hasEnded || this.request('GET /').catch(() => false))
+    assert.ok(!this.#hasEnded, 'the process ended instead of listening')
+  }
+
+  /** `line` is a method and a path: "GET /prices". */
+  async request(line: string, body?: object, headers: Record<string, string> = {}) {
+    const [method = '', path] = line.split(' ')
+    const response = await fetch(`http://127.0.0.1:${this.#port}${path}`, {
+      method,
+      headers: { ...headers, ...(body && { 'content-type': 'application/json' }) },
+      ...(body && { body: JSON.stringify(body) }),
+    })
+    return { status: response.status, body: (await response.json()) as Record<string, unknown> }
+  }
+
+  /** Sends SIGTERM. The process must end by itself, and must have printed no other error or warning. */
+  async stop(): Promise<void> {
+    this.#child.kill('SIGTERM')
+    await eventually('the process ends', () => this.#hasEnded)
+    assert.equal(this.#errors.replaceAll(EXPECTED_LINES, ''), '')
+  }
+
+  async kill(): Promise<void> {
+    this.#child.kill('SIGKILL')
+    await this.#ended
+  }
+}
