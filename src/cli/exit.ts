@@ -18,6 +18,8 @@ export const EXIT = {
   problem: 78,
   /** `run`: the lease was lost while the command ran, and the command was ended. */
   lost: 79,
+  /** `run`: the command was ended after `--timeout`. The program `timeout` uses the same code. */
+  timedOut: 124,
   /** `run`: the command could not be executed. Shells use the same code. */
   notExecutable: 126,
   /** `run`: the command was not found. Shells use the same code. */

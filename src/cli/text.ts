@@ -12,13 +12,7 @@ export function exactDuration(ms: number): string {
   return `${ms}ms`
 }
 
-/** Formats a rounded duration. */
-export function roughDuration(ms: number): string {
-  if (ms < 1_000) return `${Math.ceil(ms)} ms`
-  if (ms < 120_000) return `${Number((ms / 1_000).toFixed(1))} s`
-  if (ms < 7_200_000) return `${Math.round(ms / 60_000)} min`
-  return `${Number((ms / 3_600_000).toFixed(1))} h`
-}
+export { describeDuration as roughDuration } from '../core/durations.js'
 
 /** Characters that would move the cursor, change colours, hide or reorder text, or break the line. */
 const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu

@@ -1,7 +1,7 @@
 // The client checks the arguments of each call, gets the lease from the key's local queue, and runs the work under it.
 
 import { checkBoolean, checkDuration, checkFunction } from '../core/checks.js'
-import { ClosedError, InvalidArgumentError, LeaseHeldError, type Outcome } from '../core/errors.js'
+import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import { telemetry } from '../core/telemetry.js'
@@ -11,6 +11,7 @@ import type { LockClient, TryHeld, Work } from './api.js'
 import { close } from './close.js'
 import { Coalescer, type Wait } from './coalesce.js'
 import { Context } from './context.js'
+import { HeldErrors } from './held-error.js'
 import {
   type Holder,
   inspect,
@@ -72,6 +73,7 @@ export class Client implements LockClient {
   readonly #context: Context
   readonly #queues: LocalQueues
   readonly #coalescer: Coalescer
+  readonly #heldErrors: HeldErrors
   readonly #options: ClientOptions
   readonly #defaults: LeaseSettings
   readonly #tryDefaults: LeaseSettings
@@ -89,6 +91,7 @@ export class Client implements LockClient {
     this.#drainMs = checkDuration('drainMs', drainMs)
     this.#closeStore = checkBoolean('closeStore', closeStore)
     this.#queues = new LocalQueues(this.#context)
+    this.#heldErrors = new HeldErrors(this.#context)
     this.#coalescer = new Coalescer(this.#context.aborts)
   }
 
@@ -104,8 +107,9 @@ export class Client implements LockClient {
   acquire(keys: readonly string[], options?: AcquireOptions): Promise<LeaseSet>
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
   async acquire(key: Keys, options?: AcquireOptions): Promise<Lease | LeaseSet> {
-    const result = await this.#acquire(key, this.#settings(options))
-    if (isTaken(result)) throw this.#heldError(result)
+    const settings = this.#settings(options)
+    const result = await this.#acquire(key, settings)
+    if (isTaken(result)) throw await this.#heldErrors.of(result, settings)
     return result
   }
 
@@ -120,8 +124,9 @@ export class Client implements LockClient {
   hold<T>(key: string, ...rest: WorkArguments<T, Lease>): Promise<T>
   async hold<T>(key: Keys, ...rest: WorkArguments<T>): Promise<T> {
     const [options, work] = split(rest)
-    const result = await this.#acquire(key, this.#settings(options))
-    if (isTaken(result)) throw this.#heldError(result)
+    const settings = this.#settings(options)
+    const result = await this.#acquire(key, settings)
+    if (isTaken(result)) throw await this.#heldErrors.of(result, settings)
     return run(result, work)
   }
 
@@ -143,7 +148,7 @@ export class Client implements LockClient {
     if (this.#context.closing) throw new ClosedError()
     const wait: Wait = (signal, onGrant, reject) => {
       const resolve = (result: LeaseHandle | Taken) =>
-        isTaken(result) ? reject(this.#heldError(result)) : onGrant(result)
+        isTaken(result) ? void this.#heldErrors.of(result, settings).then(reject) : onGrant(result)
       return this.#queues.enqueue(key, { ...settings, signal }, { resolve, reject, isCoalesced: true })
     }
     return this.#coalescer.join(key, settings.signal, wait, (lease) => run(lease, work))
@@ -190,10 +195,6 @@ export class Client implements LockClient {
       throw new InvalidArgumentError('keys', key, `must list 1 to ${KEYS_MAX} keys (it has ${key.length})`)
     for (const each of key) this.#checkKey(each)
     return acquireAll(this.#context, this.#queues, key, settings)
-  }
-
-  #heldError(taken: Taken): LeaseHeldError {
-    return new LeaseHeldError(taken.key, taken, taken.waitedMs, this.#context.store.capabilities.clock === 'observed')
   }
 
   #checkKey(key: unknown): asserts key is string {

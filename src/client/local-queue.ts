@@ -208,10 +208,14 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   #heldHere(): Refusal | undefined {
-    const oldest = this.#leases.find((lease) => lease.held)
-    return (
-      oldest && { is: 'held', holder: this.#context.holder, remainingMs: oldest.remainingMs + oldest.settings.marginMs }
-    )
+    const { holder, timeline } = this.#context
+    const held = this.#leases.filter((lease) => lease.held)
+    const [oldest] = held
+    if (oldest === undefined) return undefined
+    const { limit, marginMs } = oldest.settings
+    const permits = limit > 1 && held.length >= limit && { permits: limit }
+    const own = { isOwn: true, heldMs: timeline.now() - oldest.receivedMs, ...permits } as const
+    return { is: 'held', holder, remainingMs: oldest.remainingMs + marginMs, own }
   }
 
   bestRefusal(): Refusal {

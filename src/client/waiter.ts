@@ -10,7 +10,7 @@ import type { LeaseSettings } from './options.js'
 import type { RetryPolicy } from './retry.js'
 
 /** Why an attempt did not get the lease: the key is taken, or the store failed. */
-export type Refusal = Pick<Refused, 'is' | 'holder' | 'remainingMs'> | Failure
+export type Refusal = (Pick<Refused, 'is' | 'holder' | 'remainingMs'> & Pick<Taken, 'own'>) | Failure
 export type Failure = { readonly is: 'failed'; readonly error: unknown }
 
 /** The result of a wait that ended while the key was taken. It is cheaper to make than a `LeaseHeldError`. */
@@ -19,6 +19,8 @@ export interface Taken {
   readonly holder: string
   readonly remainingMs: number
   readonly waitedMs: number
+  /** Set if the leases of this client alone keep the caller out. `permits` is the limit of a semaphore that they fill. */
+  readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }
 
 export const isTaken = (result: object): result is Taken => 'waitedMs' in result
@@ -115,7 +117,8 @@ export class Waiter {
   refuse(refusal: Refusal): void {
     if (refusal.is === 'held') {
       const waitedMs = this.#context.timeline.now() - this.startedMs
-      this.callbacks.resolve({ key: this.#key, holder: refusal.holder, remainingMs: refusal.remainingMs, waitedMs })
+      const { holder, remainingMs, own } = refusal
+      this.callbacks.resolve({ key: this.#key, holder, remainingMs, waitedMs, own })
     } else this.callbacks.reject(refusal.error)
   }
 }

@@ -1,5 +1,7 @@
 // The error classes. Every failure that Holdfast reports is a HoldfastError with a stable `code`. `instanceof` compares
 // a registered symbol and the code, so it also works between two copies of the package in one process.
+
+import { describeDuration } from './durations.js'
 import { hidePasswords, hidePasswordsIn, namesPassword } from './passwords.js'
 import { telemetry } from './telemetry.js'
 
@@ -78,25 +80,43 @@ export class InvalidArgumentError extends HoldfastError {
 
 const OBSERVED_EXPIRY_ADVICE = ', as far as this process has seen'
 
+const NESTED_HOLD_ADVICE =
+  '. This client holds the key itself: a hold that is nested in a hold of the same key waits for its own caller'
+
+/** What is known of the holder of a key. */
+interface Holding {
+  holder: string
+  remainingMs: number
+  heldMs?: number
+  /** The limit of a semaphore, if all its permits are taken. */
+  permits?: number
+  /** Whether the client that asked is the holder. */
+  isOwn?: boolean
+}
+
 /** Another caller held the lease at the last attempt. `remainingMs` is an upper bound. */
 export class LeaseHeldError extends HoldfastError {
   readonly key: string
   readonly holder: string
   readonly remainingMs: number
   readonly waitedMs: number
+  /** How long the holder has had the key, if the store told that in time. */
+  readonly heldMs: number | undefined
 
   /** `observed`: the store has no clock, so `remainingMs` is how long this process must still watch the record. */
-  constructor(key: string, held: { holder: string; remainingMs: number }, waitedMs: number, observed = false) {
+  constructor(key: string, held: Holding, waitedMs: number, observed = false) {
     const waited = waitedMs > 0 ? ` after ${Math.round(waitedMs)} ms of waiting` : ''
     const by = held.holder === '' ? 'another caller' : held.holder
-    super(
-      'LEASE_HELD',
-      `"${key}" is held by ${by}${waited}; it is free in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`,
-    )
+    const since = held.heldMs === undefined ? '' : `; that holder has had it for ${describeDuration(held.heldMs)}`
+    const free = `it is free in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`
+    const nested = held.isOwn === true ? NESTED_HOLD_ADVICE : ''
+    const why = held.permits === undefined ? nested : `. It is a full semaphore: all ${held.permits} permits are taken`
+    super('LEASE_HELD', `"${key}" is held by ${by}${waited}${since}; ${free}${why}`)
     this.key = key
     this.holder = held.holder
     this.remainingMs = held.remainingMs
     this.waitedMs = waitedMs
+    this.heldMs = held.heldMs
   }
 }
 

@@ -185,7 +185,7 @@ export class BackgroundTask implements Task {
   }
 }
 
-function isCausedByAbort(error: unknown, signal: AbortSignal): boolean {
+export function isCausedByAbort(error: unknown, signal: AbortSignal): boolean {
   if (!signal.aborted) return false
   const { name, cause } = Object(error) as Partial<Error>
   return error === signal.reason || cause === signal.reason || name === 'AbortError' || error instanceof LeaseLostError

@@ -10,6 +10,8 @@ const EVERY_MS = 4_000
 const FAULTS_END_MS = 60_000
 const RECOVERED_MS = 76_000
 const END_MS = 100_000
+/** While one healthy process and the store are up, work is without a holder for this long at most. */
+const UNSERVED_MS_MAX = 5 * TTL_MS
 
 class World {
   readonly violations = new Set<string>()
@@ -85,8 +87,8 @@ class World {
     program(node)
   }
 
-  async run(program: (node: Node) => void): Promise<void> {
-    for (let i = 0; i < 4; i++) this.spawn(program)
+  async run(program: (node: Node) => void, processes = 4): Promise<void> {
+    for (let i = 0; i < processes; i++) this.spawn(program)
     await this.cluster.advance(END_MS)
   }
 }
@@ -179,7 +181,42 @@ async function partitions(world: World): Promise<void> {
   world.check(shares.every(({ length }) => length === 2) && new Set(shares.flat()).size === 8, 'shares stay uneven')
 }
 
+/** One process is healthy throughout. The others freeze, crash, close and lose messages. */
+async function progress(world: World): Promise<void> {
+  const { cluster, draws } = world
+  const accounted = new Set<number>()
+  const servedMs = new Map<string, number>()
+  const serve = async (node: Node, lease: Lease) => {
+    while (!lease.signal.aborted) {
+      servedMs.set(lease.key, cluster.time.nowMs)
+      await node.process.wait(250, lease.signal)
+    }
+  }
+  const program = (node: Node) => {
+    node.leases.elect('mailer', (lease) => serve(node, lease))
+    node.leases.partition('orders', { count: 4, settleMs: 1_000 }, (lease) => serve(node, lease))
+    node.leases.schedule('report', EVERY_MS, { maxHoldMs: 2 * EVERY_MS }, (run) => {
+      accounted.add(run.scheduledFor.getTime())
+      if (draws.chance(0.1)) throw new Error('a failed run')
+      return draws.chance(0.1) ? new Promise(() => {}) : node.process.wait(draws.pick([1, 500, 6_000]), run.signal)
+    })
+  }
+  const watch = () => {
+    for (const key of ['mailer', 'orders#0', 'orders#1', 'orders#2', 'orders#3'])
+      world.check(cluster.time.nowMs - (servedMs.get(key) ?? 0) <= UNSERVED_MS_MAX, 'work stays without a holder')
+    cluster.time.after(250, watch)
+  }
+  watch()
+  program(cluster.start({ ttlMs: TTL_MS }))
+  await world.run(program, 2)
+  for (const { scheduledFor } of [...cluster.events('run-skipped'), ...cluster.events('run-interrupted')])
+    accounted.add(scheduledFor.getTime())
+  for (let time = MIDNIGHT + EVERY_MS; time < MIDNIGHT + RECOVERED_MS; time += EVERY_MS)
+    world.check(accounted.has(time), 'a time is neither run nor reported')
+}
+
 export const SCENARIOS = {
+  progress,
   election,
   schedule: (world: World) => schedule(world, false),
   restarts: (world: World) => schedule(world, true),

@@ -33,8 +33,8 @@ export function addElect(program: Command): void {
     await serve(job, options, (leases, run) =>
       leases.elect(job.key, async (lease) => {
         const startedMs = performance.now()
-        const code = await run(lease)
-        if (code === undefined) return
+        const { code, isShutdown } = await run(lease)
+        if (isShutdown) return
         if (code !== 0) throw new Error(`COMMAND exited with ${code}`)
         if (performance.now() - startedMs < SHORTEST_TERM_MS)
           throw new Error('COMMAND ended within a second, but must keep running in the foreground')

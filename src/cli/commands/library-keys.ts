@@ -1,27 +1,14 @@
-// Recognizes the keys that schedules and partitions add: NAME#last, NAME#plan, NAME#members and NAME#0, NAME#1, …
-// Users may have keys of the same form, such as `invoice#42`, so the records are checked as well as the names.
+// Reads the keys that schedules and partitions add: NAME#last, NAME#plan, NAME#members and NAME#0, NAME#1, …
 import { KEY_BYTES_MAX } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
+import { progressKeyOf, storedNumber } from '../../tasks/inspect.js'
+import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
 import { holdersOf } from './records.js'
 
-const YEAR_MS = 365 * 86_400_000
-const PARTITIONS_MAX = 1_000
-
-/** The library keeps shared values in the `meta` of leases that last ten years. Returns one number of such a value. */
-function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
-  const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined
-  return typeof value === 'number' ? value : undefined
-}
-
-export function withoutLibraryKeys(records: readonly LeaseRecord[]): LeaseRecord[] {
-  const byKey = new Map(records.map((record) => [record.key, record]))
-  return records.filter((record) => {
-    const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d*)$/su.exec(record.key) ?? []
-    if (suffix === undefined) return true
-    if (suffix === 'last') return storedNumber(record, 'last') === undefined
-    const count = storedNumber(byKey.get(`${name}#plan`), 'count')
-    return count === undefined || (/^\d/.test(suffix) && Number(suffix) >= count)
-  })
+/** Returns the register in which a schedule of this name would keep its runs. */
+export async function readProgress(store: LeaseStore, name: string): Promise<LeaseRecord | null> {
+  const key = progressKeyOf(name, store.capabilities.keyBytesMax)
+  return key === undefined ? null : store.inspect(key)
 }
 
 /** The field names are those of `show --json`. */

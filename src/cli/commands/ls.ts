@@ -1,10 +1,11 @@
 // `holdfast ls`: lists leases with their holders and waiters.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
+import { type Listed, withoutRegisters } from '../../tasks/inspect.js'
 import { log, shownName, table } from '../text.js'
-import { withoutLibraryKeys } from './library-keys.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 import { leftOf, recordAsJson, waitingOf } from './records.js'
+import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 const HELP = `
 Columns: the key, its holder (or last holder), the fencing token, the time until the lease expires, how often the key
@@ -13,24 +14,51 @@ was acquired, and the waiting clients in queue order. A key with several holders
 export function addLs(program: Command): void {
   const command = program
     .command('ls')
-    .description('list the leases that are held or waited for')
+    .description('list the leases that are held or waited for, and the schedules')
     .option('--prefix <text>', 'only keys that start with this', '')
-    .option('--all', 'also free keys, and the # keys of schedules and partitions')
+    .option('--all', 'also free keys, and the # keys of partitions')
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
   withStore(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
-    const records: LeaseRecord[] = []
+    const listed: Listed[] = []
     await withOpenStore(options, async (store) => {
-      for await (const record of store.list({ prefix: options.prefix, free: options.all === true }))
-        records.push(record)
+      const records = store.list({ prefix: options.prefix, free: options.all === true })
+      for await (const entry of withoutRegisters(records, options.prefix)) listed.push(entry)
     })
-    const shown = options.all ? records : withoutLibraryKeys(records)
-    process.stdout.write(options.json ? `${JSON.stringify(shown.map(recordAsJson), null, 2)}\n` : asTable(shown))
-    if (options.json) return
-    if (records.length === 0) log('no leases are held')
-    if (shown.length < records.length)
-      log(`--all shows ${records.length - shown.length} more, of schedules and partitions`)
+    const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
+    if (options.json) {
+      process.stdout.write(`${JSON.stringify(shown.map(asJson), null, 2)}\n`)
+      return
+    }
+    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown))
+    if (listed.length === 0) log('no leases are held')
+    if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more, of partitions`)
   })
+}
+
+/** A schedule that is not running has no listed record. It gets these fields, so that all objects have the same. */
+const NO_RECORD = {
+  state: 'free',
+  holder: '',
+  token: 0,
+  ttlMs: 0,
+  remainingMs: 0,
+  heldMs: 0,
+  changes: 0,
+  revoked: false,
+  meta: null,
+  waiters: [],
+}
+
+const asJson = ({ key, record, schedule }: Listed): object => ({
+  key,
+  ...(record === null ? NO_RECORD : recordAsJson(record)),
+  schedule,
+})
+
+function schedulesTable(listed: readonly Listed[]): string {
+  const rows = listed.flatMap(({ key, schedule }) => (schedule ? [[shownName(key), ...scheduleCells(schedule)]] : []))
+  return rows.length === 0 ? '' : `\n${table(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
 }
 
 function asTable(records: readonly LeaseRecord[]): string {

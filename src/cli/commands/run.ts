@@ -2,11 +2,12 @@
 
 import type { Command } from 'commander'
 import { messageOf } from '../../core/causes.js'
-import { createLeases, type Lease, type LeaseEvent, LeaseHeldError } from '../../index.js'
+import { createLeases, type Lease, LeaseHeldError } from '../../index.js'
 import { LIMIT_MAX } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
 import { parseDuration } from '../duration.js'
 import { CliError, EXIT, usageError } from '../exit.js'
+import { LEASE_EVENTS, onEvents } from '../run/events.js'
 import { type Job, type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { CLOSE_MS, Runner } from '../run/runner.js'
 import { exitCodeOf } from '../run/signals.js'
@@ -40,6 +41,7 @@ Exit codes: that of COMMAND (128 + n if signal n ended it), or
   ${EXIT.internal}   internal error, or the watchdog was killed; COMMAND was ended
   ${EXIT.held}   the key was still held after --wait; COMMAND was not started
   ${EXIT.lost}   the lease was lost or revoked; COMMAND was ended
+  ${EXIT.timedOut}  COMMAND was ended after --timeout
   ${EXIT.notExecutable}  COMMAND cannot be executed
   ${EXIT.notFound}  COMMAND was not found`
 
@@ -75,11 +77,11 @@ async function run(job: Job, options: RunOptions): Promise<number> {
   const { store } = await connectAs(options)
   const runner = new Runner(job)
   const waitingLine = new WaitingLine(store, waitMs)
-  const onEvent = (event: LeaseEvent) => {
+  onEvents(LEASE_EVENTS, (event) => {
     runner.onEvent(event)
     if (!options.quiet) waitingLine.onEvent(event)
-  }
-  const leases = createLeases({ store, holder, ttlMs, marginMs, minHoldMs, onEvent })
+  })
+  const leases = createLeases({ store, holder, ttlMs, marginMs, minHoldMs })
   let lease: Lease | undefined
   // A signal cancels only the wait. Once the lease is held, the command gets the signal and decides when to exit.
   const waiting = new AbortController()

@@ -1,8 +1,9 @@
 // `holdfast schedule KEY "CRON" -- COMMAND…`: runs a command at each scheduled time, on one machine.
 
 import { type Command, Option } from 'commander'
-import { messageOf } from '../../core/causes.js'
-import type { ScheduledRun } from '../../index.js'
+import { type CurrentRun, InvalidArgumentError } from '../../index.js'
+import { loadCron, parseCronSyntax } from '../../tasks/schedule/cron.js'
+import { dialectProblem } from '../../tasks/schedule/cron-pattern.js'
 import type { Timetable } from '../../tasks/schedule/times.js'
 import { parseDuration } from '../duration.js'
 import { EXIT, usageError } from '../exit.js'
@@ -33,6 +34,7 @@ interface ScheduleFlags extends JobOptions {
   timezone?: string
   maxLate?: string
   restartInterrupted?: boolean
+  finishOnShutdown?: boolean
 }
 
 export function addSchedule(program: Command): void {
@@ -44,9 +46,14 @@ export function addSchedule(program: Command): void {
     .argument('[command...]', 'the program and its arguments, after --')
     .description('run a command at each scheduled time, on one machine')
     .option('--every <duration>', 'a fixed interval instead of CRON, counted from 1970')
-    .addOption(new Option('--timezone <name>', 'the time zone of CRON (default: UTC)').conflicts('every'))
+    .addOption(
+      new Option('--timezone <name>', 'the time zone of CRON (default: its CRON_TZ= prefix, or UTC)').conflicts(
+        'every',
+      ),
+    )
     .option('--max-late <duration>', 'how late a run may start if no machine was up at its time (default: 1h)')
-    .option('--restart-interrupted', 'start a run again if it was killed or stopped, up to three starts')
+    .option('--restart-interrupted', 'start a run again if it was killed or stopped, unless it exited with 0')
+    .option('--finish-on-shutdown', 'let a run finish: pass on SIGINT or SIGTERM only when it comes a second time')
     .addHelpText('after', HELP)
   withJobOptions(command).action(async () => {
     const options = command.opts<ScheduleFlags>()
@@ -63,18 +70,18 @@ export function addSchedule(program: Command): void {
   })
 }
 
-async function runOnce(lease: ScheduledRun, run: RunCommand, restartInterrupted: boolean): Promise<void> {
+async function runOnce(lease: CurrentRun, run: RunCommand, restartInterrupted: boolean): Promise<void> {
   const time = lease.scheduledFor.toISOString()
-  let isInterrupted = true
+  let wasKilled = true
   try {
-    const code = await run(lease, { HOLDFAST_SCHEDULED_FOR: time })
-    if (code === undefined) return
-    isInterrupted = code > EXIT.signalled && code <= EXIT.signalled + SIGNAL_NUMBER_MAX
-    if (code !== 0) throw new Error(`the run of ${time} failed: COMMAND exited with ${code}`)
+    const { code, isShutdown } = await run(lease, { HOLDFAST_SCHEDULED_FOR: time })
+    wasKilled = !isShutdown && code > EXIT.signalled && code <= EXIT.signalled + SIGNAL_NUMBER_MAX
+    if (code === 0) lease.markDone()
+    else if (!isShutdown) throw new Error(`the run of ${time} failed: COMMAND exited with ${code}`)
   } finally {
     // The library restarts a run whose lease ends before its function returns. Here the command or the watchdog can be
     // killed while this process keeps the lease.
-    if (isInterrupted && restartInterrupted) await lease.release()
+    if (wasKilled && restartInterrupted) await lease.release()
   }
 }
 
@@ -82,7 +89,7 @@ const nextTime = (when: Schedule): Date | null =>
   typeof when === 'number' ? new Date((Math.floor(Date.now() / when) + 1) * when) : when.nextRun(new Date())
 
 /** `words` are the arguments between KEY and `--`. */
-async function readSchedule(words: readonly string[], { every, timezone = 'UTC' }: ScheduleFlags): Promise<Schedule> {
+async function readSchedule(words: readonly string[], { every, timezone }: ScheduleFlags): Promise<Schedule> {
   const [pattern] = words
   if (words.length > 1) throw usageError(`put CRON in quotes, or the shell splits it and expands its *: ${USAGE}`)
   if (pattern !== undefined && every !== undefined) throw usageError('give either CRON or --every, not both')
@@ -93,23 +100,19 @@ async function readSchedule(words: readonly string[], { every, timezone = 'UTC' 
   return everyMs
 }
 
-async function readCron(pattern: string, timezone: string): Promise<Schedule> {
+/** A pattern that other dialects read differently gets only a warning, because earlier versions have accepted it. */
+async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
   try {
-    new Intl.DateTimeFormat('en', { timeZone: timezone })
-  } catch {
-    throw usageError(`--timezone must be a name such as Europe/Berlin or UTC; got ${quote(timezone)}`)
-  }
-  // croner also accepts a date, or a year as seventh field. Such a schedule ends, and holdfast would then sit idle.
-  if (!/^(@\w+|[^\s:]+(\s+[^\s:]+){4,5})$/.test(pattern))
-    throw usageError(
-      `CRON must have five or six fields, as in "0 3 * * *" (for an interval use --every); got ${quote(pattern)}`,
-    )
-  const { Cron } = await import('croner')
-  try {
-    const cron = new Cron(pattern, { timezone })
-    if (cron.nextRun() === null) throw new Error('no date matches it')
-    return cron
+    const parsed = parseCronSyntax({ cron, timezone })
+    const times = await loadCron(parsed)
+    const problem = dialectProblem(parsed.pattern)
+    if (problem !== undefined) log(`warning: CRON ${quote(cron)} is ambiguous: ${problem}`)
+    return times
   } catch (error) {
-    throw usageError(`CRON ${quote(pattern)} is invalid: ${messageOf(error).replace(/^CronPattern: /, '')}`)
+    if (!(error instanceof InvalidArgumentError)) throw error
+    const rule = error.message.slice(error.option.length + 1)
+    if (error.option === 'timezone') throw usageError(`--timezone ${rule}`)
+    const advice = rule.startsWith('must have') ? '; for an interval use --every' : ''
+    throw usageError(`CRON ${quote(cron)} ${rule.slice(0, rule.lastIndexOf('; got '))}${advice}`)
   }
 }

@@ -1,34 +1,41 @@
-// `holdfast show KEY`: prints the holders and waiters of a key, or the owners of partitions.
+// `holdfast show KEY`: prints the holders and waiters of a key, the last run of a schedule, or the owners of partitions.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
+import { scheduleOf } from '../../tasks/inspect.js'
 import { CliError, EXIT } from '../exit.js'
 import { printable, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
-import { type PartitionOwners, readPartitions } from './library-keys.js'
+import { type PartitionOwners, readPartitions, readProgress } from './library-keys.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 import { leftOf, recordAsJson, waitingOf } from './records.js'
+import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 export function addShow(program: Command): void {
   const command = program
     .command('show')
     .usage('[options] KEY')
     .argument('<key>')
-    .description('show the holders of a key, or the owners of partitions')
+    .description('show the holders of a key, the last run of a schedule, or the owners of partitions')
     .option('--json', 'print one JSON object')
     .addHelpText('after', `\nExits with ${EXIT.nothing} when the store knows nothing of the key.`)
   withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
-    const [record, owners] = await withOpenStore(options, (store) =>
-      Promise.all([store.inspect(key), readPartitions(store, key)]),
+    const [record, owners, progress] = await withOpenStore(options, (store) =>
+      Promise.all([store.inspect(key), readPartitions(store, key), readProgress(store, key)]),
     )
-    if (!record && !owners) throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
+    const schedule = scheduleOf(progress, record)
+    if (!record && !owners && !schedule)
+      throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
     if (options.json) {
-      process.stdout.write(`${JSON.stringify({ key, ...(record && recordAsJson(record)), ...owners }, null, 2)}\n`)
+      process.stdout.write(
+        `${JSON.stringify({ key, ...(record && recordAsJson(record)), ...owners, schedule }, null, 2)}\n`,
+      )
       return
     }
     const lines: Line[] = [['key', shownName(key)]]
     if (record) lines.push(...recordLines(record))
+    if (schedule) lines.push(...scheduleCells(schedule).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]))
     if (owners) lines.push(...partitionLines(owners))
     process.stdout.write(lines.map(([name, value]) => `${name.padEnd(12)} ${value}\n`).join(''))
   })

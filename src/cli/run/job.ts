@@ -11,6 +11,7 @@ import { type Durations, durations } from './durations.js'
 export interface JobOptions extends StoreOptions {
   ttl?: string
   grace?: string
+  timeout?: string
   holder?: string
   quiet?: boolean
 }
@@ -21,12 +22,14 @@ export interface Job extends Durations {
   readonly file: string
   readonly args: readonly string[]
   readonly holder: string
+  readonly timeoutMs: number | undefined
 }
 
 export const withJobOptions = (command: Command): Command =>
   withStore(command)
     .option('--ttl <duration>', 'how long the lease lasts without a renewal, at least 3s (default: 30s)')
     .option('--grace <duration>', 'the time from SIGTERM to SIGKILL (default: a tenth of --ttl, from 500ms to 10s)')
+    .option('--timeout <duration>', 'end COMMAND when it has run this long (default: none)')
     .option('--holder <name>', 'the name of this process in ls and in messages (default: host:pid)')
     .option('--quiet', 'print nothing while waiting, or for a skipped run; errors are still printed')
 
@@ -50,7 +53,9 @@ export function readJob([before, after]: [string[], string[]], options: JobOptio
   checkKey(key)
   checkHolder(holder)
   const graceMs = grace === undefined ? undefined : parseDuration('--grace', grace)
-  const job = { key, file, args, holder, ...durations(parseDuration('--ttl', ttl), graceMs) }
+  const timeoutMs = options.timeout === undefined ? undefined : parseDuration('--timeout', options.timeout)
+  if (timeoutMs === 0) throw usageError('--timeout must be longer than 0s')
+  const job = { key, file, args, holder, timeoutMs, ...durations(parseDuration('--ttl', ttl), graceMs) }
   if (process.platform === 'win32')
     throw new CliError(EXIT.internal, 'running a command needs process groups, which Windows does not have')
   return job

@@ -1,8 +1,9 @@
 // Runs a job's command under a lease: connects the lease, the watchdog and the signals of this process.
 import { messageOf } from '../../core/causes.js'
+import { systemClock } from '../../core/clock.js'
 import type { Lease, LeaseEvent } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
-import { log, quote, roughDuration } from '../text.js'
+import { exactDuration, log, quote, roughDuration } from '../text.js'
 import { inheritedFiles } from './files.js'
 import { type CommandExit, Guard, type Started } from './guard.js'
 import { type Instant, later, now } from './instants.js'
@@ -36,10 +37,10 @@ export class Runner {
    * start, or had to be stopped.
    */
   async run(lease: Lease, variables: Readonly<Record<string, string>> = {}): Promise<number> {
-    const { key, file, args, graceMs, holder } = this.#job
+    const { key, file, args, graceMs, holder, timeoutMs } = this.#job
     const onExited = () => log('COMMAND has ended; the lease is kept until the processes that it left behind end')
     const guard = await Guard.start({ key, graceMs, files: FILES, onExited })
-    if (this.signals.ended.aborted) {
+    if (this.signals.ended.aborted && !this.signals.letsCommandFinish) {
       guard.abandon()
       return exitCodeOf(this.signals.ended.reason)
     }
@@ -49,12 +50,26 @@ export class Runner {
     const started = await guard.run({ file, args, env, files: FILES }, deadlineOf(lease))
     if (started.is === 'not started') throw startError(started, this.#job)
     this.signals.forwardTo(started.pgid, () => lease.held)
-    const end = () => guard.end(started.pgid)
+    let isEnding = false
+    const end = (): void => {
+      if (!isEnding) guard.end(started.pgid)
+      isEnding = true
+    }
+    // The lease is renewed until the group has ended, so the next holder starts only after that.
+    let hasTimedOut = false
+    const onTimeout = (): void => {
+      hasTimedOut = !isEnding
+      end()
+    }
+    const timer = timeoutMs === undefined ? undefined : systemClock.setTimer(timeoutMs, onTimeout)
     if (lease.signal.aborted) end()
     else lease.signal.addEventListener('abort', end)
     const exit = await started.gone
     lease.signal.removeEventListener('abort', end)
+    timer?.cancel()
     this.signals.groupGone()
+    if (hasTimedOut && exit.endedBy === 'request')
+      throw new CliError(EXIT.timedOut, `COMMAND was ended after its --timeout of ${exactDuration(timeoutMs ?? 0)}`)
     return codeOf(exit, lease)
   }
 }

@@ -2,46 +2,56 @@
 
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
-import { messageOf } from '../../core/causes.js'
-import { createLeases, type Lease, type LeaseClient, type LeaseEvent, type Task } from '../../index.js'
+import { describeCauses, messageOf } from '../../core/causes.js'
+import { hidePasswords } from '../../core/passwords.js'
+import { createLeases, type Lease, type LeaseClient, type Task } from '../../index.js'
+import { INTERRUPT_REASONS, SKIP_REASONS } from '../../tasks/schedule/reports.js'
 import { connectAs } from '../connect.js'
 import { log, roughDuration } from '../text.js'
+import { LEASE_EVENTS, onEvents } from './events.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, Runner, startError } from './runner.js'
 import { WaitingLine } from './waiting-line.js'
 
-/** Runs the command under the lease and returns its exit code, or undefined if holdfast is shutting down. */
-export type RunCommand = (lease: Lease, env?: Readonly<Record<string, string>>) => Promise<number | undefined>
-
-const SKIP_REASONS = {
-  'still-running': 'the previous run was still going',
-  'too-late': 'no process could start it in time',
-  'store-failed': 'the store failed',
+/** How the command has ended. `isShutdown` means that a signal has asked holdfast to exit. */
+export interface Ended {
+  readonly code: number
+  readonly isShutdown: boolean
 }
+
+export type RunCommand = (lease: Lease, env?: Readonly<Record<string, string>>) => Promise<Ended>
+
+/** The library's warnings for these name its options, so the command words them itself. */
+const TASK_EVENTS = ['work-failed', 'run-skipped', 'run-interrupted'] as const
 
 /** Resolves after a signal has asked holdfast to exit, the command has ended, and its lease is released. */
 export async function serve(
   job: Job,
-  options: JobOptions,
+  options: JobOptions & { finishOnShutdown?: boolean },
   startTask: (leases: LeaseClient, run: RunCommand) => Task,
 ): Promise<void> {
   checkExecutable(job)
   const { store } = await connectAs(options)
   const runner = new Runner(job)
   const waitingLine = new WaitingLine(store, Number.POSITIVE_INFINITY)
-  const onEvent = (event: LeaseEvent) => {
+  runner.signals.letsCommandFinish = options.finishOnShutdown === true
+  onEvents([...LEASE_EVENTS, ...TASK_EVENTS], (event) => {
     runner.onEvent(event)
     if (event.type === 'work-failed') {
       const retry = event.retryInMs === undefined ? '' : `; trying again in ${roughDuration(event.retryInMs)}`
-      log(`${messageOf(event.cause)}${retry}`)
+      log(`${hidePasswords(describeCauses(event.cause))}${retry}`)
+    }
+    if (event.type === 'run-interrupted') {
+      const [why] = INTERRUPT_REASONS[event.because]
+      log(`the run of ${event.scheduledFor.toISOString()} was cut off in ${event.holder}: ${why}`)
     }
     if (options.quiet) return
     waitingLine.onEvent(event)
     if (event.type === 'run-skipped')
-      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because]}`)
-  }
+      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}`)
+  })
   const { holder, ttlMs, marginMs } = job
-  const leases = createLeases({ store, holder, ttlMs, marginMs, drainMs: CLOSE_MS, onEvent })
+  const leases = createLeases({ store, holder, ttlMs, marginMs, drainMs: CLOSE_MS })
   const { ended } = runner.signals
   try {
     await new Promise<void>((resolve) => {
@@ -53,7 +63,7 @@ export async function serve(
         isRunning = true
         try {
           const code = await runner.run(lease, env)
-          return ended.aborted ? undefined : code
+          return { code, isShutdown: ended.aborted }
         } finally {
           isRunning = false
           if (ended.aborted) stop()

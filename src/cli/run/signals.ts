@@ -13,6 +13,8 @@ const STOP_AFTER_MS = 100
 
 /** Forwards signals while a command runs. */
 export class Signals {
+  /** If set, the first signal that asks holdfast to exit is not passed on to a running command. */
+  letsCommandFinish = false
   readonly #ended = new AbortController()
   #pgid: number | undefined
   #early: NodeJS.Signals[] = []
@@ -61,8 +63,9 @@ export class Signals {
   }
 
   #forward(signal: NodeJS.Signals): void {
-    if (this.#pgid === undefined) this.#early.push(signal)
-    else signalGroup(this.#pgid, signal)
+    const isWithheld = this.letsCommandFinish && ENDING.has(signal) && !this.ended.aborted
+    if (!isWithheld && this.#pgid !== undefined) signalGroup(this.#pgid, signal)
+    else if (!isWithheld) this.#early.push(signal)
     if (ENDING.has(signal)) this.#ended.abort(signal)
   }
 

@@ -8,7 +8,7 @@ import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { sleep } from '../../core/sleep.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
-import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 
 /** The function of a leader or of a partition's owner. It runs until `lease.signal` aborts. */
 export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLike<unknown>
@@ -29,24 +29,31 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
   return task
 }
 
-/** Runs `work` whenever this process gets the lease of the task's key. `onFailure` gets the pause before the retry. */
+interface CampaignOptions {
+  /** Gets the pause before the retry. */
+  onFailure?(pauseMs: number): void
+  /** Releases the lease although `work` still runs `drainMs` after its signal aborted. */
+  readonly abandonsOverdue?: boolean
+}
+
+/** Runs `work` whenever this process gets the lease of the task's key. */
 export async function campaign(
   host: TaskHost,
   task: BackgroundTask,
   options: LeaseOptions,
   work: LeaderWork,
-  onFailure?: (pauseMs: number) => void,
+  { onFailure, abandonsOverdue }: CampaignOptions = {},
 ): Promise<void> {
   const { timeline } = host.context
   const waiting = { ...options, waitMs: Number.POSITIVE_INFINITY, signal: task.signal, retry: keepPolling(host, task) }
   const backoff = new Backoff()
   while (!task.stopped) {
-    let failure: { readonly cause: unknown } | undefined
+    let failure: Failure | undefined
     let termMs = 0
     try {
       const lease = await host.client.acquire(task.key, waiting)
       const startedMs = timeline.now()
-      if (!lease.signal.aborted) failure = await task.runWork(lease, () => work(lease))
+      if (!lease.signal.aborted) failure = await task.runWork(lease, () => work(lease), abandonsOverdue)
       termMs = timeline.now() - startedMs
       await lease.release()
     } catch (cause) {

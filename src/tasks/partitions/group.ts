@@ -1,7 +1,7 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
 
 import type { LeaseOptions } from '../../client/options.js'
-import { checkDuration, checkFunction, checkInteger } from '../../core/checks.js'
+import { checkBoolean, checkDuration, checkFunction, checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
@@ -17,6 +17,8 @@ export interface Group {
   readonly name: string
   readonly count: number
   readonly settleMs: number
+  readonly forceMoves: boolean
+  readonly ttlMs: number
   /** How often a process reads the plan and the list of members. */
   readonly pollMs: number
   /** Every live process holds a shared lease on this key, so its holders are the list of members. */
@@ -32,8 +34,8 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
   host.checkKey(name)
   const membersKey = `${name}#members`
   host.checkKey(membersKey)
-  checkOptions(options, ['count', 'prepare', 'settleMs', ...TASK_OPTIONS])
-  const { count, prepare, settleMs = 10_000, ...leaseOptions } = options
+  checkOptions(options, ['count', 'prepare', 'settleMs', 'forceMoves', ...TASK_OPTIONS])
+  const { count, prepare, settleMs = 10_000, forceMoves = false, ...leaseOptions } = options
   checkInteger('count', count, { min: 1, max: PARTITIONS_MAX })
   if (prepare !== undefined) checkFunction('prepare', prepare)
   if (work !== undefined) checkFunction('work', work)
@@ -48,6 +50,8 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     name,
     count,
     settleMs: checkDuration('settleMs', settleMs),
+    forceMoves: checkBoolean('forceMoves', forceMoves),
+    ttlMs,
     pollMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
     planRegister: new CasRegister(host, `${name}#plan`, callTimeoutMs),

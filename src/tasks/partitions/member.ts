@@ -14,7 +14,7 @@ export class Member {
   readonly #task: BackgroundTask
   readonly #planner: Planner
   readonly #backoff = new Backoff()
-  /** How long an outgoing partition is still served while waiting for its next owner to notice the new plan. */
+  /** How long a leaving process still serves a partition while waiting for its next owner to notice the new plan. */
   readonly #handoverMs: number
   #membership: Lease | undefined
   #workingSinceMs: number | undefined
@@ -47,15 +47,19 @@ export class Member {
   }
 
   async #followPlan(): Promise<void> {
-    const { host } = this.#group
+    const { host, ttlMs } = this.#group
     const { token } = await this.#join()
     const plan = await this.#planner.refresh()
     if (this.#task.stopped) return
     // After a forced revoke or a data loss, the member list reveals a lost membership sooner than a renewal would.
     if (!this.#planner.members.includes(token)) await this.#membership?.release()
+    const isOldest = this.#planner.members[0] === token
     for (const partition of this.#partitions) {
+      const next = this.#planner.holders.get(plan[partition.number] ?? Number.NaN)
       if (plan[partition.number] === token) partition.assign()
-      else void partition.unassign(this.#handoverMs)
+      else if (plan.length === 0) void partition.leave(this.#handoverMs)
+      // A member that died soon after it joined stays listed for a ttl. The oldest member stands in for it.
+      else if (next !== undefined) void partition.yieldTo(next, isOldest && next.heldMs < 2 * ttlMs)
     }
 
     // If most of its partitions fail, this process leaves for a while, so that the plan moves them to other members.
@@ -77,7 +81,7 @@ export class Member {
     const { host, membersKey, leaseOptions, count } = this.#group
     if (this.#membership?.signal.aborted === false) return this.#membership
     // Assignments end with the membership, because the group may have changed since, even its `count`.
-    for (const partition of this.#partitions) void partition.unassign(this.#handoverMs)
+    for (const partition of this.#partitions) void partition.leave(this.#handoverMs)
     await this.#membership?.release()
     this.#membership = await host.client.acquire(membersKey, {
       ...leaseOptions,
@@ -95,6 +99,6 @@ export class Member {
     await this.#membership?.release()
     // If this fails, the other members write the plan at their next poll.
     const plan = this.#group.host.context.closing ? [] : await this.#planner.refresh().catch(() => [])
-    await Promise.all(this.#partitions.map((partition) => partition.unassign(plan.length > 0 ? this.#handoverMs : 0)))
+    await Promise.all(this.#partitions.map((partition) => partition.leave(plan.length > 0 ? this.#handoverMs : 0)))
   }
 }

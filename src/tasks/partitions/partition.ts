@@ -1,22 +1,33 @@
 // One partition in this process. While the plan assigns the partition to this process, it campaigns for the lease.
+// The plan can name a process that has died. So an owner lets go only when the next owner waits for the lease, and a
+// partition that stays free is taken whatever the plan says.
 
 import type { Holder } from '../../client/inspect.js'
+import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
-import { campaign, lead } from '../election/elect.js'
+import { campaign } from '../election/elect.js'
 import { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'
+import { Ownership } from './ownership.js'
 import type { PartitionLease } from './types.js'
+
+/** The planned owner learns of the plan within one poll. A partition that is free for this many polls is taken. */
+const FREE_POLLS = 1.5
+/** A partition that another process holds is watched again after this many polls at most. */
+const HELD_POLLS = 5
 
 export class Partition {
   readonly number: number
-  /** The calls of `run` that have started. The lease is released only after they have ended. */
-  readonly calls = new Set<Promise<unknown>>()
   readonly #group: Group
   #election: BackgroundTask | undefined
+  #ownership: Ownership | undefined
   #handover: Promise<void> | undefined
-  #isAssigned = false
-  #prepared: PartitionLease | undefined
+  #role: 'assigned' | 'yielding' | 'leaving' = 'leaving'
+  #isInspecting = false
   #ownToken: number | undefined
+  #ownedUntilMs = Number.NEGATIVE_INFINITY
+  #watchAtMs = Number.NEGATIVE_INFINITY
+  #freeSinceMs: number | undefined
   #failingUntilMs = Number.NEGATIVE_INFINITY
   #lookup: { readonly owner: Promise<Holder | undefined>; readonly untilMs: number } | undefined
 
@@ -25,45 +36,52 @@ export class Partition {
     this.number = number
   }
 
-  /** The lease, while new calls are accepted. Reading `signal` checks the deadline, in case the process froze. */
+  /** The lease, while new calls are accepted. */
   get lease(): PartitionLease | undefined {
-    return this.#prepared?.signal.aborted === false ? this.#prepared : undefined
+    return this.#ownership?.accepting
   }
 
-  /** Like `lease`, but also defined during a handover, while the lease is held for calls that are still running. */
-  get leaseOfCalls(): PartitionLease | undefined {
-    const lease = this.#election?.lease as PartitionLease | undefined
-    return this.calls.size > 0 && lease?.held === true ? lease : this.lease
+  /** The latest ownership. It has ended unless `lease` or its `leaseOfCalls` is defined. */
+  get ownership(): Ownership | undefined {
+    return this.#ownership
   }
 
   /** Whether `prepare` or `work` has just failed. */
   get isFailing(): boolean {
-    return this.#group.host.context.timeline.now() < this.#failingUntilMs
+    return this.#now() < this.#failingUntilMs
   }
 
   /** Starts to campaign for the lease. Does nothing while an earlier election is ending; the next poll calls again. */
   assign(): void {
-    const { host, keyOf, leaseOptions, pollMs } = this.#group
-    this.#isAssigned = true
-    this.#election ??= new BackgroundTask(host, keyOf(this.number), async (task) => {
-      await campaign(
-        host,
-        task,
-        leaseOptions,
-        (lease) => this.#own(Object.assign(lease, { partition: this.number })),
-        (pauseMs) => {
-          this.#failingUntilMs = host.context.timeline.now() + Math.max(pauseMs, pollMs)
-        },
-      )
-      this.#election = undefined
-      this.#failingUntilMs = Number.NEGATIVE_INFINITY
-    })
+    this.#role = 'assigned'
+    this.#campaign()
   }
 
-  /** Gives the partition up once the next owner is queued for the lease, or after `waitMs`. Serves it until then. */
-  async unassign(waitMs: number): Promise<void> {
-    this.#isAssigned = false
-    while (this.#election !== undefined && !this.#isAssigned) {
+  /**
+   * Called at each poll while the plan names `next`, another member. With `standsIn`, this process watches the
+   * partition even if it was not the last owner. Never rejects.
+   */
+  async yieldTo(next: Holder, standsIn: boolean): Promise<void> {
+    this.#role = 'yielding'
+    const election = this.#election
+    if (this.#isInspecting) return
+    this.#isInspecting = true
+    try {
+      if (election === undefined) await this.#takeIfFree(standsIn)
+      else if (election.lease === undefined) election.abort()
+      // A process in a crash loop also waits for a moment, but it does not live for `settleMs`.
+      else if (next.heldMs >= this.#group.settleMs) await this.#moveIfAwaited(election, next)
+    } catch {
+      // The member's own poll reports a failing store.
+    } finally {
+      this.#isInspecting = false
+    }
+  }
+
+  /** Gives the partition up once any process is queued for the lease, or after `waitMs`. Serves it until then. */
+  async leave(waitMs: number): Promise<void> {
+    this.#role = 'leaving'
+    while (this.#election !== undefined && this.#role === 'leaving') {
       this.#handover ??= this.#handOver(this.#election, waitMs).finally(() => {
         this.#handover = undefined
       })
@@ -75,7 +93,7 @@ export class Partition {
   otherOwner(): Promise<Holder | undefined> | undefined {
     const { host, keyOf, pollMs } = this.#group
     if (this.#election?.lease?.held === true) return undefined
-    const nowMs = host.context.timeline.now()
+    const nowMs = this.#now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
       const owner = host.inspect(keyOf(this.number)).then(
         ({ holders }) => {
@@ -90,34 +108,62 @@ export class Partition {
     return this.#lookup.owner
   }
 
-  async #own(lease: PartitionLease): Promise<void> {
-    const { host, prepare, work } = this.#group
+  #campaign(): void {
+    const { host, keyOf, leaseOptions, pollMs, forceMoves } = this.#group
+    this.#freeSinceMs = undefined
+    this.#election ??= new BackgroundTask(host, keyOf(this.number), async (task) => {
+      await campaign(host, task, leaseOptions, (lease) => this.#own(task, lease), {
+        abandonsOverdue: forceMoves,
+        onFailure: (pauseMs) => {
+          this.#failingUntilMs = this.#now() + Math.max(pauseMs, pollMs)
+        },
+      })
+      this.#election = undefined
+      this.#failingUntilMs = Number.NEGATIVE_INFINITY
+    })
+  }
+
+  async #own(election: BackgroundTask, lease: Lease): Promise<void> {
     this.#ownToken = lease.token
     this.#lookup = undefined
-    await prepare?.(lease)
-    const { signal } = lease
-    if (signal.aborted) return
-    this.#prepared = lease
-    try {
-      if (work === undefined) await new Promise((resolve) => signal.addEventListener('abort', resolve))
-      else await lead(host, lease, work)
-    } finally {
-      this.#prepared = undefined
-      await Promise.allSettled(this.calls)
-    }
+    this.#ownership = new Ownership(this.#group, election, lease, this.number)
+    await this.#ownership.run()
+    this.#ownedUntilMs = this.#now()
+  }
+
+  async #moveIfAwaited(election: BackgroundTask, next: Holder): Promise<void> {
+    const { waiting = [] } = await this.#group.host.inspect(election.key)
+    if (this.#role === 'yielding' && waiting.some(({ holder }) => holder === next.holder)) this.#ownership?.move()
+  }
+
+  /** The last owner watches for two ttls, which covers a next owner that got the lease and died. */
+  async #takeIfFree(standsIn: boolean): Promise<void> {
+    const { host, keyOf, pollMs, ttlMs } = this.#group
+    const freeSinceMs = this.#freeSinceMs
+    this.#freeSinceMs = undefined
+    if (this.#now() < this.#watchAtMs || !(standsIn || this.#now() - this.#ownedUntilMs < 2 * ttlMs)) return
+    const { holders, waiting = [] } = await host.inspect(keyOf(this.number))
+    const nowMs = this.#now()
+    this.#watchAtMs = nowMs + Math.min(holders[0]?.remainingMs ?? 0, HELD_POLLS * pollMs)
+    if (holders.length > 0 || waiting.length > 0 || this.#role !== 'yielding') return
+    this.#freeSinceMs = freeSinceMs ?? nowMs
+    if (nowMs - this.#freeSinceMs >= FREE_POLLS * pollMs) this.#campaign()
   }
 
   async #handOver(election: BackgroundTask, waitMs: number): Promise<void> {
     const { host, pollMs } = this.#group
-    const { timeline } = host.context
-    const untilMs = timeline.now() + waitMs
-    while (this.lease !== undefined && timeline.now() < untilMs) {
+    const untilMs = this.#now() + waitMs
+    while (this.lease !== undefined && this.#now() < untilMs) {
       const info = await host.inspect(election.key).catch(() => undefined)
       if (info?.waiting?.length !== 0) break
-      await sleep(host.context.alarms, Math.min(pollMs / 2, untilMs - timeline.now()), { signal: election.signal })
+      await sleep(host.context.alarms, Math.min(pollMs / 2, untilMs - this.#now()), { signal: election.signal })
     }
-    if (this.#isAssigned) return
+    if (this.#role !== 'leaving') return
     election.abort()
     await election.done
+  }
+
+  #now(): number {
+    return this.#group.host.context.timeline.now()
   }
 }

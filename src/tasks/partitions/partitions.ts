@@ -26,25 +26,26 @@ export class LocalPartitions implements KeyOwners {
     return this.#partitions.filter(({ lease }) => lease !== undefined).map(({ number }) => number)
   }
 
-  partitionOf(id: string): number {
-    if (typeof id !== 'string') throw new InvalidArgumentError('id', id, 'must be a string')
-    return partitionOf(id, this.#partitions.length)
+  partitionOf(id: string | number): number {
+    if (typeof id !== 'string' && !Number.isSafeInteger(id))
+      throw new InvalidArgumentError('id', id, 'must be a string or a whole number')
+    return partitionOf(String(id), this.#partitions.length)
   }
 
-  leaseOf(id: string): PartitionLease | undefined {
+  leaseOf(id: string | number): PartitionLease | undefined {
     return this.#partitions[this.partitionOf(id)]?.lease
   }
 
   leaseForWrite(id: string): PartitionLease | undefined {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
-    return this.#lastCalls.has(id) ? partition.leaseOfCalls : partition.lease
+    return this.#lastCalls.has(id) ? partition.ownership?.leaseOfCalls : partition.lease
   }
 
-  async run<T>(id: string, work: Call<T>): Promise<T> {
+  async run<T>(id: string | number, work: Call<T>): Promise<T> {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
     const outcome =
-      partition.lease === undefined ? undefined : await this.#enqueue(id, () => callAsOwner(partition, work))
+      partition.lease === undefined ? undefined : await this.#enqueue(String(id), () => callAsOwner(partition, work))
     if (outcome === undefined) throw new NotOwnerError(this.#task.key, partition.number, await partition.otherOwner())
     if (outcome.is === 'threw') throw outcome.error
     return outcome.value as T
@@ -70,8 +71,9 @@ export class LocalPartitions implements KeyOwners {
 
 /** Returns undefined if the partition moved to another process while the call was queued. */
 async function callAsOwner(partition: Partition, work: Call<unknown>): Promise<Outcome | undefined> {
-  const { lease, calls } = partition
-  if (lease === undefined) return undefined
+  const { lease, ownership } = partition
+  if (lease === undefined || ownership === undefined) return undefined
+  const { calls } = ownership
   const call = outcomeUnder(lease, work)
   calls.add(call)
   const outcome = await call

@@ -6,7 +6,7 @@ import type { Json } from '../../protocol/contract.js'
 export type Plan = readonly number[]
 
 /** With these limits a plan fits into the register's 4 KiB. Members beyond `OWNERS_MAX` get no partitions. */
-export const PARTITIONS_MAX = 1_000
+export const PARTITIONS_MAX = 1_024
 export const OWNERS_MAX = 100
 
 /**

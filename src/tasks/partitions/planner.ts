@@ -13,6 +13,8 @@ const countOf = (member: Holder | undefined): unknown => Object(member?.meta).co
 export class Planner {
   /** The live processes with this `count` at the last refresh, oldest first. */
   members: readonly number[] = []
+  /** The same processes by their tokens. */
+  holders: ReadonlyMap<number, Holder> = new Map()
   readonly #group: Group
   #changedMs = 0
   #unevenSinceMs: number | undefined
@@ -31,6 +33,7 @@ export class Planner {
     const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
     if (members.join() !== this.members.join()) this.#changedMs = host.context.timeline.now()
     this.members = members
+    this.holders = new Map(holders.map((holder) => [holder.token, holder]))
     if (members.length === 0) return []
     if (stored.length !== count && !(await this.#mayChangeCount(stored.length, holders))) return []
 

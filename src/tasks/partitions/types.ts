@@ -6,7 +6,7 @@ import { HoldfastError, registerError } from '../../core/errors.js'
 
 /** Options of `partition`. The lease options apply to the lease of each partition. */
 export interface PartitionOptions extends LeaseOptions {
-  /** The number of partitions, from 1 to 1,000. It must be the same in every process. */
+  /** The number of partitions, from 1 to 1,024. It must be the same in every process. */
   count: number
   /** Runs when this process becomes the owner, before `work` starts and before `run` accepts calls. Default none. */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
@@ -15,6 +15,11 @@ export interface PartitionOptions extends LeaseOptions {
    * long. Default 10,000.
    */
   settleMs?: number | undefined
+  /**
+   * Whether a partition moves although a call or `work` still runs `drainMs` after its signal aborted. Set it only if
+   * their writes are fenced. Default false.
+   */
+  forceMoves?: boolean | undefined
 }
 
 /** The lease of one partition. */
@@ -27,18 +32,18 @@ export interface PartitionLease extends Lease {
 export interface Partitions {
   /** The partitions for which `run` accepts calls in this process, in ascending order. */
   readonly owned: readonly number[]
-  /** The partition of an id. It depends only on the id and on `count`. */
-  partitionOf(id: string): number
+  /** The partition of an id. It depends only on the id and on `count`. A whole number counts as its text. */
+  partitionOf(id: string | number): number
   /**
    * The lease of the id's partition if `run` would accept a call, else undefined. It does no I/O, so it can guard reads
    * from memory. The object stays the same for as long as this process owns the partition without a break.
    */
-  leaseOf(id: string): PartitionLease | undefined
+  leaseOf(id: string | number): PartitionLease | undefined
   /**
    * Runs `work` if this process owns the id's partition, one call per id at a time. Rejects with `NotOwnerError` if it
    * does not, and with `LeaseLostError` if the lease is lost while `work` runs.
    */
-  run<T>(id: string, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
+  run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
    * Hands all partitions over and leaves. Each partition is served until its next owner is waiting for the lease, which
    * takes up to two seconds. Rejects with `DrainTimeoutError` after `drainMs`.

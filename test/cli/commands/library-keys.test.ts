@@ -25,11 +25,11 @@ it("ls hides the library's keys without --all, and shows the user's own keys of 
   const held = await leases.acquire(own, { meta: { count: 5, last: 1 } })
   const keys = async (...args: string[]) =>
     JSON.parse((await at.holdfast('ls', '--json', ...args)).stdout).map(({ key }: { key: string }) => key)
-  expect(await keys()).toEqual(own)
-  expect(await keys('--all')).toEqual(
-    [...own, 'orders#0', 'orders#1', 'orders#members', 'orders#plan', 'report', 'report#last'].sort(),
-  )
-  expect((await at.holdfast('ls')).stderr).toBe('holdfast: --all shows 5 more, of schedules and partitions\n')
+  expect(await keys()).toEqual([...own, 'report'])
+  expect(await keys('--all')).toEqual([...own, 'orders#0', 'orders#1', 'orders#members', 'report'].sort())
+  const { stdout, stderr } = await at.holdfast('ls')
+  expect(stderr).toBe('holdfast: --all shows 3 more, of partitions\n')
+  expect(stdout).toMatch(/^SCHEDULE +LAST RUN +OUTCOME.*\nreport +\S+Z +\w+ +\S+Z +\S+ m?s +a +\S+Z\n$/m)
   await held.release()
 })
 

@@ -165,3 +165,23 @@ it.each([
   const { leases } = cluster.start()
   expect(() => Reflect.apply(leases.elect, leases, args)).toThrow(expect.objectContaining({ option }))
 })
+
+it('with maxHoldMs, a hung leader is reported, and its process leads again', async () => {
+  let terms = 0
+  const { leases, process } = cluster.start()
+  leases.elect('mailer', { maxHoldMs: 60_000 }, () => new Promise(() => terms++))
+  await cluster.advance(65_000)
+  expect(process.keepsAlive).toBe(true)
+  expect(await cluster.until(() => terms === 2)).toBeCloseTo(6_000, -2)
+  expect(cluster.events('work-overdue')).toHaveLength(1)
+})
+
+it('a hung leader that has lost its lease does not keep a closed process alive until maxHoldMs', async () => {
+  const { leases, process } = cluster.start()
+  leases.elect('mailer', { maxHoldMs: 3_600_000 }, () => new Promise(() => {}))
+  await cluster.advance(100)
+  await cluster.store.revoke('mailer', { force: true })
+  await cluster.advance(60_000)
+  await cluster.finish(leases.close())
+  expect(process.keepsAlive).toBe(false)
+})

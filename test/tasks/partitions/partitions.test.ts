@@ -186,19 +186,20 @@ it('a call during which the lease is lost rejects, with its value as the outcome
 
 it.each([
   { count: 0 },
-  { count: 1_001 },
+  { count: 1_025 },
   { count: '8' },
   { count: undefined },
   { prepare: 1 },
   { settleMs: -1 },
+  { forceMoves: 1 },
   { limit: 2 },
 ])('partition refuses %o', async (options) => {
   await expect(join(options as never)).rejects.toMatchObject({ option: Object.keys(options)[0] })
 })
 
-it('partition refuses an id that is no string, and a store without limit', async () => {
+it('partition refuses an id that is no string or whole number, and a store without limit', async () => {
   const { partitions } = await join()
-  expect(() => partitions.partitionOf(42 as never)).toThrow('id must be a string')
+  expect(() => partitions.partitionOf(4.2)).toThrow('id must be a string')
   const store = { ...cluster.store, capabilities: { ...cluster.store.capabilities, limit: false } }
   await expect(join({}, cluster.start({ store }))).rejects.toThrow('use Postgres')
 })

@@ -28,7 +28,7 @@ it(`in ${CHANGES} random joins and leaves, shares stay even and the fewest parti
 
 it('the largest plan has 100 owners, fits into 4 KiB, and is read back exactly', () => {
   const members = Array.from({ length: 150 }, (_, i) => Number.MAX_SAFE_INTEGER - i)
-  const plan = nextPlan([], 1_000, members, true)
+  const plan = nextPlan([], 1_024, members, true)
   expect(new Set(plan)).toEqual(new Set(members.slice(0, 100)))
   expect(JSON.stringify(encodePlan(plan)).length).toBeLessThan(4_096)
   expect(decodePlan(encodePlan(plan))).toEqual(plan)

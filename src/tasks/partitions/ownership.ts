@@ -1,0 +1,136 @@
+// Serves one partition for as long as this process holds its lease. The lease is released only after the running calls
+// have ended. If they outlast `drainMs`, a new term begins, so that a hung call blocks no other id.
+import type { Lease } from '../../client/lease.js'
+import { describeDuration } from '../../core/durations.js'
+import { sleep } from '../../core/sleep.js'
+import { PAUSE_MS_MAX } from '../backoff.js'
+import { lead } from '../election/elect.js'
+import { type BackgroundTask, type Failure, isCausedByAbort } from '../task.js'
+import type { Group } from './group.js'
+import { Term } from './term.js'
+
+export class Ownership {
+  /** The calls of `run` that have started. */
+  readonly calls = new Set<Promise<unknown>>()
+  readonly #group: Group
+  readonly #election: BackgroundTask
+  readonly #lease: Lease
+  #term: Term
+  #isPrepared = false
+  /** When the current term was ended for a move. */
+  #movingSinceMs: number | undefined
+  /** Set until the calls that outlasted the previous term have ended. */
+  #blocked: { readonly sinceMs: number; reportedMs: number } | undefined
+
+  constructor(group: Group, election: BackgroundTask, lease: Lease, partition: number) {
+    this.#group = group
+    this.#election = election
+    this.#lease = lease
+    this.#term = new Term(lease, partition)
+  }
+
+  /** The application's lease, while new calls are accepted. */
+  get accepting(): Term | undefined {
+    return this.#isPrepared && !this.#term.signal.aborted ? this.#term : undefined
+  }
+
+  /** Like `accepting`, but also defined while the lease is only held for calls that are still running. */
+  get leaseOfCalls(): Term | undefined {
+    return this.calls.size > 0 && this.#lease.held ? this.#term : this.accepting
+  }
+
+  /** Resolves when the lease may be released. */
+  async run(): Promise<void> {
+    for (;;) {
+      const failure = await this.#serve(this.#term)
+      const endedMs = this.#movingSinceMs ?? this.#now()
+      this.#term.end()
+      if (await this.#drain(endedMs)) {
+        if (this.#movingSinceMs !== undefined) this.#election.abort()
+        if (failure === undefined) return
+        throw failure.cause
+      }
+      if (failure !== undefined) this.#election.reportFailure(failure.cause)
+      this.#keep(endedMs)
+    }
+  }
+
+  /** Starts a move, unless the calls that blocked the last one still run. Called at each poll while the move is due. */
+  move(): void {
+    const { host, forceMoves, pollMs } = this.#group
+    if (this.#blocked !== undefined && !forceMoves) {
+      if (this.#now() - this.#blocked.reportedMs >= PAUSE_MS_MAX) this.#reportBlocked(this.#blocked)
+      return
+    }
+    this.#movingSinceMs ??= this.#now()
+    // A term that outlasts the wait for its calls has a `work` that ignores the signal. The election reports that.
+    const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
+    if (this.calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
+    else this.#term.end()
+  }
+
+  async #serve(term: Term): Promise<Failure | undefined> {
+    const { host, prepare, work } = this.#group
+    try {
+      await prepare?.(term)
+      const { signal } = term
+      if (signal.aborted) return undefined
+      this.#isPrepared = true
+      if (work === undefined) await new Promise((resolve) => signal.addEventListener('abort', resolve))
+      else await lead(host, term, work)
+      return undefined
+    } catch (cause) {
+      return isCausedByAbort(cause, term.signal) ? undefined : { cause }
+    } finally {
+      this.#isPrepared = false
+    }
+  }
+
+  /**
+   * Waits for the running calls. Returns false if they outlast `drainMs` and this process can go on as the owner.
+   * Calls under a lost lease are not awaited, since they fail in any case.
+   */
+  async #drain(sinceMs: number): Promise<boolean> {
+    const { host, forceMoves } = this.#group
+    const lease = this.#lease
+    const ended = new AbortController()
+    void Promise.allSettled(this.calls).then(() => ended.abort())
+    while (!ended.signal.aborted && lease.held) {
+      const leftMs = lease.signal.aborted ? lease.remainingMs : sinceMs + host.drainMs - this.#now()
+      if (leftMs <= 0 && !lease.signal.aborted) return forceMoves
+      await sleep(host.context.alarms, leftMs, { signal: ended.signal, keepAlive: false })
+    }
+    return true
+  }
+
+  #keep(sinceMs: number): void {
+    const blocked = { sinceMs, reportedMs: sinceMs }
+    this.#blocked = blocked
+    this.#reportBlocked(blocked)
+    void Promise.allSettled(this.calls).then(() => {
+      if (this.#blocked === blocked) this.#blocked = undefined
+    })
+    this.#movingSinceMs = undefined
+    this.#term = new Term(this.#lease, this.#term.partition)
+  }
+
+  #reportBlocked(blocked: { readonly sinceMs: number; reportedMs: number }): void {
+    const { key } = this.#lease
+    blocked.reportedMs = this.#now()
+    const blockedMs = blocked.reportedMs - blocked.sinceMs
+    this.#group.host.context.events.report(
+      { type: 'move-blocked', key, blockedMs },
+      {
+        code: 'HOLDFAST_MOVE_BLOCKED',
+        key,
+        summary: `a call of run has kept the partition ${JSON.stringify(key)} from moving for ${describeDuration(blockedMs)}`,
+        nextStep:
+          'This process goes on serving it. Give the call a timeout, or set forceMoves if its writes are fenced',
+      },
+    )
+  }
+
+  #now(): number {
+    return this.#group.host.context.timeline.now()
+  }
+}

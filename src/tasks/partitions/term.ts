@@ -1,0 +1,65 @@
+// The lease that the application sees for a partition. It has a signal of its own, so that the owner can ask running
+// calls to stop for a move, and still keep the partition if they do not.
+import type { Lease, Released } from '../../client/lease.js'
+import { ClosedError } from '../../core/errors.js'
+import type { Grant } from '../../protocol/contract.js'
+import type { PartitionLease } from './types.js'
+
+export class Term implements PartitionLease {
+  readonly partition: number
+  readonly key: string
+  readonly token: number
+  readonly grant: Grant
+  readonly #lease: Lease
+  readonly #controller = new AbortController()
+  readonly #onAbort = (): void => this.#controller.abort(this.#lease.signal.reason)
+
+  constructor(lease: Lease, partition: number) {
+    this.#lease = lease
+    this.partition = partition
+    this.key = lease.key
+    this.token = lease.token
+    this.grant = lease.grant
+    lease.signal.addEventListener('abort', this.#onAbort)
+  }
+
+  /** Reading the signal of the lease checks its deadline, in case the process froze. */
+  get signal(): AbortSignal {
+    if (this.#lease.signal.aborted) this.#onAbort()
+    return this.#controller.signal
+  }
+
+  /** Aborts the signal. The lease stays held. */
+  end(): void {
+    this.#lease.signal.removeEventListener('abort', this.#onAbort)
+    if (!this.signal.aborted) this.#controller.abort(new ClosedError(`"${this.key}" was stopped in this process`))
+  }
+
+  get held(): boolean {
+    return this.#lease.held
+  }
+
+  get remainingMs(): number {
+    return this.#lease.remainingMs
+  }
+
+  assertHeld(): void {
+    this.#lease.assertHeld()
+  }
+
+  renew(): Promise<void> {
+    return this.#lease.renew()
+  }
+
+  release(): Promise<Released> {
+    return this.#lease.release()
+  }
+
+  detach(): Grant {
+    return this.#lease.detach()
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.release()
+  }
+}

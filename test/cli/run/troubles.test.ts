@@ -1,0 +1,97 @@
+// `--timeout`, the end of a scheduled run at a shutdown, and the troubles that the command prints.
+import { writeFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { type Place, place, waitUntil } from '../harness.js'
+
+const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.01; done'
+const lastRun = async (at: Place) => JSON.parse((await at.holdfast('show', 'k', '--json')).stdout).schedule.lastRun
+const started = (at: Place, count = 1) => waitUntil('the command runs', () => at.lines('log').length >= count)
+
+it('run --timeout kills a command that ignores SIGTERM, frees the key, and exits with 124', async () => {
+  const at = place()
+  const script = `trap '' TERM; ${UNTIL_GO}`
+  const { code, stderr } = await at.holdfast(
+    'run',
+    'k',
+    '--timeout',
+    '300ms',
+    '--grace',
+    '100ms',
+    '--',
+    'sh',
+    '-c',
+    script,
+  )
+  expect([code, stderr]).toEqual([124, 'holdfast: COMMAND was ended after its --timeout of 300ms\n'])
+  expect(await at.holdfast('run', 'k', '--wait', '0s', '--timeout', '1h', '--', 'true')).toMatchObject({ code: 0 })
+})
+
+it.each([['elect k'], ['schedule k --every 500ms']])('%s --timeout ends a hung command, and goes on', async (words) => {
+  const at = place()
+  const job = at.start(...words.split(' '), '--timeout', '200ms', '--', 'sh', '-c', UNTIL_GO)
+  await started(at, 2)
+  await expect.poll(job.stderr).toContain('COMMAND was ended after its --timeout of 200ms')
+})
+
+it.each([
+  [0, 'ok', 0],
+  [1, 'interrupted', 1],
+])('a run that exits with %i at a shutdown is %s, and is reported %i times', async (code, outcome, reports) => {
+  const at = place()
+  const script = `trap 'exit ${code}' TERM; ${UNTIL_GO}`
+  const job = at.start(
+    'schedule',
+    'k',
+    '--every',
+    '200ms',
+    '--restart-interrupted',
+    '--quiet',
+    '--',
+    'sh',
+    '-c',
+    script,
+  )
+  await started(at)
+  job.kill('SIGTERM')
+  const { stderr } = await job.ended
+  expect(stderr.match(/was cut off in .*: its process shut down/g) ?? []).toHaveLength(reports)
+  expect(await lastRun(at)).toMatchObject({ outcome })
+})
+
+it('with --finish-on-shutdown, a run does not get the first signal, and finishes', async () => {
+  const at = place()
+  const script = `trap 'echo usr2 >> log' USR2; ${UNTIL_GO}`
+  const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', script)
+  await started(at)
+  job.kill('SIGTERM')
+  job.kill('SIGUSR2')
+  await started(at, 2)
+  expect((await at.holdfast('show', 'k')).stdout).toMatch(/^outcome +running$/m)
+  writeFileSync(at.file('go'), '')
+  expect((await job.ended).code).toBe(0)
+  expect([at.lines('log'), (await lastRun(at)).outcome]).toEqual([['start', 'usr2'], 'ok'])
+})
+
+it('with --finish-on-shutdown, a second signal ends the run', async () => {
+  const at = place()
+  const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', UNTIL_GO)
+  await started(at)
+  job.kill('SIGTERM')
+  job.kill('SIGINT')
+  await job.ended
+  expect((await lastRun(at)).outcome).toBe('interrupted')
+})
+
+it("the library's warning for a run that was given up is printed once", async () => {
+  const at = place()
+  const script = 'echo start >> log; if [ $(wc -l < log) -le 3 ]; then kill -9 $$; fi'
+  const job = at.start('schedule', 'k', '--every', '500ms', '--restart-interrupted', '--', 'sh', '-c', script)
+  await started(at, 4)
+  await expect.poll(() => job.stderr().match(/was given up.*\[HOLDFAST_RUN_GIVEN_UP\]/g)).toHaveLength(1)
+})
+
+it('a pattern that AWS reads differently still runs, with a warning', async () => {
+  const job = place().start('schedule', 'k', 'CRON_TZ=Europe/Berlin 0/5 12 * * ? *', '--', 'true')
+  await waitUntil('the warning', () => job.stderr().includes('is ambiguous: AWS'))
+  job.kill('SIGTERM')
+})

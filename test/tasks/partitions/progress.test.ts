@@ -1,0 +1,173 @@
+// Partitions stay served beside a process in a crash loop, and beside calls that hang. In virtual time.
+import { beforeEach, expect, it } from 'vitest'
+import { createCache } from '../../../src/cache/index.js'
+import type { PartitionOptions, Partitions } from '../../../src/index.js'
+import { printedWarnings } from '../../core/printed.js'
+import { Cluster, untilAborted } from '../cluster.js'
+
+let cluster: Cluster
+beforeEach(() => {
+  cluster = new Cluster()
+})
+
+function join(options: Partial<PartitionOptions> = {}, node = cluster.start()) {
+  return { ...node, partitions: node.leases.partition('orders', { count: 2, ...options }) }
+}
+
+/** Two ids of each partition. */
+const idsOf = (partitions: Partitions, partition: number) =>
+  [...'abcdefghijklmnop'].filter((id) => partitions.partitionOf(id) === partition) as [string, string]
+
+/** Starts a call in each partition that ignores its signal. Returns the function that ends them, and their results. */
+async function hang(partitions: Partitions) {
+  await cluster.until(() => partitions.owned.length === 2)
+  let end = (): void => {}
+  const ended = new Promise<void>((resolve) => (end = resolve))
+  const calls = [0, 1].map((partition) => partitions.run(idsOf(partitions, partition)[0], () => ended))
+  return { end, results: Promise.all(calls.map((call) => call.then(() => 'ok').catch(({ code }) => code))) }
+}
+
+it.each([
+  [500, 60_000],
+  [5_000, 60_000],
+  [500, 0],
+])(
+  'beside a process that lives for %i ms, after a head start of %i ms, 13 of 16 partitions are served',
+  async (lifeMs, headStartMs) => {
+    let healthy = headStartMs > 0 ? join({ count: 16 }) : undefined
+    await cluster.advance(headStartMs)
+    const served: number[] = []
+    for (let restart = 0; restart < 50; restart++) {
+      const sick = join({ count: 16 })
+      if (restart === 5) healthy ??= join({ count: 16 })
+      for (let ms = 0; ms < 6_300; ms += 100) {
+        if (ms === lifeMs) sick.process.crash()
+        await cluster.advance(100)
+        served.push((healthy?.partitions.owned.length ?? 0) + (ms < lifeMs ? sick.partitions.owned.length : 0))
+      }
+    }
+    const secondHalf = served.slice(served.length / 2)
+    expect(secondHalf.reduce((sum, one) => sum + one) / secondHalf.length).toBeGreaterThanOrEqual(13)
+  },
+)
+
+it('an owner keeps a partition for which the planned owner does not wait', async () => {
+  const owner = join()
+  await cluster.advance(5_000)
+  const dead = join()
+  await cluster.advance(100)
+  dead.process.crash()
+  await cluster.advance(60_000)
+  expect([owner.partitions.owned, cluster.events('released')]).toEqual([[0, 1], []])
+})
+
+it('the last owner takes a partition back if its next owner, a member of long standing, leaves it free', async () => {
+  const owner = join({ settleMs: 70_000 })
+  await cluster.advance(100)
+  const node = cluster.start()
+  const prepare = (): never => {
+    node.network.hang('acquire')
+    node.network.hang('inspect')
+    throw new Error('broken')
+  }
+  join({ settleMs: 70_000, prepare }, node)
+  await cluster.until(() => owner.partitions.owned.length === 1)
+  await cluster.until(() => owner.partitions.owned.length === 2, 10_000)
+  expect((await cluster.store.inspect('orders#members'))?.holders).toHaveLength(2)
+})
+
+it('a call that blocks a move is printed, the other ids are served, and the move follows when it ends', async () => {
+  const printed = printedWarnings()
+  const prepared: number[] = []
+  const old = join({ prepare: ({ partition }) => prepared.push(partition) }, cluster.start({ onEvent: undefined }))
+  const { end, results } = await hang(old.partitions)
+  const young = join()
+  await cluster.advance(40_000)
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_MOVE_BLOCKED: .*"orders#1" from moving for 10 s/)])
+  expect([old.partitions.owned, young.partitions.owned, prepared]).toEqual([[0, 1], [], [0, 1, 1]])
+  expect(await cluster.finish(old.partitions.run(idsOf(old.partitions, 1)[1], () => 'served'))).toBe('served')
+  await cluster.advance(120_000)
+  expect([printed.length, prepared.length]).toEqual([3, 3])
+  end()
+  expect(await cluster.finish(results)).toEqual(['ok', 'ok'])
+  await cluster.until(() => young.partitions.owned.length === 1, 2_100)
+})
+
+it('a call that ends when its signal aborts does not block a move', async () => {
+  const old = join()
+  await cluster.until(() => old.partitions.owned.length === 2)
+  const call = old.partitions.run(idsOf(old.partitions, 1)[0], untilAborted)
+  const young = join()
+  await cluster.until(() => young.partitions.owned.length === 1, 17_000)
+  await cluster.finish(call)
+  expect([cluster.events('move-blocked'), cluster.events('work-failed')]).toEqual([[], []])
+})
+
+it('with forceMoves, the next owner takes over after drainMs, and the hung call fails', async () => {
+  const old = join({ forceMoves: true })
+  const { end, results } = await hang(old.partitions)
+  const young = join()
+  expect(await cluster.until(() => young.partitions.owned.length === 1, 27_000)).toBeGreaterThan(20_000)
+  expect(cluster.events('work-overdue')).toMatchObject([{ key: 'orders#1' }])
+  end()
+  expect(await cluster.finish(results)).toEqual(['ok', 'LEASE_LOST'])
+})
+
+it('a partition whose lease was lost is served again, although a call still hangs', async () => {
+  const { partitions } = join()
+  await hang(partitions)
+  await cluster.store.revoke('orders#1', { force: true })
+  await cluster.until(() => partitions.owned.length === 1, 16_000)
+  await cluster.until(() => partitions.owned.length === 2, 31_000)
+})
+
+it('a partition whose work has thrown is served again, although a call still hangs', async () => {
+  const { leases, process } = cluster.start()
+  let starts = 0
+  const partitions = leases.partition('orders', { count: 2 }, (lease) =>
+    ++starts === 1 ? process.wait(5_000).then(() => Promise.reject(new Error('broken'))) : untilAborted(lease),
+  )
+  await hang(partitions)
+  await cluster.advance(16_000)
+  expect([partitions.owned, cluster.events('work-failed').length]).toEqual([[0, 1], 1])
+})
+
+it('work that ignores its signal in a move is reported, also while a call runs', async () => {
+  const partitions = cluster.start().leases.partition('orders', { count: 2 }, () => new Promise(() => {}))
+  await hang(partitions)
+  join()
+  await cluster.advance(45_000)
+  expect(cluster.events('work-overdue')).toMatchObject([{ key: 'orders#1' }])
+})
+
+it('a cache with owners answers from memory and takes writes after a blocked move', async () => {
+  const { partitions, process } = join()
+  let row = 1
+  const carts = createCache({ clock: process.clock }).namespace('carts', {
+    owners: partitions,
+    load: (_: string) => row,
+  })
+  await hang(partitions)
+  join()
+  await cluster.until(() => cluster.events('move-blocked').length > 0)
+  await cluster.advance(100)
+  const [, id] = idsOf(partitions, 1)
+  await cluster.finish(partitions.run(id, () => carts.update(id, async () => row++)))
+  expect([await cluster.finish(carts.get(id)), await cluster.finish(carts.get(id))]).toEqual([2, 2])
+  expect(carts.stats.memoryHits).toBe(1)
+})
+
+it('there can be 1,024 partitions, and a whole number is the same id as its text', async () => {
+  const { partitions } = join({ count: 1_024 })
+  await cluster.until(() => partitions.owned.length === 1_024)
+  expect(partitions.partitionOf(7)).toBe(partitions.partitionOf('7'))
+  const order: string[] = []
+  const first = partitions.run(7, () =>
+    cluster
+      .start()
+      .process.wait(100)
+      .then(() => order.push('first')),
+  )
+  await cluster.finish(Promise.all([first, partitions.run('7', () => order.push('second'))]))
+  expect(order).toEqual(['first', 'second'])
+})
