@@ -1,5 +1,7 @@
 // `holdfast schedule` with real processes: one run for each time, late runs, interrupted runs, and bad input.
 import { writeFileSync } from 'node:fs'
+import { DatabaseSync } from '@photostructure/sqlite'
+import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { lives, onTerminal, type Place, place, type Running, waitUntil } from '../harness.js'
 
@@ -60,13 +62,11 @@ it('a run that exits with an error is reported and not repeated, even with --res
 
 it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
   const at = place()
-  const earlier = at.start('schedule', 'k', '--every', '200ms', ...QUICK)
-  await nthRun(at, 0)
-  earlier.kill('SIGTERM')
-  expect((await earlier.ended).code).toBe(0)
-  writeFileSync(at.file('runs'), '')
-  const missed = new Date(Math.ceil(Date.now() / 1_000) * 1_000)
-  await waitUntil('the time has passed', () => Date.now() > missed.getTime())
+  const missed = new Date(Math.floor(Date.now() / 1_000) * 1_000 - 1_000)
+  const store = sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync })
+  const meta = { last: missed.getTime() - 86_400_000, next: missed.getTime() }
+  await store.acquire({ key: 'k#last', claim: 'yesterday', holder: 'earlier', ttlMs: 86_400_000, meta })
+  await store.close()
   const daily = `${missed.getUTCSeconds()} ${missed.getUTCMinutes()} ${missed.getUTCHours()} * * *`
   const strict = at.start('schedule', 'k', daily, '--max-late', '0s', ...QUICK)
   await waitUntil('the run is skipped', () => strict.stderr().includes(`${missed.toISOString()}: no process could`))
