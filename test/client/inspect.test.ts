@@ -52,7 +52,8 @@ it('inspect and revoke time out if the store hangs', async () => {
 
 it('list times out if the store sends no record for a minute, and ends the listing when its caller leaves', async () => {
   const { clock, client, memory } = setUp()
-  await client().acquire('k')
+  // A key is listed when the next one has arrived, since that could be the record of its schedule.
+  await client().acquire(['k', 'l'])
   let ended = 0
   async function* list() {
     try {

@@ -178,7 +178,14 @@ describe('a waiter that gave up', () => {
     await clock.settle()
     expect(waiting.is()).toBe('rejected')
     const sent = net.calls.length
-    expect(net.calls.at(-1)?.operation).toBe('withdraw')
+    // After a timeout, the error asks how long the key has been held.
+    const last = how === 'aborted' ? ['withdraw'] : ['inspect', 'withdraw']
+    expect(
+      net.calls
+        .slice(-last.length)
+        .map(({ operation }) => operation)
+        .sort(),
+    ).toEqual(last)
     await lease.release()
     await clock.advance(60_000)
     expect(net.calls.slice(sent).map(({ operation }) => operation)).toEqual(['release'])
