@@ -7,6 +7,7 @@ import { tcpProxy } from '../../../src/testing/proxy.js'
 import { EtcdServer } from '../../servers/etcd.js'
 import { NatsServer } from '../../servers/nats.js'
 import { freePort } from '../../servers/ports.js'
+import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { place } from '../harness.js'
 
@@ -37,6 +38,7 @@ async function runBehindSilent(url: string, server: { port: number }, client?: s
 it.each([
   ['etcd://HOSTS', () => EtcdServer.start()],
   ['nats://HOSTS/leases', () => NatsServer.start()],
+  ['postgres://postgres@HOSTS/postgres', () => PostgresServer.start()],
 ])('%s runs a command although two hosts are silent', { timeout: 120_000 }, async (url, start) => {
   const server = await start()
   onTestFinished(() => server.stop())

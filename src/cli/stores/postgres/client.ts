@@ -2,6 +2,7 @@
 import type { ConnectionOptions } from 'node:tls'
 import type { PostgresClient, PostgresTransaction } from '../../../stores/postgres/index.js'
 import { importClient } from '../../clients.js'
+import { GREETINGS, silentLast } from '../silent-hosts.js'
 import type { SqlTls } from '../sql-tls.js'
 import type { PostgresTarget } from './url.js'
 
@@ -38,10 +39,11 @@ export async function openPostgres(target: PostgresTarget): Promise<PostgresPool
     const own = { ...startup, enableChannelBinding: target.bindsChannel, connectionTimeoutMillis: connectMs }
     return byPg(new found.module.default.Pool({ ...options, ...own }), tls?.mode === 'prefer')
   }
+  const inOrder = await silentLast(hosts, GREETINGS.postgres)
   // postgres.js takes lists here, although its types do not say so.
   const several = hosts.length > 1 && {
-    host: hosts.map(({ host }) => host) as never,
-    port: hosts.map(({ port }) => port) as never,
+    host: inOrder.map(({ host }) => host) as never,
+    port: inOrder.map(({ port }) => port) as never,
     target_session_attrs: 'primary' as const,
   }
   const own = { ...several, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
