@@ -1,0 +1,52 @@
+// A row changes without any call of `invalidate`. Two caches learn of it from the database: one in Redis, one in memory.
+import { createCache } from 'holdfast/cache'
+import { postgresChanges } from 'holdfast/postgres'
+import { redisCacheStore } from 'holdfast/redis'
+import { hang, pause, repeat } from '../repeat.mjs'
+
+/** A cache in memory promises 5 seconds. One in Redis may first need another process to take over. */
+const LATE_MS = { memory: 5_000, redis: 15_000 }
+
+function open(app, job) {
+  const { settings, pool, redis, log, now, stopping } = app
+  const { name, tenant, release, hangs, scale } = settings
+  const store = redisCacheStore(redis, { prefix: `${tenant}:follow:` })
+  const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 3_000 } : {})
+  const load = async (id) => (await pool.query('select n from followed where id = $1', [id])).rows[0]?.n
+  // Only the handler of release 2 knows its namespace.
+  const rows = cache.namespace(`rows-${release}`, { load, ttlMs: () => 3_600_000 })
+  const handlers = { followed: (row) => (hangs ? hang() : rows.invalidate(row.id)) }
+  const id = `${tenant}/${name}/${job}/1`
+  let isFollowing = false
+
+  async function work() {
+    if (!isFollowing) await cache.follow(postgresChanges(pool), handlers)
+    isFollowing = true
+    await rows.get(id)
+    const written = await pool.query(
+      `insert into followed select $1::text || generate_series(1, ${scale}), 1
+      on conflict (id) do update set n = followed.n + 1 returning n`,
+      [id.slice(0, -1)],
+    )
+    for (const committedAt = now(); !stopping.aborted; await pause(100, stopping)) {
+      const isLate = now() - committedAt > LATE_MS[job]
+      const n = await rows.get(id)
+      if (n === written.rows[0].n) return log('done', { job })
+      // A server that has lost the write has the old value too.
+      if (isLate) return n === (await load(id)) || log('stale', { job, committedAt })
+    }
+  }
+  return { work, close: () => cache.close().catch(() => {}) }
+}
+
+async function each(app, use) {
+  const run = async (job) => {
+    const { work, close } = open(app, job)
+    await use(job, work)
+    await close()
+  }
+  await Promise.all(['memory', 'redis'].map(run))
+}
+
+export const run = (app) => each(app, (job, work) => repeat(app, job, work, 300))
+export const runOnce = (app) => each(app, (_, work) => work())

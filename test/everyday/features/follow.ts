@@ -1,0 +1,51 @@
+// A change of a row reaches each cache in time, or the cache stops serving it.
+import { expect } from 'vitest'
+import type { EventName, Feature } from '../feature.js'
+
+const LOST = 'HOLDFAST_CHANGES_LOST'
+const FAILING = 'HOLDFAST_FOLLOW_FAILING'
+const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
+const CACHE_TROUBLE = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
+
+/** While no follower can read, a cache in Redis serves old values. */
+const OUTAGES: EventName[] = ['server-restart', 'slow-server', 'busy-database', 'hung-work']
+
+export default {
+  runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
+
+  prepare: (pool) => pool.query('create table followed (id text primary key, n int)'),
+
+  jobs: ['memory', 'redis'],
+
+  assertSafe({ lines, event, storeWasUnsafe }) {
+    const stale = lines.filter(
+      ({ type, job, at, committedAt }) =>
+        type === 'stale' &&
+        !(storeWasUnsafe(committedAt) || storeWasUnsafe(at)) &&
+        !(job === 'redis' && OUTAGES.includes(event)),
+    )
+    expect(stale).toEqual([])
+  },
+
+  warnings({ event, store }) {
+    switch (event) {
+      case 'hung-work':
+        return { must: [FAILING], may: [LOST] }
+      case 'migration':
+        return { must: [LOST], may: [FAILING, REPAIRED] }
+      case 'server-restart':
+        return { must: store === 'postgres' ? [FAILING] : [], may: [LOST, FAILING, ...CACHE_TROUBLE] }
+      case 'planned-failover':
+        return { may: [LOST, FAILING, ...CACHE_TROUBLE] }
+      case 'slow-server':
+      case 'changed-credentials':
+        return { may: [FAILING, ...CACHE_TROUBLE] }
+      // The follower shares the application's pool.
+      case 'busy-database':
+      case 'ten-times':
+        return { may: [FAILING] }
+      default:
+        return {}
+    }
+  },
+} satisfies Feature
