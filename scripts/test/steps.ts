@@ -53,10 +53,23 @@ export const STAGES: readonly (readonly Step[])[] = [
   ],
   [
     {
-      name: 'simulations',
-      about: 'simulations and model checks',
-      needs: ['build', 'clients'],
-      run: (job) => job.test('--project=simulations', ONE_PER_CORE),
+      name: 'examples',
+      about: 'the examples in docs and doc comments',
+      needs: ['programs', 'build', 'clients'],
+      run: (job) => job.check(['npx', 'tsx', 'scripts/examples.ts']),
+    },
+    {
+      name: 'applications',
+      about: 'the applications in examples/, installed from the tarball',
+      needs: ['programs', 'build'],
+      run: (job) => job.check(['npx', 'tsx', 'scripts/applications.ts']),
+    },
+    {
+      name: 'packages',
+      about: 'the packages as users get them',
+      needs: ['programs', 'clients'],
+      onlyIn: 'ci',
+      run: (job) => job.check(['npx', 'tsx', 'scripts/check-packages.ts']),
     },
   ],
   [
@@ -80,23 +93,10 @@ export const STAGES: readonly (readonly Step[])[] = [
   ],
   [
     {
-      name: 'examples',
-      about: 'the examples in docs and doc comments',
-      needs: ['programs', 'build', 'clients'],
-      run: (job) => job.check(['npx', 'tsx', 'scripts/examples.ts']),
-    },
-    {
-      name: 'applications',
-      about: 'the applications in examples/, installed from the tarball',
-      needs: ['programs', 'build'],
-      run: (job) => job.check(['npx', 'tsx', 'scripts/applications.ts']),
-    },
-    {
-      name: 'packages',
-      about: 'the packages as users get them',
-      needs: ['programs', 'clients'],
-      onlyIn: 'ci',
-      run: (job) => job.check(['npx', 'tsx', 'scripts/check-packages.ts']),
+      name: 'simulations',
+      about: 'simulations and model checks',
+      needs: ['build', 'clients'],
+      run: (job) => job.test('--project=simulations', ONE_PER_CORE),
     },
   ],
   [
