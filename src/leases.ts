@@ -1,6 +1,6 @@
 // The public client: the lock client of `client/`, extended by the tasks that are built on it.
 import { Client, type LockClient } from './client/create-leases.js'
-import { infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
+import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
 import { ClosedError } from './core/errors.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
@@ -53,7 +53,12 @@ export function createLeases(options: ClientOptions): LeaseClient {
 type OptionsAndWork<Options, Work> = [Work] | [Options, Work]
 
 class ClientWithTasks extends Client implements LeaseClient {
-  readonly #host: TaskHost = { ...this.internals, client: this, tasks: new Set(), inspect: (key) => super.inspect(key) }
+  readonly #host: TaskHost = {
+    ...this.internals,
+    client: this,
+    tasks: new Set(),
+    inspect: (key) => this.#inspectForTask(key),
+  }
   readonly #schedules = new Schedules(this.#host)
 
   elect(name: string, ...rest: OptionsAndWork<LeaseOptions, LeaderWork>): Task {
@@ -66,6 +71,11 @@ class ClientWithTasks extends Client implements LeaseClient {
 
   partition(name: string, options: PartitionOptions, work?: LeaderWork<PartitionLease>): Partitions {
     return new LocalPartitions(groupOf(this.#host, name, options, work))
+  }
+
+  async #inspectForTask(key: string): Promise<LeaseInfo> {
+    const { context, settings } = this.#host
+    return infoOf(context, key, await awaitRecord(context, context.prefix + key, settings(undefined)))
   }
 
   override async inspect(key: string): Promise<LeaseInfo> {

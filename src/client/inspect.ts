@@ -4,6 +4,7 @@
 import { checkBoolean } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
+import { askPatiently, type CallTimes, Repeats } from '../core/repeats.js'
 import type { Json, LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
 
@@ -77,6 +78,12 @@ export async function inspect(context: Context, key: string, timeoutMs: number):
 export function inspectRecord(context: Context, fullKey: string, timeoutMs: number): Promise<LeaseRecord | null> {
   const { caller, store, reads } = context
   return caller.run('an inspect', timeoutMs, (call) => store.inspect(fullKey, call), { limit: reads })
+}
+
+/** Like `inspectRecord`, for background tasks: a slow answer counts. */
+export async function awaitRecord(context: Context, fullKey: string, times: CallTimes): Promise<LeaseRecord | null> {
+  const repeats = new Repeats<LeaseRecord | null>(context, 'an inspect', times)
+  return (await askPatiently(repeats, (call) => context.store.inspect(fullKey, call), { limit: context.reads })).answer
 }
 
 /** A store may have to read all of its keys before it yields the first one, which takes longer than other calls. */

@@ -55,6 +55,11 @@ export class Repeats<T> {
     this.#times = times
   }
 
+  /** Whether a request that has timed out still runs on. */
+  get isAnswerPossible(): boolean {
+    return this.#running > 0 && this.#times.lateMs > 0
+  }
+
   /** Sends a request. Resolves with the first answer to it or to an earlier request. Rejects if this request fails. */
   ask(send: (call: CallOptions, nowMs: number) => Promise<T>, options: RepeatOptions<T> = {}): Promise<Answered<T>> {
     return new Promise((resolve, reject) => {
@@ -124,5 +129,21 @@ export class Repeats<T> {
     if (kept === undefined) this.#resolve = resolve
     else resolve(kept)
     return kept === undefined
+  }
+}
+
+/** Makes a call that is safe to repeat. After a timeout it is sent once more, and the first answer to either counts. */
+export async function askPatiently<T>(
+  repeats: Repeats<T>,
+  send: (call: CallOptions) => Promise<T>,
+  options?: RepeatOptions<T>,
+): Promise<Answered<T>> {
+  try {
+    return await repeats.ask(send, options)
+  } catch (error) {
+    if (!repeats.isAnswerPossible) throw error
+    return await repeats.ask(send, options).catch(() => repeats.late(error))
+  } finally {
+    repeats.end()
   }
 }

@@ -4,10 +4,11 @@
 // between. This works only while the lease is held. The register therefore calls the store directly: the client would
 // withdraw its claim after a lost reply, and that would free the lease.
 
-import { inspectRecord } from '../client/inspect.js'
+import { awaitRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'
+import { askPatiently, type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
-import type { AcquireRequest, Json } from '../protocol/contract.js'
+import type { AcquireRequest, Granted, Json, Refused } from '../protocol/contract.js'
 import type { TaskHost } from './task.js'
 
 const REGISTER_TTL_MS = 10 * 365 * 86_400_000
@@ -22,18 +23,18 @@ export interface RegisterVersion {
 export class CasRegister {
   readonly #host: TaskHost
   readonly #key: string
-  readonly #timeoutMs: number
+  readonly #times: CallTimes
 
-  constructor(host: TaskHost, key: string, timeoutMs: number) {
+  constructor(host: TaskHost, key: string, times: CallTimes) {
     host.checkKey(key)
     this.#host = host
     this.#key = host.context.prefix + key
-    this.#timeoutMs = timeoutMs
+    this.#times = times
   }
 
   /** If an operator has freed the lease, the value stays readable for as long as the store keeps the record. */
   async read(): Promise<RegisterVersion> {
-    const record = await inspectRecord(this.#host.context, this.#key, this.#timeoutMs)
+    const record = await awaitRecord(this.#host.context, this.#key, this.#times)
     return { value: record?.meta ?? null, claim: record?.claim ?? '' }
   }
 
@@ -54,9 +55,8 @@ export class CasRegister {
     let uncertain: StoreError | undefined
     for (let attempt = 1; ; attempt++) {
       try {
-        const answer = await context.caller.run('an acquire', this.#timeoutMs, (call) =>
-          context.store.acquire(request, call),
-        )
+        const repeats = new Repeats<Granted | Refused>(context, 'an acquire', this.#times)
+        const { answer } = await askPatiently(repeats, (call) => context.store.acquire(request, call))
         if (answer.is === 'granted') return { value, claim: request.claim }
         // `new`: Kubernetes grants a key only a moment after it has created the record.
         if (answer.because !== 'new' || !mayRetry()) return undefined

@@ -27,7 +27,7 @@ export interface TaskHost extends ClientInternals {
   readonly client: LockClient
   /** The tasks that `close` has to stop. */
   readonly tasks: Set<BackgroundTask>
-  /** Like the client's `inspect`, but without the request for the record of a schedule. */
+  /** Like the client's `inspect`, but it waits for a slow answer, and does not read the record of a schedule. */
   inspect(key: string): Promise<LeaseInfo>
 }
 

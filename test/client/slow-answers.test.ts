@@ -24,6 +24,16 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
     },
   )
 
+  it('runs a schedule and serves partitions without a failure', async () => {
+    const { clock, client, eventsOf } = slowWorld()
+    const leases = client()
+    let runs = 0
+    leases.schedule('report', 120_000, () => void runs++)
+    const partitions = leases.partition('orders', { count: 2, settleMs: 0 })
+    await clock.advance(400_000)
+    expect([runs >= 3, partitions.owned.length, eventsOf('work-failed')]).toEqual([true, 2, []])
+  })
+
   it('keeps the lease with a bounded number of renewals, and confirms its release', async () => {
     const { clock, client, net, holder } = slowWorld()
     const leases = client()

@@ -7,6 +7,7 @@ import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { sleep } from '../../core/sleep.js'
+import { mayHaveBeenApplied } from '../../core/store-call.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
 import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 
@@ -45,7 +46,12 @@ export async function campaign(
   { onFailure, abandonsOverdue }: CampaignOptions = {},
 ): Promise<void> {
   const { timeline } = host.context
-  const waiting = { ...options, waitMs: Number.POSITIVE_INFINITY, signal: task.signal, retry: keepPolling(host, task) }
+  const waiting = {
+    ...options,
+    waitMs: Number.POSITIVE_INFINITY,
+    signal: task.signal,
+    retry: keepPolling(host, task, options),
+  }
   const backoff = new Backoff()
   while (!task.stopped) {
     let failure: Failure | undefined
@@ -88,11 +94,17 @@ export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work
 }
 
 /** A retry policy that never gives up. It reports failures of the store at most once a minute. */
-function keepPolling({ context }: TaskHost, task: BackgroundTask): RetryPolicy {
+function keepPolling({ context, settings }: TaskHost, task: BackgroundTask, options: LeaseOptions): RetryPolicy {
+  const { lateMs } = settings(options)
   let reportedMs = Number.NEGATIVE_INFINITY
-  return ({ error }) => {
+  let failingSinceMs: number | undefined
+  return ({ attempt, error }) => {
     const nowMs = context.timeline.now()
-    if (error !== undefined && nowMs - reportedMs >= PAUSE_MS_MAX) {
+    if (attempt === 1 || error === undefined) failingSinceMs = undefined
+    if (error !== undefined) failingSinceMs ??= nowMs
+    // A request that has timed out runs on for `lateMs`, and a late answer is no failure.
+    const mayBeLate = mayHaveBeenApplied(error) && nowMs - (failingSinceMs ?? nowMs) < lateMs
+    if (error !== undefined && !mayBeLate && nowMs - reportedMs >= PAUSE_MS_MAX) {
       reportedMs = nowMs
       task.reportFailure(error, POLL_MS)
     }

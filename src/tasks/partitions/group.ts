@@ -44,7 +44,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     const expected = 'must support limit to share out partitions: use Postgres, MySQL, MariaDB, Redis, SQLite or memory'
     throw new InvalidArgumentError('store', store.name, expected)
   }
-  const { ttlMs, callTimeoutMs } = host.settings(leaseOptions)
+  const { ttlMs, callTimeoutMs, lateMs } = host.settings(leaseOptions)
   return {
     host,
     name,
@@ -54,7 +54,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     ttlMs,
     pollMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
-    planRegister: new CasRegister(host, `${name}#plan`, callTimeoutMs),
+    planRegister: new CasRegister(host, `${name}#plan`, { callTimeoutMs, lateMs }),
     leaseOptions,
     prepare,
     work,

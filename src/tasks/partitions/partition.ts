@@ -2,7 +2,7 @@
 // The plan can name a process that has died. So an owner lets go only when the next owner waits for the lease, and a
 // partition that stays free is taken whatever the plan says.
 
-import type { Holder } from '../../client/inspect.js'
+import { type Holder, inspect } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
 import { campaign } from '../election/elect.js'
@@ -95,7 +95,8 @@ export class Partition {
     if (this.#election?.lease?.held === true) return undefined
     const nowMs = this.#now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
-      const owner = host.inspect(keyOf(this.number)).then(
+      // A caller waits for this lookup, so it gets only the call timeout.
+      const owner = inspect(host.context, keyOf(this.number), host.settings(undefined).callTimeoutMs).then(
         ({ holders }) => {
           const other = holders.find(({ token }) => token !== this.#ownToken)
           if (other === undefined) this.#lookup = undefined

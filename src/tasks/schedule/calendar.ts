@@ -1,6 +1,8 @@
 // The time of day by which the schedules of a client run. It is the machine's, unless that is far from the store's.
 // A machine with a wrong clock would otherwise start runs early, or take a correct record for one from the future.
+
 import type { Context } from '../../client/context.js'
+import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
 
 /** Smaller differences are left alone, so that runs normally follow the clock that the application reads. */
 const TOLERANCE_MS = 10_000
@@ -33,20 +35,20 @@ export class Calendar {
   }
 
   /** Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. */
-  async measure(key: string, timeoutMs: number): Promise<void> {
+  async measure(key: string, times: CallTimes): Promise<void> {
     const { store, timeline } = this.#context
     if (store.timeMs === undefined) return
     if (this.#measured !== undefined && timeline.now() - this.#measured.atMs < MEASURED_FOR_MS) return
-    this.#measuring ??= this.#read(key, timeoutMs).finally(() => {
+    this.#measuring ??= this.#read(key, times).finally(() => {
       this.#measuring = undefined
     })
     await this.#measuring
   }
 
-  async #read(key: string, timeoutMs: number): Promise<void> {
-    const { caller, store, timeline } = this.#context
-    const sentMs = timeline.now()
-    const storeMs = await caller.run('a reading of the clock', timeoutMs, async (call) => store.timeMs?.(key, call))
+  async #read(key: string, times: CallTimes): Promise<void> {
+    const { store, timeline } = this.#context
+    const repeats = new Repeats<number | undefined>(this.#context, 'a reading of the clock', times)
+    const { answer: storeMs, sentMs } = await askPatiently(repeats, async (call) => store.timeMs?.(key, call))
     const errorMs = (timeline.now() - sentMs) / 2
     if (storeMs !== undefined && Number.isFinite(storeMs)) this.#measured = { storeMs, atMs: sentMs + errorMs, errorMs }
   }

@@ -33,16 +33,17 @@ export class Schedules {
     checkOptions(options, ['maxLateMs', 'restartInterrupted', 'finishOnShutdown', ...TASK_OPTIONS])
     checkFunction('work', work)
     const { maxLateMs = 3_600_000, restartInterrupted = false, finishOnShutdown = false, ...leaseOptions } = options
-    const { callTimeoutMs, ttlMs } = host.settings(leaseOptions)
+    const { callTimeoutMs, lateMs, ttlMs } = host.settings(leaseOptions)
+    const callTimes = { callTimeoutMs, lateMs }
     const reports = new Reports(host.context.events, name)
     const job = {
       maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
       restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
       finishOnShutdown: checkBoolean('finishOnShutdown', finishOnShutdown),
       addedMs: host.context.timeline.now(),
-      register: new CasRegister(host, name + PROGRESS_SUFFIX, callTimeoutMs),
+      register: new CasRegister(host, name + PROGRESS_SUFFIX, callTimes),
       leaseOptions,
-      callTimeoutMs,
+      callTimes,
       ttlMs,
       calendar,
       reports,

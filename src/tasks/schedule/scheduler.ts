@@ -8,6 +8,7 @@ import type { LeaseOptions } from '../../client/options.js'
 import { backoffMs } from '../../core/backoff.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
 import type { SkipReason } from '../../core/events.js'
+import type { CallTimes } from '../../core/repeats.js'
 import { sleep } from '../../core/sleep.js'
 import { Backoff } from '../backoff.js'
 import type { CasRegister, RegisterVersion } from '../cas-register.js'
@@ -36,7 +37,7 @@ export interface Job extends Omit<Rules, 'upSinceMs'> {
   readonly addedMs: number
   readonly leaseOptions: LeaseOptions
   readonly ttlMs: number
-  readonly callTimeoutMs: number
+  readonly callTimes: CallTimes
   readonly register: CasRegister
   readonly calendar: Calendar
   readonly reports: Reports
@@ -126,9 +127,9 @@ export class Scheduler {
   }
 
   async #checkClock(): Promise<void> {
-    const { calendar, reports, callTimeoutMs, addedMs } = this.#job
+    const { calendar, reports, callTimes, addedMs } = this.#job
     const { prefix, timeline } = this.#host.context
-    await calendar.measure(prefix + this.#task.key, callTimeoutMs)
+    await calendar.measure(prefix + this.#task.key, callTimes)
     const skewMs = calendar.skewMs()
     if (skewMs !== 0) reports.clockSkew(skewMs)
     this.#rules = { ...this.#job, upSinceMs: this.#now() - Math.floor(timeline.now() - addedMs) }
