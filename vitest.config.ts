@@ -44,6 +44,7 @@ export default defineConfig({
       project('spec'),
       project('processes'),
       project('stores'),
+      project('everyday'),
       mysql,
     ],
     // Most tests wait for servers, processes and ttls. With more workers, their bursts make leases run out.

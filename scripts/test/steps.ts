@@ -93,6 +93,15 @@ export const STAGES: readonly (readonly Step[])[] = [
   ],
   [
     {
+      name: 'everyday',
+      about: 'deploys, restarts and migrations of one application with all features',
+      needs: ['programs', 'build'],
+      // A healthy application has to print nothing, so these tests do not share the machine with others.
+      run: (job) => job.test('--project=everyday', ONE_PER_CORE),
+    },
+  ],
+  [
+    {
       name: 'simulations',
       about: 'simulations and model checks',
       needs: ['build', 'clients'],

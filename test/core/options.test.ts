@@ -26,6 +26,7 @@ import * as redis from '../../src/stores/redis/index.js'
 import * as sqlite from '../../src/stores/sqlite/index.js'
 import { faultyStore, simulate, VirtualClock } from '../../src/testing/index.js'
 import { tcpProxy } from '../../src/testing/proxy.js'
+import { createUi } from '../../src/ui/index.js'
 
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-options-'))
 afterAll(() => rmSync(folder, { recursive: true }))
@@ -55,6 +56,7 @@ const withWrong = <Options>(options: Options, wrong: never): Options => Object.a
 /** For each function: one of its options, and a call that passes the given options. */
 const calls: Record<string, readonly [option: string, call: Call]> = {
   createLeases: ['prefix', (wrong) => createLeases(withWrong({ store: memoryStore() }, wrong))],
+  createUi: ['actions', (wrong) => createUi(withWrong({ leases }, wrong))],
   fixed: ['maxAttempts', (wrong) => fixed(withWrong({ delayMs: 1 }, wrong))],
   exponential: ['jitter', (wrong) => exponential(withWrong({ minMs: 1, maxMs: 2 }, wrong))],
   memoryRecords: ['clock', (wrong) => memoryRecords(wrong)],

@@ -9,7 +9,7 @@ everyday(
   'processes that make one call each get the work done',
   ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
   async (stage) => {
-    const live = async () => (await stage.start({ shortLife: true })).exited()
+    const live = async () => (await stage.start({ shortLife: true, ttlMs: 30_000 })).exited()
     await Promise.all([live(), live()])
     const since = now()
     await live()

@@ -3,7 +3,7 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-export type Project = 'unit' | 'simulations' | 'processes' | 'stores' | 'spec'
+export type Project = 'unit' | 'simulations' | 'processes' | 'stores' | 'everyday' | 'spec'
 
 export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 
@@ -18,13 +18,21 @@ const IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'
 
 /** Returns the test files of each project, as paths from the root. */
 export function filesByProject(): Record<Project, string[]> {
-  const files: Record<Project, string[]> = { unit: [], simulations: [], processes: [], stores: [], spec: [] }
+  const files: Record<Project, string[]> = {
+    unit: [],
+    simulations: [],
+    processes: [],
+    stores: [],
+    everyday: [],
+    spec: [],
+  }
   for (const file of FOLDERS.flatMap(testFilesIn)) files[projectOf(file)].push(file)
   return files
 }
 
 export function projectOf(file: string): Project {
   if (file.startsWith('spec/')) return 'spec'
+  if (file.startsWith('test/everyday/')) return 'everyday'
   // The rules of the repository start only git, and belong in every quick run.
   if (file === 'test/tidy.test.ts') return 'unit'
   const modules = [...reachedFrom(file)]

@@ -9,6 +9,9 @@ import { openStore } from './store.mjs'
 const settings = JSON.parse(process.argv[2])
 const { name, tenant, ttlMs, clockOffsetMs, shortLife } = settings
 
+// Loading takes long on a busy machine, and would delay the calls of features that have started.
+const modules = await Promise.all(settings.features.map((feature) => import(`./features/${feature}.mjs`)))
+
 const realNow = Date.now
 Date.now = () => realNow() + clockOffsetMs
 
@@ -22,8 +25,8 @@ const { store, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
-async function runFeature(feature) {
-  const { run, runOnce } = await import(`./features/${feature}.mjs`)
+async function runFeature(feature, index) {
+  const { run, runOnce } = modules[index]
   const log = (type, fields) => console.log(JSON.stringify({ feature, type, at: now(), ...fields }))
   await (shortLife ? runOnce : run)({ settings, leases, store, pool, redis, log, now, stopping: stopping.signal })
 }

@@ -1,0 +1,41 @@
+// Each holder of `ledger` writes through a fence, and then tries the same with the grant that its process had before.
+// The fence is in Redis if the leases are, and otherwise in the application's database.
+import { postgresFence } from 'holdfast/postgres'
+import { redisFence } from 'holdfast/redis'
+import { repeat } from '../repeat.mjs'
+
+function fenceOf({ settings, pool, redis }) {
+  if (settings.store !== 'redis') {
+    const fence = postgresFence()
+    return { install() {}, write: (grant) => fence.transaction(pool, grant) }
+  }
+  const fence = redisFence(redis)
+  return {
+    install: () => fence.install(),
+    write: (grant) => fence.set(grant, `${settings.tenant}:ledger`, grant.token),
+  }
+}
+
+function writerOf(app) {
+  const fence = fenceOf(app)
+  let earlier
+  async function write(type, grant) {
+    const from = app.now()
+    await fence.write(grant)
+    app.log(type, { job: 'ledger', token: grant.token, from })
+  }
+  return async () => {
+    if (earlier === undefined) await fence.install()
+    const stale = earlier
+    await app.leases.hold('ledger', { waitMs: 60_000 }, ({ grant }) => {
+      earlier = grant
+      return write('done', grant)
+    })
+    if (stale === undefined) return
+    await write('stale write', stale).catch(({ code }) => app.log('refused', { job: 'ledger', code }))
+  }
+}
+
+export const run = (app) => repeat(app, 'ledger', writerOf(app), 300)
+
+export const runOnce = (app) => writerOf(app)()

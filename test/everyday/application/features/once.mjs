@@ -1,0 +1,35 @@
+// All processes charge the same payments: one for each 300 ms of the machine's clock. The records are in Redis if the
+// leases are, and otherwise in the application's database.
+import { once } from 'holdfast/idempotency'
+import { postgresRecords } from 'holdfast/postgres'
+import { redisRecords } from 'holdfast/redis'
+import { hang, pause, repeat } from '../repeat.mjs'
+
+const PERIOD_MS = 300
+
+const recordsOf = ({ settings, pool, redis }) =>
+  settings.store === 'redis' ? redisRecords(redis) : postgresRecords(pool)
+
+async function pay({ settings, log, now, stopping }, records, finish = () => pause(20)) {
+  const key = `${settings.tenant}/payment-${Math.floor(now() / PERIOD_MS)}`
+  const options = { key, fingerprint: 'the same', ttlMs: settings.ttlMs * settings.release, signal: stopping }
+  const receipt = await once(records, options, async () => {
+    log('charged', { job: 'payments', key })
+    await finish()
+    return settings.name
+  })
+  log('done', { job: 'payments', key, receipt })
+}
+
+export async function run(app) {
+  const records = recordsOf(app)
+  if (app.settings.hangs) await pay(app, records, hang)
+  await repeat(app, 'payments', () => pay(app, records), PERIOD_MS)
+  await records.close()
+}
+
+export async function runOnce(app) {
+  const records = recordsOf(app)
+  await pay(app, records)
+  await records.close()
+}

@@ -1,0 +1,29 @@
+// The processes share the partitions of the orders. With `hangs`, a call for one id of each partition never ends.
+import { hang } from '../repeat.mjs'
+import { step, untilDone, untilStopping } from '../turns.mjs'
+
+function share(app, onStep) {
+  const { leases, settings, log } = app
+  const options = {
+    count: 2 * settings.scale,
+    settleMs: 1_000 * settings.release,
+    ttlMs: settings.ttlMs * settings.release,
+  }
+  const orders = leases.partition('shares', options, async (lease) => {
+    const job = `orders-${lease.partition}`
+    if (settings.hangs) {
+      const id = [...'abcdefghijklmnop'].find((one) => orders.partitionOf(one) === lease.partition)
+      orders.run(id, () => hang(log('hung', { job }))).catch(() => {})
+    }
+    while (!lease.signal.aborted) await step(app, job, lease).then(() => onStep?.(job))
+  })
+  return orders
+}
+
+export function run(app) {
+  share(app)
+  return untilStopping(app)
+}
+
+/** Of two short lives at the same time, each may get only one partition. */
+export const runOnce = (app) => untilDone((done) => share(app, done))

@@ -1,0 +1,25 @@
+// A report runs each second, and may finish at a shutdown. Release 2 has a cron pattern with other times.
+import { hang, pause } from '../repeat.mjs'
+import { untilDone, untilStopping } from '../turns.mjs'
+
+function report({ leases, settings, log }, name, onRun) {
+  const options = {
+    ttlMs: 3 * settings.ttlMs,
+    finishOnShutdown: true,
+    maxHoldMs: settings.hangs ? settings.ttlMs : undefined,
+  }
+  return leases.schedule(name, settings.release === 1 ? 900 : '* * * * * *', options, async (run) => {
+    if (settings.hangs) await hang(log('hung', { job: 'report' }))
+    const time = run.scheduledFor.getTime()
+    log('done', { job: 'report', key: name, time, earlyMs: time - (Date.now() - settings.clockOffsetMs) })
+    await pause(20, run.signal)
+    onRun?.()
+  })
+}
+
+export function run(app) {
+  for (let i = 0; i < app.settings.scale; i++) report(app, `report-${i}`)
+  return untilStopping(app)
+}
+
+export const runOnce = (app) => untilDone((done) => report(app, 'report-0', done))

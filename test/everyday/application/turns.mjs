@@ -1,0 +1,21 @@
+// The steps of a leader or of a partition's owner, and the life of a task.
+import { pause } from './repeat.mjs'
+
+/** Does one step of work, and logs it if the lease was held from its start to its end. */
+export async function step({ log, now }, job, lease) {
+  const from = now()
+  await pause(250, lease.signal)
+  const to = now()
+  if (lease.held) log('done', { job, key: lease.key, token: lease.token, from, to })
+}
+
+/** Resolves when the process stops. `leases.close()` then ends its tasks. */
+export const untilStopping = ({ stopping }) =>
+  new Promise((resolve) => (stopping.aborted ? resolve() : stopping.addEventListener('abort', resolve)))
+
+/** Runs the task that `start` returns until it has called its argument. */
+export async function untilDone(start) {
+  let task
+  await new Promise((done) => (task = start(done)))
+  await task.stop()
+}

@@ -1,0 +1,21 @@
+// A fence admits no token after a higher one.
+import { expect } from 'vitest'
+import type { Feature } from '../feature.js'
+import lock from './lock.js'
+
+export default {
+  runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
+  jobs: ['ledger'],
+
+  assertSafe({ lines, storeWasUnsafe, event, store }) {
+    // An old snapshot of Redis has an old fence, which admits a stale write until the next holder has written.
+    const types = event === 'server-restart' && store === 'redis' ? ['done'] : ['done', 'stale write']
+    const writes = lines.filter(({ type, at, from }) => types.includes(type) && ![from, at].some(storeWasUnsafe))
+    for (const write of writes) {
+      const higher = writes.find(({ at, token }) => at < write.from && token > write.token)
+      expect(higher, `admitted after a higher token: ${JSON.stringify(write)}`).toBeUndefined()
+    }
+  },
+
+  warnings: (scene) => ({ may: Object.values(lock.warnings(scene)).flat() }),
+} satisfies Feature

@@ -1,0 +1,31 @@
+// Checks that leaders and owners of partitions take turns, and lists the warnings that any task may print.
+import { expect } from 'vitest'
+import type { Evidence, Line, Scene } from './feature.js'
+
+/** The steps under one key do not overlap, and a new holder has a higher token. */
+export function assertTurns({ lines, storeWasUnsafe }: Evidence): void {
+  const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at)).sort((a, b) => a.from - b.from)
+  const latest = new Map<string, Line>()
+  for (const step of steps) {
+    const before = latest.get(step.key)
+    latest.set(step.key, step)
+    if (before === undefined) continue
+    const both = JSON.stringify([before, step])
+    expect(step.from, `two holders: ${both}`).toBeGreaterThanOrEqual(before.to)
+    const lowest = before.token + (step.process === before.process ? 0 : 1)
+    expect(step.token, `tokens do not rise: ${both}`).toBeGreaterThanOrEqual(lowest)
+  }
+}
+
+const STRIKE_THE_STORE = [
+  'server-restart',
+  'planned-failover',
+  'slow-server',
+  'migration',
+  'changed-credentials',
+  'silent-member',
+]
+
+/** The warnings that a task may print while its store is in trouble. */
+export const storeWarnings = ({ event }: Scene): string[] =>
+  STRIKE_THE_STORE.includes(event) ? ['HOLDFAST_LEASE_LOST', 'HOLDFAST_STORE_FAILING', 'HOLDFAST_WORK_FAILED'] : []
