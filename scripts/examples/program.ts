@@ -9,6 +9,8 @@ import { root } from './found.js'
 
 const TIMEOUT_MS = 120_000
 const NODE = join(root, 'test/clients/node_modules/.bin/node')
+/** Some examples lose a lease on purpose, and schedules are stopped in the middle of a run. */
+const STAGED_TROUBLE = /\[HOLDFAST_(LEASE_LOST|STORE_FAILING|RUN_INTERRUPTED|RUN_SKIPPED)\] HoldfastWarning/g
 
 export class Program {
   readonly #child: ChildProcessWithoutNullStreams
@@ -34,7 +36,7 @@ export class Program {
   async succeeds(): Promise<void> {
     const [code, signal] = await this.#ended
     // A task reports the errors of its function as warnings, and goes on.
-    if (code === 0 && !this.#errors.includes('HoldfastWarning')) return
+    if (code === 0 && !this.#errors.replace(STAGED_TROUBLE, '').includes('HoldfastWarning')) return
     const problem = signal === 'SIGKILL' ? `does not end within ${TIMEOUT_MS} ms` : `ends with ${code ?? signal}`
     throw new Error(`${problem}\n${this.#errors}`)
   }
