@@ -171,7 +171,7 @@ describe('revoke', () => {
 describe('the store', () => {
   it('is by default a file in a private folder, whose path is printed on stderr', async () => {
     const at = place()
-    const env = { ...at.env, HOLDFAST_STORE: '' }
+    const env = { ...at.env, HOLDFAST_STORE: undefined }
     const run = await at.spawn(process.execPath, [MAIN, 'run', 'k', '--', 'true'], env).ended
     const path = at.file('.local/state/holdfast/leases.db')
     expect(run).toMatchObject({

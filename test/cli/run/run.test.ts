@@ -139,7 +139,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['a duration beyond whole ms', ['--ttl', '99999999999999h'], /--ttl must be a whole number of milliseconds/],
     ['a negative wait', ['--wait=-1s'], /--wait must be a duration .*"-1s"/],
     ['a wait without a unit', ['--wait', '5'], /--wait needs a unit: write 5s/],
-    ['an unknown unit', ['--wait', '1d'], /--wait has the unit "d": use ms, s, m or h/],
+    ['an unknown unit', ['--wait', '1y'], /--wait has the unit "y": use ms, s, m, h, d or w/],
     [
       'a grace beyond the margin less 250ms',
       ['--ttl', '3s', '--grace', '751ms'],

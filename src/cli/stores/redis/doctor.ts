@@ -1,6 +1,8 @@
 // `doctor` on Redis: checks every server that stores leases, Sentinel or the Cluster, and this user's permissions.
 
+import { randomBytes } from 'node:crypto'
 import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
+import { floorOf } from '../../../stores/redis/leases/token-floor.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import type { Finding } from '../../doctor/finding.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
@@ -14,6 +16,8 @@ import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topol
 
 /** How long the keys of the permission check live if they are not deleted. */
 const PROBE_RETENTION_MS = 1_000
+/** A prefix may have 128 bytes, and the permission check appends 16. */
+const PREFIX_BYTES_WITH_ROOM = 112
 
 export async function doctorOfRedis(
   connection: RedisConnection,
@@ -38,14 +42,22 @@ export async function doctorOfRedis(
   if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
+  // A grant raises the token floor of its prefix, so the check uses a prefix of its own if there is room for one.
+  const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
+  const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
   const store = redisStore(connection.client, {
-    prefix,
+    prefix: ownPrefix,
     retentionMs: PROBE_RETENTION_MS,
     endedRetentionMs: PROBE_RETENTION_MS,
   })
   try {
-    const remove = (names: readonly string[]) => Promise.all(names.map((name) => connection.send(name, 'del', name)))
-    findings.push(await rightsFinding({ store, prefix, send: any.send, replicas, remove }))
+    const floorsOf = (name: string) =>
+      hasRoom ? [false, true].map((inCluster) => floorOf(ownPrefix, name, inCluster)) : []
+    const remove = (names: readonly string[]) =>
+      Promise.all(
+        [...names, ...names.flatMap(floorsOf)].filter(Boolean).map((name) => connection.send(name, 'del', name)),
+      )
+    findings.push(await rightsFinding({ store, prefix: ownPrefix, send: any.send, replicas, remove }))
   } finally {
     await store.close()
   }

@@ -50,7 +50,7 @@ for (const [count, kind] of quorums) {
         const prune = () => Promise.all(nodes.map((node) => node.prune({ olderThanMs: 0 })))
         // No case is about a node that is slow, and forty at a time on a busy machine make any node slow.
         const quorum = (of: typeof nodes) => quorumStore(of, { nodeTimeoutMs: 20_000 })
-        return { store: quorum(nodes), open: () => quorum(open()), passMs: pass, ttlMs: 1_500, prune }
+        return { store: quorum(nodes), open: () => quorum(open()), passMs: pass, ttlMs: 4_000, prune }
       },
       cases: ownConformance.filter(({ needs = [] }) => !needs.includes('fair')),
       complete: true,
