@@ -228,7 +228,8 @@ export class LeaseHandle implements Lease {
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
       // An earlier renewal has been confirmed since this one was sent. Retries would never end on a slow store.
-      if (this.#confirmedMs > sentMs) return
+      // If the next renewal came due meanwhile, it was left out because this one was pending, so a retry is needed.
+      if (this.#confirmedMs > sentMs && this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
       events.emit({ type: 'renewal-failed', key, token, remainingMs: this.#endsMs - nowMs, cause: outcome.cause })

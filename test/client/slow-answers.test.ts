@@ -127,3 +127,11 @@ it("an error that arrives late is a single attempt's error, and the cause of lat
   await expect(clock.advanceUntil(client().acquire('k'))).rejects.toBeInstanceOf(StoreError)
   expect(eventsOf('store-failing').at(-1)?.cause).toMatchObject({ cause: fail })
 })
+
+it('a lease is renewed on if a late answer makes a renewal due while a lost retry is still pending', async () => {
+  const { clock, client, net } = setUp()
+  const lease = await clock.advanceUntil(client().acquire('k', { renewEveryMs: 1_000 }))
+  net.next('renew', { delayAfterMs: 3_000 }, { dropBefore: true })
+  await clock.advance(60_000)
+  expect(lease.held).toBe(true)
+})

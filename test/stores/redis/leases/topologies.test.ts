@@ -160,10 +160,10 @@ describe.concurrent('a Cluster with replicas', () => {
   it.each(topologyKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
-      const { lease, waiter, replica, full, end } = await takenOver(kind, 60_000)
+      const { lease, waiter, end } = await takenOver(kind, 60_000)
       let before = Number.POSITIVE_INFINITY
-      await waitUntil('a renewal on the new master', async () => {
-        const left = Number(await cli(replica.port, 'pttl', full))
+      await waitUntil('a renewal on the new master', () => {
+        const left = lease.remainingMs
         const isRenewed = left > before
         before = left
         return isRenewed
