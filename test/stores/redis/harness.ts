@@ -1,5 +1,8 @@
 // Shared by the tests of the Redis store: a server with clients of each kind, and requests for leases.
+
 import { afterAll, beforeAll } from 'vitest'
+import { systemClock } from '../../../src/core/clock.js'
+import { withTimeLimit } from '../../../src/core/time-limit.js'
 import type { LeaseStore } from '../../../src/protocol/contract.js'
 import { type RedisClient, type RedisStoreOptions, redisStore } from '../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
@@ -40,9 +43,11 @@ export async function waitInQueue(client: RedisClient, key: string, claim: strin
   if (first.is !== 'held') throw new Error(`not held by another: ${JSON.stringify(first)}`)
   const wakeUps = store.watch(key, { claim, signal: new AbortController().signal })[Symbol.asyncIterator]()
   await wakeUps.next() // comes as soon as the subscription is in place
+  // Like the client, the waiter repeats a request that is stuck on its way to a dead server.
+  const ask = () => withTimeLimit(systemClock, { ms: 5_000 }, () => store.acquire(asks))
   const wait = async (): Promise<number | undefined> => {
     while (!(await wakeUps.next()).done) {
-      const answer = await waitUntil('an answer', () => store.acquire(asks).catch(() => undefined))
+      const answer = await waitUntil('an answer', () => ask().catch(() => undefined))
       if (answer.is === 'granted') return answer.token
     }
     return undefined
