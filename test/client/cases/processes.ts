@@ -20,10 +20,12 @@ const DAY_MS = 86_400_000
 /** Loading takes time on a busy machine, work does not: what must come "at once" comes within this. */
 const SOON_MS = 4_000
 
-/** Checks that the program exits promptly with an empty stderr, and returns its output. */
-async function quietly(program: Program): Promise<readonly string[]> {
+const LOSS_WARNINGS = /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING)\] .*|\(Use `node --trace-warnings .*)\n/gm
+
+/** Checks that the program exits promptly and prints no error besides `expected`. Returns its output. */
+async function quietly(program: Program, expected: RegExp | '' = ''): Promise<readonly string[]> {
   const { code, stderr, lines } = await program.ended
-  check(code === 0 && stderr === '', `it ended with ${code}, and said: ${stderr}`)
+  check(code === 0 && stderr.replace(expected, '') === '', `it ended with ${code}, and said: ${stderr}`)
   return lines
 }
 
@@ -92,7 +94,7 @@ export const processCases: ProcessCase[] = [
       title: `a background failure (${fault}) aborts the signal and does not crash the process`,
       naive: /it ended with 1, and said: .*(down|the reply was lost|the lock was lost|the listener failed)/s,
       async run(kind) {
-        const lines = await quietly(start(kind, 'outage', fault))
+        const lines = await quietly(start(kind, 'outage', fault), LOSS_WARNINGS)
         check(lines.filter((line) => line === 'lost').length >= 1, 'the signal did not abort')
         check(lines.includes('again true') && lines.at(-1) === 'end', `it said: ${lines.join()}`)
       },
@@ -102,7 +104,7 @@ export const processCases: ProcessCase[] = [
     title: 'the event loop is blocked past the expiry: lost in the first turn after it, before a renewal is sent',
     naive: /still held after the block/,
     async run(kind) {
-      const lines = await quietly(start(kind, 'blocked'))
+      const lines = await quietly(start(kind, 'blocked'), LOSS_WARNINGS)
       check(lines.includes('next granted'), 'the store did not let the next one in')
       check(lines.includes('held false'), 'still held after the block')
       check(lines.includes('aborted true'), 'the signal was not set in the first turn')

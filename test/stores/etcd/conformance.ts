@@ -11,7 +11,7 @@ export function etcdConformance<Servers extends { stop(): Promise<void> }>(
   endpointsOf: (servers: Servers) => string[],
   open: (options: EtcdStoreOptions) => EtcdStore = etcdStore,
 ): void {
-  vi.setConfig({ maxConcurrency: 60, testTimeout: 120_000, hookTimeout: 90_000 })
+  vi.setConfig({ maxConcurrency: 30, testTimeout: 120_000, hookTimeout: 90_000 })
   describe(name, () => {
     let servers: Servers
     let cases = 0

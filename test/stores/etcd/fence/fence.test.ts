@@ -91,6 +91,8 @@ describe('etcdFence', () => {
     }
     for (const more of [{}, { fetch: unreachable as EtcdFetch }]) {
       const fence = etcdFence({ endpoints, ...more })
+      // The first request chooses an endpoint, and would avoid one that loses its replies.
+      await fence.put(grant(30), 'first', '0', { resource: 'first' }).catch(() => {})
       const before = await versionOf('paid')
       const { bytesSwallowed } = proxy.counts
       if (more.fetch === undefined) proxy.swallowReplies()

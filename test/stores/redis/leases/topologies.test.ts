@@ -160,7 +160,7 @@ describe.concurrent('a Cluster with replicas', () => {
   it.each(topologyKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
-      const { lease, waiter, end } = await takenOver(kind, 60_000)
+      const { lease, waiter, replica, full, end } = await takenOver(kind, 60_000)
       let before = Number.POSITIVE_INFINITY
       await waitUntil('a renewal on the new master', () => {
         const left = lease.remainingMs
@@ -169,6 +169,10 @@ describe.concurrent('a Cluster with replicas', () => {
         return isRenewed
       })
       expect(lease.held).toBe(true)
+      // node-redis moves a subscription without an event. A release before that costs a waiter one poll (G8).
+      await waitUntil('the subscription on the new master', async () =>
+        (await cli(replica.port, 'pubsub', 'shardchannels')).includes(full),
+      )
       await lease.release()
       expect(await waiter.token).toBeGreaterThan(lease.token)
       await end()
