@@ -73,7 +73,9 @@ describe('nats:', () => {
     at.start('schedule', 'k', '--every', '1s', '--', 'sh', '-c', 'echo x >> runs')
     await waitUntil('it has run', () => at.lines('runs').length > 0)
     expect((await at.holdfast('ls')).stdout).not.toContain('k#last')
-    expect((await at.holdfast('ls', '--all')).stdout).toContain('k#last')
+    const { stdout } = await at.holdfast('ls', '--all')
+    expect(stdout).toMatch(/\nSCHEDULE .*\nk /)
+    expect(stdout).not.toContain('k#last')
   })
 
   it('runs the demo, without a fence', async () => {
