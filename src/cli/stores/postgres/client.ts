@@ -46,7 +46,8 @@ export async function openPostgres(target: PostgresTarget): Promise<PostgresPool
     port: inOrder.map(({ port }) => port) as never,
     target_session_attrs: 'primary' as const,
   }
-  const own = { ...several, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
+  // A new connection would first ask for array types. If the pool ends meanwhile, that query rejects unhandled.
+  const own = { ...several, fetch_types: false, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
   return byPostgresJs(found.module.default({ ...options, ...own, ...(tls?.mode === 'prefer' && { ssl: 'prefer' }) }))
 }
 
