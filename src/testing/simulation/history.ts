@@ -100,6 +100,8 @@ export type Fact =
       readonly call: string
       readonly ending: Ending
       readonly outcome: string
+      /** For the ending `held`: how long the call waited, by the clock of its process. */
+      readonly waitedMs?: number
     }
   /** A write has arrived at a register whose previous write had the token `over`. */
   | (OfLease & {

@@ -244,7 +244,7 @@ export class Node {
     if (lease !== undefined && !lease.held) this.#record({ is: 'renewed-late', ...this.#ofLease(lease), key })
   }
 
-  #classify(error: unknown, signal: AbortSignal | undefined): [Ending, string] {
+  #classify(error: unknown, signal: AbortSignal | undefined): [Ending, string, number?] {
     if (error instanceof LeaseLostError) {
       const { outcome } = error
       if (outcome?.is === 'returned') return ['lost', `returned ${outcome.value}`]
@@ -254,15 +254,21 @@ export class Node {
     }
     if (error instanceof WorkFailed) return ['threw', `threw ${error.message}`]
     if (signal?.aborted === true && error === signal.reason) return ['aborted', '']
-    if (error instanceof LeaseHeldError) return ['held', '']
+    if (error instanceof LeaseHeldError) return ['held', '', error.waitedMs]
     if (error instanceof ClosedError) return ['closed', '']
     if (error instanceof StoreError) return ['store-error', '']
     return ['strange', String(error)]
   }
 
-  #settled(key: string, call: string, ending: Ending, outcome: string): void {
+  #settled(key: string, call: string, ending: Ending, outcome: string, waitedMs?: number): void {
     this.open.delete(call)
-    this.#record({ is: 'settled', ...this.#ofCall(key, call), ending, outcome })
+    this.#record({
+      is: 'settled',
+      ...this.#ofCall(key, call),
+      ending,
+      outcome,
+      ...(waitedMs === undefined ? {} : { waitedMs }),
+    })
   }
 
   #ofCall(key: string, call: string) {

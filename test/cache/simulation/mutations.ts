@@ -51,7 +51,11 @@ export const mutations: readonly Mutation[] = [
     guard: 'a read inside a transaction bypasses the cache',
     scenario: 'keys',
     seed: 0,
-    patch: ['namespace.ts', 'if (!this.#context.transactions.isInside) return (', 'if (true) return ('],
+    patch: [
+      'namespace.ts',
+      'if (this.#context.transactions.isInside) return this.#reader.readInTransaction(targets, loader)',
+      '',
+    ],
   },
   {
     guard: 'an invalidation that fails is kept',

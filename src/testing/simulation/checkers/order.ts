@@ -1,8 +1,25 @@
 // Local order: the callers of one process get a key in the order in which they asked for it (G8).
 import type { Fact, History, Violation } from '../history.js'
 
+type Asked = Extract<Fact, { is: 'asked' }>
+
+/** A caller leaves the queue when its wait is over. Its LeaseHeldError comes later, after an inspect of this length. */
+const INSPECT_MS = 250
+
+function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean {
+  const end = facts.find(
+    (fact) =>
+      (fact.is === 'settled' && fact.call === asked.call) ||
+      (fact.is === 'fault' && fact.fault === 'crash' && fact.process === asked.process),
+  )
+  const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
+  if (end?.is !== 'settled') return endsSoon
+  // The first measure fails if the clock of the process has jumped, and the second if the process was frozen.
+  return end.waitedMs !== undefined && (asked.atMs + end.waitedMs <= atMs || endsSoon)
+}
+
 export function order({ facts }: History): Violation | undefined {
-  const queues = new Map<string, Extract<Fact, { is: 'asked' }>[]>()
+  const queues = new Map<string, Asked[]>()
   for (const fact of facts) {
     if (fact.is !== 'asked' && fact.is !== 'holds' && fact.is !== 'settled') continue
     const name = `${fact.process} ${fact.key}`
@@ -14,11 +31,12 @@ export function order({ facts }: History): Violation | undefined {
     }
     const place = queue.findIndex(({ call }) => call === fact.call)
     if (place < 0) continue
-    const before = queue[0]
-    if (fact.is === 'holds' && place > 0)
+    const earlier = fact.is === 'holds' ? queue.slice(0, place) : []
+    const before = earlier.find((asked) => !hasGivenUp(asked, facts, fact.atMs))
+    if (fact.is === 'holds' && before !== undefined)
       return {
         guarantee: 'G8',
-        what: `${fact.call} got ${fact.key} before ${before?.call}, which asked first`,
+        what: `${fact.call} got ${fact.key} before ${before.call}, which asked first`,
         first: before,
         second: fact,
       }
