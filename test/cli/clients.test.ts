@@ -112,7 +112,9 @@ describe('the installed command', () => {
     link(at, `${own}/pg`, join(ROOT, 'node_modules/pg'))
     link(at, 'node_modules/@holdfast/cli', `${own}/@holdfast/cli`)
     expect(await look(at, '.pnpm/holdfast/node_modules/holdfast/dist/cli/main.js')).toContain('npm install pg')
-    const { bin } = JSON.parse(readFileSync(join(ROOT, 'packages/cli/package.json'), 'utf8')) as { bin: { holdfast: string } }
+    const { bin } = JSON.parse(readFileSync(join(ROOT, 'packages/cli/package.json'), 'utf8')) as {
+      bin: { holdfast: string }
+    }
     expect(await look(at, `node_modules/@holdfast/cli/${bin.holdfast}`)).toBe('found')
   })
 })
