@@ -73,7 +73,7 @@ describe('doctor on one server', () => {
     expect(get('maxmemory')).toMatchObject({ level: 'note' })
     expect(get('replicas')).toMatchObject({ level: 'note', read: '0 connected, min-replicas-to-write 0' })
     expect(new Set(findings.map(({ what }) => what)).size).toBe(findings.length)
-    await waitUntil('the probe is gone', async () => (await cli(server.port, 'keys', '*')) === 'holdfast:\0floor')
+    await waitUntil('the probe is gone', async () => (await cli(server.port, 'keys', '*')) === '')
   })
 
   it('prints aligned columns, then the advice, then the totals', async () => {
