@@ -13,7 +13,10 @@ export type TryHeld<T> =
   | { readonly held: true; readonly value: T }
   | { readonly held: false; readonly by: string; readonly remainingMs: number }
 
-/** A client that holds leases in one store. `createLeases` makes it. */
+/**
+ * A client that holds leases in one store. `createLeases` makes it. Users implement this interface in test doubles, so
+ * new methods belong to `LeaseClient`.
+ */
 export interface Leases {
   /**
    * Makes one attempt to take the key. Returns null if it is held, by this process or by another one.
@@ -77,7 +80,7 @@ export interface LockClient extends Leases {
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /** Asks the store which processes hold a key, and which wait for it. */
   inspect(key: string): Promise<LeaseInfo>
-  /** Lists every key that is held or waited for, and every schedule, in alphabetical order. */
+  /** Lists every key that is held or waited for, and every schedule, sorted by UTF-8 bytes. */
   list(options?: ListLeasesOptions): AsyncIterable<LeaseInfo>
   /** Asks the holders of a key to stop, and returns them. They learn of it at their next renewal. */
   revoke(key: string, options?: RevokeOptions): Promise<readonly Holder[]>
