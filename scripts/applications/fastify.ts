@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { type Application, eventually, type Process } from './application.js'
 
-const account = { account: 'ada' }
+const account = { authorization: 'Bearer secret-1' }
 
 const pay = (at: Process, key: string, cents = 350) =>
   at.request('POST /payments', { cents }, { ...account, 'idempotency-key': key })
@@ -18,6 +18,8 @@ export async function checkFastify(app: Application): Promise<void> {
   assert.equal(paid.status, 201)
   assert.deepEqual(await pay(other, 'order-1'), paid)
   assert.equal((await pay(other, 'order-1', 999)).status, 422)
+  const withoutLogin = await other.request('POST /payments', { cents: 350 }, { 'idempotency-key': 'order-1' })
+  assert.equal(withoutLogin.status, 401)
   assert.equal(await app.count('select from payments'), 1)
 
   const read = async (id: unknown) => (await other.request(`GET /payments/${id}`, undefined, account)).body

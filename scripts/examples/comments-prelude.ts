@@ -79,6 +79,8 @@ declare global {
   ) => Promise<{ id: string; amount: number }>
   /** Asks the provider what became of an earlier charge. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
+  /** A reader's login: checks the credentials of a request, and returns the user's id. */
+  var userOf: (authorization: unknown) => string
   /** A reader's own store. */
   var myStore: typeof memory.memoryStore
   var wait: (ms: number) => Promise<void>
@@ -130,6 +132,7 @@ export function fresh(): () => Promise<void> {
     records: memory.memoryRecords(),
     charge: async (amount: number) => ({ id: 'charge-1', amount }),
     findCharge: async () => undefined,
+    userOf: () => 'ada',
     refreshPrices: async () => 42,
     compensate: async () => {},
     log: () => {},

@@ -22,7 +22,8 @@ import { filesIn, type UploadedFile } from './payload.js'
  * import express from 'express'
  * const app = express()
  * app.use(express.json())
- * app.post('/payments', expressIdempotent(records, { scope: (req) => String(req.headers['x-tenant']) }))
+ * // userOf is your login: it checks the credentials, and returns the user's id.
+ * app.post('/payments', expressIdempotent(records, { scope: (req) => userOf(req.headers.authorization) }))
  * app.post('/payments', async (req, res) => {
  *   const { key } = res.locals.run
  *   res.status(201).json(await charge(req.body.amount, { idempotencyKey: key }))

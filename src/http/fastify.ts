@@ -56,7 +56,8 @@ interface InFlight {
  * ```ts
  * import fastify from 'fastify'
  * const app = fastify()
- * const hooks = fastifyIdempotent(records, { scope: (request) => String(request.headers['x-tenant'] ?? 'anonymous') })
+ * // userOf is your login: it checks the credentials, and returns the user's id.
+ * const hooks = fastifyIdempotent(records, { scope: (request) => userOf(request.headers.authorization) })
  * app.post('/payments', { ...hooks }, async (request, reply) => {
  *   const receipt = await charge(100, { idempotencyKey: fastifyRun(request)?.key ?? '' })
  *   return reply.code(201).send(receipt)

@@ -28,8 +28,8 @@ export type ResponseDecision = FailureDecision
 /** Options of the `Idempotency-Key` handlers. `Incoming` is the framework's request. */
 export interface IdempotentOptions<Incoming> {
   /**
-   * Returns the owner of the key, such as the tenant or the user. Each scope has its own keys. It must not be empty
-   * (use a name such as `anonymous`), and has at most 440 bytes of UTF-8, where % and : count three each.
+   * Returns the owner of the key: the authenticated user or tenant. Each scope has its own keys. A scope must not be
+   * empty, and has at most 440 bytes of UTF-8, where % and : count three each.
    */
   scope(request: Incoming): string | Promise<string>
   /** Whether a request without the header is refused with 400. Default true; else it is handled without a record. */

@@ -27,7 +27,8 @@ const REPLAYED_HEADER = 'idempotency-replayed'
  *
  * @example
  * ```ts
- * const handle = idempotent(records, { scope: (request) => request.headers.get('x-tenant') ?? 'anonymous' })
+ * // userOf is your login: it checks the credentials, and returns the user's id.
+ * const handle = idempotent(records, { scope: (request) => userOf(request.headers.get('authorization')) })
  * const handler = handle(async (request, run) => {
  *   const { amount } = (await request.json()) as { amount: number }
  *   const receipt = await charge(amount, { idempotencyKey: run?.key ?? '' })

@@ -18,6 +18,7 @@ const examples = [...page.matchAll(/^```ts(?: server)?\n([\s\S]*?)^```/gm)].map(
 mkdirSync(join(root, '.cache'), { recursive: true })
 const folder = mkdtempSync(join(root, '.cache/guide-'))
 afterAll(() => rmSync(folder, { recursive: true }))
+writeFileSync(join(folder, 'login.mjs'), /^\/\/ login\.mjs\n[\s\S]*?(?=^```)/m.exec(page)?.[0] ?? '')
 
 const running: ChildProcess[] = []
 afterEach(async () => {
@@ -60,16 +61,24 @@ it.each([
   { name: 'Express 4', part: 'express()', change: (code: string) => code.replace("'express'", "'express4'") },
   { name: 'Fastify 5', part: 'fastify()' },
   { name: 'Hono 4', part: "app.post('/payments', idempotent, async (c)" },
-])('$name: a payment that is sent twice is paid once', async ({ part, change }) => {
+])('$name: a payment that is sent twice is paid once for each user', async ({ part, change }) => {
   const port = await freePort()
   run(part, port, change)
   await listening(port)
-  const headers = { 'idempotency-key': 'order-1', 'content-type': 'application/json' }
-  for (const replayed of [null, 'true']) {
-    const url = `http://localhost:${port}/payments`
-    const response = await fetch(url, { method: 'POST', headers, body: '{"amount":100}' })
+  const pay = (authorization: string) =>
+    fetch(`http://localhost:${port}/payments`, {
+      method: 'POST',
+      headers: { authorization, 'idempotency-key': 'order-1', 'content-type': 'application/json' },
+      body: '{"amount":100}',
+    })
+  for (const [secret, key, replayed] of [
+    ['secret-1', 'ada:order-1', null],
+    ['secret-1', 'ada:order-1', 'true'],
+    ['secret-2', 'grace:order-1', null],
+  ]) {
+    const response = await pay(`Bearer ${secret}`)
     expect([response.status, response.headers.get('idempotency-replayed')]).toEqual([201, replayed])
-    expect(await response.json()).toEqual({ paid: 100, key: 'anonymous:order-1' })
+    expect(await response.json()).toEqual({ paid: 100, key })
   }
 })
 

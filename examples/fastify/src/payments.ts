@@ -3,10 +3,9 @@ import type { FastifyInstance } from 'fastify'
 import { fastifyIdempotent } from 'holdfast/http'
 import { postgresChanges } from 'holdfast/postgres'
 import { cache, db, pool, records } from './database.js'
+import { accountOf } from './login.js'
 import { payments } from './schema.js'
 
-// The header stands in for your authentication.
-const headers = { type: 'object', required: ['account'] }
 const body = { type: 'object', required: ['cents'], properties: { cents: { type: 'integer', minimum: 1 } } }
 const params = { type: 'object', properties: { id: { type: 'integer' } } }
 
@@ -17,21 +16,18 @@ export async function paymentRoutes(app: FastifyInstance) {
   // Each process caches in its own memory, and hears of every write from Postgres.
   await cache.follow(postgresChanges(pool), { payments: (row) => cached.invalidate(row.id) })
 
-  const idempotent = fastifyIdempotent(records, { scope: (request) => String(request.headers.account) })
+  const idempotent = fastifyIdempotent(records, { scope: (request) => accountOf(request.headers.authorization) })
 
-  app.post<{ Headers: { account: string }; Body: { cents: number } }>(
-    '/payments',
-    { schema: { headers, body }, ...idempotent },
-    async (request, reply) => {
-      const values = { account: request.headers.account, cents: request.body.cents }
-      const [payment] = await db.insert(payments).values(values).returning()
-      reply.code(201)
-      return payment
-    },
-  )
+  app.post<{ Body: { cents: number } }>('/payments', { schema: { body }, ...idempotent }, async (request, reply) => {
+    const values = { account: accountOf(request.headers.authorization), cents: request.body.cents }
+    const [payment] = await db.insert(payments).values(values).returning()
+    reply.code(201)
+    return payment
+  })
 
-  app.get<{ Params: { id: number } }>('/payments/:id', { schema: { headers, params } }, async (request, reply) => {
+  app.get<{ Params: { id: number } }>('/payments/:id', { schema: { params } }, async (request, reply) => {
+    const account = accountOf(request.headers.authorization)
     const payment = await cached.get(request.params.id)
-    return payment?.account === request.headers.account ? payment : reply.callNotFound()
+    return payment?.account === account ? payment : reply.callNotFound()
   })
 }
