@@ -16,7 +16,8 @@ const USAGE = `npm run torture [-- --fault NAME] [--library NAME] [--write FILE]
 
   --fault NAME     only this fault
   --library NAME   only this library
-  --write FILE     puts the tables into a file, between <!-- tables --> and <!-- end of tables -->
+  --write FILE     puts the summary into FILE, between <!-- tables --> and <!-- end of tables -->,
+                   and the details into bench/torture/results.md
 
 faults: ${faults.map(({ name }) => name).join(', ')}
 libraries: ${[holdfast, ...peers].map(({ name }) => name).join(', ')}`
@@ -73,14 +74,15 @@ async function main(): Promise<void> {
     }
   }
   await Promise.all(Array.from({ length: AT_ONCE }, work))
-  const text = page(chosenFaults, libraries, cells)
-  if (values.write === undefined) return console.log(text)
+  const { summary, details } = page(chosenFaults, libraries, cells)
+  if (values.write === undefined) return console.log(`${summary}\n\n${details}`)
   const before = await readFile(values.write, 'utf8')
   if (!BETWEEN.test(before)) throw new Error(`${values.write} has no place for the tables`)
   await writeFile(
     values.write,
-    before.replace(BETWEEN, (_, start: string, end: string) => `${start}\n${text}${end}`),
+    before.replace(BETWEEN, (_, start: string, end: string) => `${start}\n${summary}${end}`),
   )
+  await writeFile(new URL('results.md', import.meta.url), `${details}\n`)
 }
 
 try {

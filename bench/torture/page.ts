@@ -36,7 +36,18 @@ const row = (texts: readonly string[]) => `| ${texts.join(' | ')} |`
 const table = (head: readonly string[], rows: readonly (readonly string[])[]) =>
   [row(head), row(head.map(() => '---')), ...rows.map(row)].join('\n')
 
-export function page(faults: readonly Fault[], libraries: readonly Library[], cells: readonly Cell[]): string {
+const METHOD =
+  'Faults are made with a TCP proxy and with SIGSTOP. All libraries share one ioredis with its default options. ' +
+  'The signal, flag or expiry time of each library is read every 10 ms.'
+
+export interface Page {
+  /** The table of all results, for the docs. */
+  readonly summary: string
+  /** The text of results.md. */
+  readonly details: string
+}
+
+export function page(faults: readonly Fault[], libraries: readonly Library[], cells: readonly Cell[]): Page {
   const lineOf = (fault: Fault, library: Library) =>
     cells.find((cell) => cell.fault === fault && cell.library === library)?.line ?? { did: 'not run', result: 'none' }
   const { node, os, cores } = machine()
@@ -56,7 +67,10 @@ export function page(faults: readonly Fault[], libraries: readonly Library[], ce
       namesByOutcome.set(did, [...(namesByOutcome.get(did) ?? []), shortTitle(library)])
     }
     const lines = [...namesByOutcome].map(([did, names]) => `- **${names.join(', ')}**: ${did}`)
-    return `### ${fault.title}\n\n${fault.what} Expected: ${fault.expected}.\n\n${lines.join('\n')}`
+    return `## ${fault.title}\n\n${fault.what} Expected: ${fault.expected}.\n\n${lines.join('\n')}`
   })
-  return [when, glance, '### How each was used', setup, ...details].join('\n\n')
+  return {
+    summary: `${when}\n\n${glance}`,
+    details: ['# What each library did', when, METHOD, '## How each was used', setup, ...details].join('\n\n'),
+  }
 }
