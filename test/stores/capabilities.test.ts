@@ -26,39 +26,35 @@ interface Row {
   readonly can: StoreCapabilities
   /** Requests to the store, as its page explains them. */
   readonly costs: string
-  /** The infrastructure that the store needs. */
-  readonly runs: string
+  /** The smallest ttl that the server grants with its default settings, if that is above the store's own minimum. */
+  readonly serverTtlMsMin?: number
 }
 
 const rows: readonly Row[] = [
-  { id: 'memory', title: 'memory', can: memoryCapabilities, costs: 'nothing', runs: 'nothing: tests, and one process' },
+  { id: 'memory', title: 'memory', can: memoryCapabilities, costs: 'nothing' },
   {
     id: 'sqlite',
     title: 'SQLite',
     can: sqliteCapabilities,
     costs: 'a transaction on the local disk each',
-    runs: 'a file on a local disk',
   },
   {
     id: 'redis',
     title: 'Redis',
     can: redisCapabilities,
     costs: 'one script call each; 128 renewals a call',
-    runs: 'a server with `noeviction`',
   },
   {
     id: 'postgres',
     title: 'Postgres',
     can: postgresCapabilities,
     costs: 'one statement for a batch of concurrent operations; 500 renewals a statement',
-    runs: 'your existing database',
   },
   {
     id: 'mysql',
     title: 'MySQL',
     can: mysqlCapabilities,
     costs: 'one call for a batch of concurrent operations; 500 renewals a call',
-    runs: 'your existing database',
   },
   {
     id: 'etcd',
@@ -66,28 +62,25 @@ const rows: readonly Row[] = [
     can: etcdCapabilities,
     costs:
       'one transaction each, up to 32 in a request, on the disks of a majority; a keep-alive for 1,000 and a read for 128 renewals',
-    runs: 'three members with fast disks',
+    serverTtlMsMin: 2_000,
   },
   {
     id: 'nats',
     title: 'NATS',
     can: natsCapabilities,
     costs: 'a read and a write for an acquire; one write for a release or a renewal',
-    runs: 'a server with JetStream',
   },
   {
     id: 'kubernetes',
     title: 'Kubernetes',
     can: kubernetesCapabilities,
     costs: 'one PUT each, of the control plane; a second more for the first grant of a name',
-    runs: 'your existing cluster',
   },
   {
     id: 'quorum',
     title: 'quorum of 3 Redis',
     can: quorumCapabilities([redisCapabilities, redisCapabilities, redisCapabilities]),
     costs: 'one call to every node, in parallel',
-    runs: 'an odd number of independent stores',
   },
 ]
 
@@ -99,7 +92,7 @@ const CLOCKS = {
 }
 const TOKENS = {
   counter: 'a counter',
-  microseconds: 'the clock in µs, always rising',
+  microseconds: 'the clock in µs',
   revision: "the cluster's revision",
   sequence: "the stream's sequence",
   transitions: 'creation second and `leaseTransitions`',
@@ -108,6 +101,9 @@ const TOKENS = {
 const ms = (value: number) => (value < 1_000 ? `${value} ms` : `${value / 1_000} s`)
 const table = (head: readonly string[], lines: readonly (readonly string[])[]) =>
   [head, head.map(() => '---'), ...lines].map((cells) => `| ${cells.join(' | ')} |\n`).join('')
+const smallestTtl = ({ can, serverTtlMsMin }: Row) =>
+  (serverTtlMsMin === undefined ? ms(can.ttlMsMin) : `${ms(serverTtlMsMin)} by default`) +
+  (can.ttlMsGrain > 1 ? `, in steps of ${ms(can.ttlMsGrain)}` : '')
 const link = ({ id, title }: Row) => `[${title}](stores/${id}.md)`
 
 const tables = () => {
@@ -121,15 +117,14 @@ const tables = () => {
   const costs = rows.map((row) => [
     link(row),
     row.can.wakeUp === 'push' ? 'push' : 'poll',
-    row.can.fair ? 'first in, first out' : 'no order',
+    row.can.fair ? 'FIFO' : 'none',
     row.can.limit === true ? 'yes' : 'no',
-    `${ms(row.can.ttlMsMin)}, in steps of ${ms(row.can.ttlMsGrain)}`,
+    smallestTtl(row),
     row.costs,
-    row.runs,
   ])
   return [
     table(['store', 'clock', 'tokens come from', 'a lease survives', 'tokens survive'], keeps),
-    table(['store', 'wake-up', 'order of waiters', '`limit`', 'smallest ttl', 'cost of an operation', 'needs'], costs),
+    table(['store', 'wake-up', 'order of waiters', '`limit`', 'smallest ttl', 'cost of an operation'], costs),
   ].join('\n')
 }
 
