@@ -288,6 +288,24 @@ describe('docs', () => {
       )
     expect(broken).toEqual([])
   })
+
+  it('every link to a section finds its heading', () => {
+    const anchorsOf = (path: string) =>
+      [...read(path).matchAll(/^#+ (.+)$/gm)].map(([, title = '']) =>
+        title
+          .toLowerCase()
+          .replaceAll(/[^\w -]/g, '')
+          .replaceAll(' ', '-'),
+      )
+    const broken = tracked
+      .filter((path) => path.endsWith('.md'))
+      .flatMap((path) =>
+        [...read(path).matchAll(/\]\((?!https?:)([^)#\s]*)#([^)]+)\)/g)]
+          .filter(([, to = '', anchor = '']) => !anchorsOf(to === '' ? path : join(dirname(path), to)).includes(anchor))
+          .map(([link]) => `${path} → ${link}`),
+      )
+    expect(broken).toEqual([])
+  })
 })
 
 /** Every name that an entry gives, with its kind. */

@@ -169,6 +169,15 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
   })
 
+  it('a list of keys is held together, and released together', async () => {
+    const [a, b] = clients as [LeaseClient, LeaseClient]
+    await a.hold(['seat:2', 'seat:1'], { waitMs: 20_000 }, async ({ grants }) => {
+      expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
+      for (const key of ['seat:1', 'seat:2']) expect((await b.inspect(key)).holders).toMatchObject([{ holder: 'a' }])
+    })
+    expect(await b.hold(['seat:1', 'seat:2'], { waitMs: 20_000 }, ({ keys }) => keys)).toEqual(['seat:1', 'seat:2'])
+  })
+
   if (WITH_TIME.includes(name))
     it("the store tells its server's time", async () => {
       const beforeMs = Date.now()
