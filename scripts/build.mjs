@@ -1,5 +1,6 @@
 // Builds the package. npm runs this after `npm ci`, before `npm pack`, and when another project installs this one from git or from a
 // folder; so it first installs the compiler if that is missing. Types are checked by `npm run types`.
+// Nothing is bundled, so that stack traces name the source files.
 import { spawnSync } from 'node:child_process'
 import { realpathSync } from 'node:fs'
 import { createRequire } from 'node:module'

@@ -240,7 +240,8 @@ export interface StoreCapabilities {
   readonly tellsTurns?: boolean
   /**
    * Whether the store supports local handovers (`succeeds`). Such a store skips one token after each grant. The
-   * holder's process may give that token to its next waiter. Default false.
+   * holder's process may give that token to its next waiter. Default false. Users' stores and wrappers pass this field
+   * and `succeeds` on by name, so neither can be renamed.
    */
   readonly successors?: boolean
   /** Whether `last` of a renewal is honoured. Default false. */

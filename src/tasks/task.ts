@@ -94,6 +94,7 @@ export class BackgroundTask implements Task {
     const { context, drainMs } = this.#host
     this.abort()
     return new Promise((resolve, reject) => {
+      // A timeout leaves the lease held, because the function still runs and would overlap with the next leader's.
       const timeout = context.alarms.set(context.timeline.now() + drainMs, () =>
         reject(new DrainTimeoutError([this.key], drainMs)),
       )

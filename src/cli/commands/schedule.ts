@@ -14,7 +14,7 @@ import { checkKey } from './key.js'
 
 type Schedule = number | Timetable
 
-const USAGE = 'holdfast schedule KEY "0 3 * * *" -- COMMAND…'
+const USAGE = 'holdfast schedule KEY "0 3 * * *" --timezone UTC -- COMMAND…'
 
 const SIGNAL_NUMBER_MAX = 64
 

@@ -3,6 +3,8 @@
 //
 // It sends SIGTERM, then SIGKILL after `graceMs`, and at the latest `graceMs` after the deadline, which is before the
 // lease expires. The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
+//
+// If the holder started the command itself and died before it had notified the watchdog, the command would keep running.
 
 import { type ChildProcess, spawn } from 'node:child_process'
 import { messageOf } from '../../core/causes.js'

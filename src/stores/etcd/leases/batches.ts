@@ -3,6 +3,9 @@
 // revision, which is safe because tokens are compared per key.
 //
 // While a request is in flight, a batch is collected until the end of the event loop's turn; otherwise for a microtask.
+//
+// The shared batcher does not fit etcd, which needs a timeout for each member, failover between endpoints, and a size
+// limit that is learnt from the server.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'

@@ -29,7 +29,7 @@ const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
  * The value at which an exhausted `leaseTransitions` restarts. Holdfast 0.1.0 ignores CARRIED, so a restart at 0 would
  * make it repeat tokens. From this value on, 0.1.0 refuses to grant. Deleting the Lease is no alternative: that would
- * lose its meta and its withdrawn claims.
+ * need the right to delete, and lose its meta and its withdrawn claims.
  */
 const TRANSITIONS_RESTART = 2 ** 21
 /** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */

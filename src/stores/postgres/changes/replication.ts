@@ -167,10 +167,13 @@ export class Replication implements Feed {
       await convert(executor, typed).catch((cause: unknown) => {
         if (!UNCONVERTIBLE.test(codeOf(cause) ?? '')) throw cause
         this.#omitsRows = true
-        throw new StoreError('a changed value does not fit its type any more, so the cache will be cleared', {
-          outcome: 'none',
-          cause,
-        })
+        throw new StoreError(
+          'a changed value does not fit the current type of its column, so the cache will be cleared',
+          {
+            outcome: 'none',
+            cause,
+          },
+        )
       })
     }
     await textRows(

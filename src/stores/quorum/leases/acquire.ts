@@ -1,7 +1,8 @@
 // One attempt to acquire a key on a majority. All nodes get the same proposed token, the ballot, as `tokenFloor`.
 //
 // - A majority grants the same token: the lease is granted.
-// - A majority grants different tokens: the greatest is written back until a majority has it.
+// - A majority grants different tokens: the greatest is written back until a majority has it. Otherwise tokens could
+//   fall, because the next majority may share only a node that has a lower token.
 // - Another claim has a majority: refused. Votes from the remaining nodes are undone.
 // - The vote is split: the claim with the smallest token keeps its votes, and the other claims withdraw. It asks again
 //   and joins the queues of the refusing nodes, so that new claims cannot take the freed votes first.

@@ -11,6 +11,10 @@
 //
 // Instants are µs of the server's clock, which a double holds exactly. Ttls and poll intervals are ms. A small record
 // is read and written whole. A large one has indexes (lua-index.ts).
+//
+// One string cannot be lost in part, and is in one slot of a Cluster. The cost of a script depends on its number of
+// calls, so the record is packed, and a renewal replaces only the expiry. Scripts compare that expiry with TIME. They
+// ignore the key's PTTL, which any client can change with PERSIST.
 import { READ_INDEXED, WRITE_INDEXED } from './lua-index.js'
 import { LISTS } from './lua-lists.js'
 
