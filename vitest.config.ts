@@ -44,6 +44,7 @@ export default defineConfig({
       project('spec'),
       project('processes'),
       project('stores'),
+      project('crowds', { maxWorkers: 1, sequence: { groupOrder: 1 } }),
       project('everyday'),
       mysql,
     ],

@@ -77,7 +77,7 @@ export const STAGES: readonly (readonly Step[])[] = [
       name: 'integration',
       about: 'tests with real servers and processes',
       needs: ['programs', 'build', 'clients'],
-      run: (job) => job.test('--project=stores*', '--project=processes'),
+      run: (job) => job.test('--project=stores*', '--project=processes', '--project=crowds'),
     },
     {
       name: 'types',

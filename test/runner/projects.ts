@@ -3,13 +3,15 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-export type Project = 'unit' | 'simulations' | 'processes' | 'stores' | 'everyday' | 'spec'
+export type Project = 'unit' | 'simulations' | 'processes' | 'stores' | 'crowds' | 'everyday' | 'spec'
 
 export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 
 const FOLDERS = ['test', 'bench/test', 'spec']
 /** The modules of test/servers, except those that start no server. */
 const SERVER = /^test\/servers\/(?!(programs|ps|freezing|waiting|ports)\.ts$)/
+/** These start dozens of busy processes, which would starve the tests of other workers until their leases expire. */
+const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts']
 const SIMULATION = /model|simulation|mutations/
 /** Code that starts processes or threads, or loads a package of test/clients. */
 const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/
@@ -23,6 +25,7 @@ export function filesByProject(): Record<Project, string[]> {
     simulations: [],
     processes: [],
     stores: [],
+    crowds: [],
     everyday: [],
     spec: [],
   }
@@ -33,6 +36,7 @@ export function filesByProject(): Record<Project, string[]> {
 export function projectOf(file: string): Project {
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'
+  if (CROWDS.includes(file)) return 'crowds'
   // The rules of the repository start only git, and belong in every quick run.
   if (file === 'test/tidy.test.ts') return 'unit'
   const modules = [...reachedFrom(file)]

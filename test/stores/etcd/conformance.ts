@@ -1,8 +1,8 @@
 // The whole conformance suite on etcd, on its real clock. Cases have keys of their own, so they wait side by side.
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../src/stores/etcd/index.js'
-import { runConformance } from '../../../src/testing/index.js'
 import { pass } from '../../servers/etcd.js'
+import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
 
 export function etcdConformance<Servers extends { stop(): Promise<void> }>(
@@ -21,9 +21,7 @@ export function etcdConformance<Servers extends { stop(): Promise<void> }>(
     afterAll(async () => {
       await servers?.stop()
     })
-    runConformance({
-      describe,
-      it: it.concurrent,
+    conformanceOnServer({
       name,
       create() {
         const own = { endpoints: endpointsOf(servers), prefix: `case ${cases++}/` } // pruning is for all keys of a store

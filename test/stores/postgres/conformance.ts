@@ -1,45 +1,46 @@
-// Runs the conformance suite on a Postgres server, in real time. The cases run concurrently, each with its own table,
-// since pruning concerns all keys of a table.
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+// Runs the conformance suite on a Postgres server, in real time. Each case has a table to itself while it runs, since
+// pruning concerns all keys of a table. The tables are created in advance, because that would delay running cases.
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
-import { runConformance } from '../../../src/testing/index.js'
 import { pass } from '../../servers/postgres.js'
-import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
+import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import type { Connected } from './clients.js'
+
+const SIDE_BY_SIDE = 20
 
 export function postgresConformance<Servers>(
   name: string,
   servers: { start(): Promise<Servers>; stop(servers: Servers): Promise<void> },
   connect: (servers: Servers) => Connected,
-  ttlMs = 1_500,
 ): void {
-  vi.setConfig({ maxConcurrency: 40 })
+  vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
   describe(name, () => {
     let running: Servers
     let connected: Connected
-    let cases = 0
+    const tables = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
     beforeAll(async () => {
       running = await servers.start()
       connected = connect(running)
+      for (const table of tables) await postgresStore(connected.client, { table }).install()
     })
     afterAll(async () => {
       await connected?.close()
       if (running !== undefined) await servers.stop(running)
     })
-    runConformance({
-      cases: ownConformance,
-      describe,
-      it: it.concurrent,
+    conformanceOnServer({
       name,
       create() {
-        const own = { ...connected.options, table: `case_${cases++}` }
+        const table = tables.pop()
+        if (table === undefined) throw new Error('more cases side by side than tables')
+        const own = { ...connected.options, table }
         const store = postgresStore(connected.client, own)
         return {
           store,
           open: () => postgresStore(connected.client, own),
           passMs: pass,
-          ttlMs,
+          ttlMs: 2_500,
           prune: () => store.prune({ olderThanMs: 0 }),
+          close: () => tables.push(table),
         }
       },
       complete: true,

@@ -1,8 +1,8 @@
 // Runs the conformance suite on real Redis servers. Its cases run concurrently, each with its own prefix.
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { redisStore } from '../../../src/stores/redis/index.js'
-import { runConformance } from '../../../src/testing/index.js'
 import { pass } from '../../servers/redis.js'
+import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
 import type { Connected } from './clients.js'
 
@@ -25,9 +25,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
       await connected?.close()
       await servers?.stop()
     })
-    runConformance({
-      describe,
-      it: it.concurrent,
+    conformanceOnServer({
       name,
       create() {
         const prefix = `case ${prefixes++}:` // since prune() forgets all keys of a store
@@ -36,7 +34,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
           store,
           open: () => redisStore(connected.client, { prefix }),
           passMs: pass,
-          ttlMs: 1_500,
+          ttlMs: 2_500,
           prune: () => store.prune({ olderThanMs: 0 }),
         }
       },

@@ -1,13 +1,12 @@
 // The conformance suite on a real API server, through both clients. The account has only the Role of the docs.
 import { Agent } from 'node:https'
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, vi } from 'vitest'
 import type { LeaseStore } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
-import { runConformance } from '../../../../src/testing/index.js'
 import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { pass } from '../../../servers/waiting.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { clientOf, type Mounted, mount } from '../harness.js'
 
 // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
@@ -42,10 +41,7 @@ for (const [name, connect] of [
   ['kubernetes by client-node', byClientNode],
   ['kubernetes by the mount of a pod', inPod],
 ] as const) {
-  runConformance({
-    cases: ownConformance,
-    describe,
-    it: it.concurrent,
+  conformanceOnServer({
     name,
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.

@@ -1,11 +1,10 @@
 // The whole suite on a server, on its real clock. Cases have keys of their own, so they wait side by side; each
 // has tables for itself while it runs, since pruning is for all keys of a store.
 import type { Pool } from 'mysql2/promise'
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { runConformance } from '../../../../src/testing/index.js'
 import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 
 const SIDE_BY_SIDE = 20
 vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
@@ -23,10 +22,7 @@ describe('mysql', () => {
     await pool?.end()
     await server?.stop()
   })
-  runConformance({
-    cases: ownConformance,
-    describe,
-    it: it.concurrent,
+  conformanceOnServer({
     name: `${isMysql ? 'MySQL' : 'MariaDB'}, mysql2`,
     create() {
       const table = tables.pop()
@@ -37,7 +33,7 @@ describe('mysql', () => {
         open: () => mysqlStore(pool, { table }),
         passMs: pass,
         // MySQL needs more processor time for a call. A busy machine must not overrun the ttl between two calls.
-        ttlMs: isMysql ? 4_000 : 1_500,
+        ttlMs: isMysql ? 4_000 : 2_500,
         prune: () => store.prune({ olderThanMs: 0 }),
         close: () => tables.push(table),
       }

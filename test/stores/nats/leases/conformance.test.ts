@@ -1,12 +1,12 @@
 // The NATS store under the whole suite: on one server, and on a bucket in a cluster of three.
 import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import type { NatsKv } from '../../../../src/stores/nats/driver/client.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
-import { runConformance } from '../../../../src/testing/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { pass } from '../../../servers/redis.js'
+import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 vi.setConfig({ maxConcurrency: 40 })
@@ -33,10 +33,7 @@ for (const { name, start } of topologies) {
       await connection?.close()
       await Promise.all(servers.map((server) => server.stop()))
     })
-    runConformance({
-      cases: ownConformance,
-      describe,
-      it: it.concurrent,
+    conformanceOnServer({
       name: `nats, ${name}`,
       create() {
         const bucket = buckets.pop() as NatsKv
@@ -45,7 +42,7 @@ for (const { name, start } of topologies) {
           store,
           open: () => natsStore(bucket),
           passMs: pass,
-          ttlMs: 1_500,
+          ttlMs: 2_500,
           prune: () => store.prune(),
         }
       },

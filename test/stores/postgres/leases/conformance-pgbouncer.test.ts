@@ -21,9 +21,6 @@ const servers = {
   },
 }
 
-/** All cases share five connections, so the ttl must outlast the creation of their tables. */
-const TTL_MS = 2_500
-
 const connect = ({ server, bouncer }: Servers) => {
   const through = clientKind('pg').open(bouncer.url, 20)
   const direct = pgPool(server.url, { max: 2 })
@@ -34,4 +31,4 @@ const connect = ({ server, bouncer }: Servers) => {
   }
 }
 
-postgresConformance('postgres behind PgBouncer', servers, connect, TTL_MS)
+postgresConformance('postgres behind PgBouncer', servers, connect)

@@ -1,17 +1,19 @@
 // The conformance suite on quorums of real Redis masters, without the cases that need a queue.
-import { afterAll, beforeAll, describe, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, vi } from 'vitest'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { runConformance } from '../../../../src/testing/index.js'
 import { pass } from '../../../servers/redis.js'
+import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { type Connected, clientKind, clientKinds } from '../../redis/clients.js'
 import { connectAll, Masters } from '../masters.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
-const quorums = [[3, clientKind('node-redis 6')] as const, ...clientKinds.map((kind) => [5, kind] as const)]
+/** The suite of the Redis store covers each version of the clients, so only the soak repeats them in a quorum. */
+const kinds = process.env.HOLDFAST_SOAK === '1' ? clientKinds : [clientKind('ioredis 6')]
+const quorums = [[3, clientKind('node-redis 6')] as const, ...kinds.map((kind) => [5, kind] as const)]
 
 /**
  * Loads the scripts in advance. The first call of a script is sent twice, and a later call can overtake it. That node
@@ -39,9 +41,7 @@ for (const [count, kind] of quorums) {
       await Promise.all(connected.map(({ close }) => close()))
       await masters?.stop()
     })
-    runConformance({
-      describe,
-      it: it.concurrent,
+    conformanceOnServer({
       name: `quorum of ${count} Redis masters`,
       create() {
         const prefix = `case ${cases++}:` // cases run side by side, and pruning is for all keys of a store

@@ -1,0 +1,51 @@
+// Runs the conformance suite on a real server, where a case fails if a short lease expires between two of its steps.
+// Cases that wait for an expiry run first and side by side, since they hardly use the processor. The other cases follow
+// with a long ttl, so that their many requests can be slow.
+import { describe, it } from 'vitest'
+import { memoryStore } from '../../../src/stores/memory/index.js'
+import {
+  type ConformanceCase,
+  type ConformanceFactory,
+  checkConformance,
+  runConformance,
+  VirtualClock,
+} from '../../../src/testing/index.js'
+import { ownConformance } from './renewed-ttl.js'
+
+const UNHURRIED_TTL_MS = 30_000
+
+/** The time that each case waits on the memory store. A case that cannot run there, or that watches, counts as waiting. */
+const waitedMs = new Map<string, number>()
+for (const one of ownConformance) {
+  const clock = new VirtualClock()
+  const startMs = clock.monoMs()
+  const store = memoryStore({ clock })
+  const target = { store, open: () => store, prune() {}, passMs: (ms: number) => clock.advance(ms) }
+  const [result] = await checkConformance(() => target, [one])
+  const mayWait = result?.outcome !== 'passed' || one.needs?.includes('watch')
+  waitedMs.set(one.id, clock.monoMs() - startMs + (mayWait ? 1 : 0))
+}
+const waitOf = ({ id }: ConformanceCase) => waitedMs.get(id) ?? 1
+
+interface Options {
+  readonly name: string
+  readonly create: ConformanceFactory
+  readonly cases?: readonly ConformanceCase[]
+  readonly complete?: boolean
+}
+
+export function conformanceOnServer({ name, create, cases = ownConformance, complete = false }: Options): void {
+  const common = { describe: describe.sequential, it: it.concurrent, complete }
+  runConformance({
+    ...common,
+    name: `${name}, cases that wait`,
+    cases: cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a)),
+    create,
+  })
+  runConformance({
+    ...common,
+    name: `${name}, other cases`,
+    cases: cases.filter((one) => waitOf(one) === 0),
+    create: async () => ({ ...(await create()), ttlMs: UNHURRIED_TTL_MS }),
+  })
+}
