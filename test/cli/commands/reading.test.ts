@@ -69,7 +69,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
     stops.push(() => server.stop())
     await readAll(on(server.url), async () => {
       const made = await server.sql(`select relname as name from pg_class where relnamespace = 'public'::regnamespace
-        union all select proname from pg_proc where pronamespace = 'public'::regnamespace`)
+        union all select proname from pg_proc where pronamespace = 'public'::regnamespace order by 1`)
       return [made, made.length === 0 ? [] : await server.sql('select key, token from holdfast_lease')]
     })
   })
@@ -81,7 +81,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
     stops.push(() => pool.end())
     await readAll(on(`mysql://root@127.0.0.1:${server.port}/test`), async () => {
       const [made] = await pool.query(`select table_schema, table_name from information_schema.tables
-        union all select routine_schema, routine_name from information_schema.routines`)
+        union all select routine_schema, routine_name from information_schema.routines order by 1, 2`)
       const [tables] = await pool.query("show tables like 'holdfast%'")
       const rows = (tables as []).length === 0 ? [] : await pool.query('select lease_key, token from holdfast_lease')
       return [made, rows[0]]
@@ -101,7 +101,9 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on Redis', async () => {
     const server = await RedisServer.start()
     stops.push(() => server.stop())
-    await readAll(on(`redis://127.0.0.1:${server.port}`), () => redis(server.port, 'keys', '*'))
+    await readAll(on(`redis://127.0.0.1:${server.port}`), async () =>
+      (await redis(server.port, 'keys', '*')).split('\n').sort(),
+    )
   })
 
   it('on etcd', async () => {

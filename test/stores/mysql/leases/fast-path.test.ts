@@ -29,6 +29,13 @@ async function fastKeys(store: MysqlStore, count: number): Promise<string[]> {
   return keys
 }
 
+/** Acquires keys through another store. Closing that store waits for its pruning, which calls a procedure. */
+async function grantedElsewhere(table: string, keys: readonly string[]): Promise<void> {
+  const store = bench.store({ table })
+  await Promise.all(keys.map((key) => granted(store, key, 'x')))
+  await store.close()
+}
+
 describe.skipIf(isMysql)('the fast path', () => {
   for (const count of [1, 3, 50]) {
     it(`acquires and releases ${count} keys without a procedure, and locks no other row`, async () => {
@@ -36,15 +43,8 @@ describe.skipIf(isMysql)('the fast path', () => {
       const store = bench.store({ table })
       await store.install()
       const keys = await fastKeys(store, count)
-      const otherStore = bench.store({ table })
-      const other = await Promise.all(
-        Array.from({ length: 8 }, async () => {
-          const key = fresh('other')
-          await granted(otherStore, key, 'o')
-          return key
-        }),
-      )
-      await otherStore.close() // waits for its pruning, which calls a procedure
+      const other = Array.from({ length: 8 }, () => fresh('other'))
+      await grantedElsewhere(table, other)
       const locks = await Promise.all(other.map((key) => lockRow(bench.shared, key, table)))
       const before = await calls()
       const tokens = await Promise.all(keys.map((key) => granted(store, key, `of ${key}`, { holder: 'one' })))
@@ -172,7 +172,7 @@ describe.skipIf(isMysql)('the fast path', () => {
     const store = bench.store({ table, migrate: false })
     await bench.store({ table }).install()
     const [free, held] = (await fastKeys(store, 2)) as [string, string]
-    await granted(bench.store({ table }), held, 'x')
+    await grantedElsewhere(table, [held])
     for (const operation of ['acquire', 'release'])
       await bench.shared.query(`DROP PROCEDURE \`${table}_v2_${operation}\``)
     const asked = await Promise.all(
@@ -188,7 +188,7 @@ describe.skipIf(isMysql)('the fast path', () => {
     const table = fresh('plain')
     const store = bench.store({ table })
     const [key] = (await fastKeys(store, 1)) as [string]
-    await granted(bench.store({ table }), key, 'x')
+    await grantedElsewhere(table, [key])
     const before = await calls()
     const caller = new AbortController()
     const asked = reasonOf(store.acquire(request(key, 'a', { holder: 'one' }), { signal: caller.signal }))

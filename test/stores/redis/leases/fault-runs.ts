@@ -156,6 +156,10 @@ export const faultRuns: readonly FaultRun[] = [
       const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${world.server.port}`)
       world.atEnd(() => replica.stop())
       await waitUntil('the record there', async () => (await cli(replica.port, 'exists', 'holdfast:k')) === '1')
+      // Replication is asynchronous. If the replica lacked a confirmed renewal, the lease would expire there too early.
+      world.proxy.hang()
+      await world.on('set', 'last write', '')
+      await waitUntil('all renewals there', async () => (await cli(replica.port, 'exists', 'last write')) === '1')
       world.port = replica.port
       await world.server.kill()
       await cli(replica.port, 'replicaof', 'no', 'one')
