@@ -12,7 +12,7 @@ interface CommandOptions {
 }
 
 export class Job {
-  readonly summary: Summary = { passed: 0, failed: [], unmet: [], seconds: {} }
+  readonly summary: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
   /** All that the step has printed. */
   output = ''
   readonly name: string

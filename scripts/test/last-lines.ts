@@ -2,8 +2,12 @@
 import type { Summary } from '../../test/runner/summary.js'
 import { howToGet } from './install.js'
 
+const ERRORS_MAX = 8
+const ERROR_LENGTH_MAX = 800
+
 /** With CI set, a test that could not run counts as failed. */
-export function lastLines({ passed, failed, unmet, seconds }: Summary, isCi: boolean): { text: string; ok: boolean } {
+export function lastLines(summary: Summary, isCi: boolean): { text: string; ok: boolean } {
+  const { passed, failed, errors, unmet, seconds } = summary
   const lines: string[] = []
   const slowest = Object.entries(seconds).sort(([, a], [, b]) => b - a)
   if (slowest.length > 0) lines.push('', 'The slowest files, in seconds:')
@@ -16,6 +20,8 @@ export function lastLines({ passed, failed, unmet, seconds }: Summary, isCi: boo
     lines.push(...distinct.map((file) => `  ${file}`))
     lines.push(`  to run them: ${howToGet(name)}`)
   }
+  // CI services often keep only the end of a long log.
+  for (const error of errors.slice(0, ERRORS_MAX)) lines.push('', error.slice(0, ERROR_LENGTH_MAX).trimEnd())
   if (failed.length > 0) lines.push('', 'Failed:', ...[...new Set(failed)].map((file) => `  ${file}`))
 
   const failures = failed.length + (isCi ? unmet.length : 0)

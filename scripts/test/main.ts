@@ -15,7 +15,7 @@ import { lastLines } from './last-lines.js'
 import { QUICK, STAGES, type Step } from './steps.js'
 
 const FLAGS = ['--list', '--soak', '--record']
-const LONG_FILE_SECONDS = 90
+const LONG_FILE_SECONDS = 45
 
 const steps = STAGES.flat()
 const words = process.argv.slice(2)
@@ -41,7 +41,7 @@ const usual = steps.filter(({ onlyIn }) => onlyIn === undefined || kind[onlyIn])
 const chosen = new Set(named.length > 0 ? named : usual)
 for (const name of chosen) for (const need of steps.find((step) => step.name === name)?.needs ?? []) chosen.add(need)
 
-const total: Summary = { passed: 0, failed: [], unmet: [], seconds: {} }
+const total: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
 const unsuccessful = new Set<string>()
 for (const stage of STAGES) {
   const ready = stage.filter((step) => chosen.has(step.name) && canRun(step))
@@ -67,9 +67,10 @@ async function runStep({ name, about, run }: Step, isShown: boolean): Promise<Jo
   job.print(`\n== ${name}: ${about}\n`)
   await run(job)
   job.print(`== ${name} took ${Math.round((performance.now() - startMs) / 1_000)} s\n`)
-  const { passed, failed, unmet, seconds } = job.summary
+  const { passed, failed, errors, unmet, seconds } = job.summary
   total.passed += passed
   total.failed.push(...failed)
+  total.errors.push(...errors)
   total.unmet.push(...unmet)
   Object.assign(total.seconds, seconds)
   if (failed.length > 0) unsuccessful.add(name)

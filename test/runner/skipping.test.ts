@@ -60,6 +60,8 @@ it('other errors of tests and hooks stay failures beside a missing server', () =
   const hook = "afterAll(() => { throw new Error('broken') })\nit('passes', () => {})"
   const { status, ok, text } = run({ inside: `${LACKING}\nit('fails', () => expect(1).toBe(2))`, hook }, {})
   expect({ status, ok }).toEqual({ status: 1, ok: false })
+  expect(text).toContain('(fails): expected 1 to be 2')
+  expect(text).toContain('(outside a test): broken')
   expect(text).toMatch(/\n2 passed, 2 failed, 3 skipped$/)
 })
 

@@ -9,6 +9,8 @@ export interface Summary {
   passed: number
   /** The file of each failed test. */
   readonly failed: string[]
+  /** The first errors of each file, with their places. */
+  readonly errors: string[]
   /** One entry for each test that could not run. A file that could not load counts as one test. */
   readonly unmet: { readonly file: string; readonly missing: Requirement }[]
   readonly seconds: Record<string, number>
@@ -19,19 +21,11 @@ const ERRORS_PER_FILE = 5
 export default class SummaryReporter implements Reporter {
   /** Prints the errors of a file at once. The default reporter prints them only when the whole run has ended. */
   onTestModuleEnd(module: TestModule): void {
-    const file = relative(ROOT, module.moduleId)
-    const errors = [
-      ...[module, ...module.children.allSuites()].flatMap((suite) => (missingFor(suite) ? [] : suite.errors())),
-      ...[...module.children.allTests('failed')].flatMap((test) => test.result().errors ?? []),
-    ]
-    for (const { message, diff = '', stacks = [] } of errors.slice(0, ERRORS_PER_FILE)) {
-      const place = stacks.find((frame) => frame.file === module.moduleId)
-      console.log(`failed in ${file}:${place?.line ?? ''}: ${`${message}\n${diff}`.slice(0, 2_000)}`)
-    }
+    for (const error of errorsOf(module)) console.log(error)
   }
 
   onTestRunEnd(modules: readonly TestModule[]): void {
-    const summary: Summary = { passed: 0, failed: [], unmet: [], seconds: {} }
+    const summary: Summary = { passed: 0, failed: [], errors: modules.flatMap(errorsOf), unmet: [], seconds: {} }
     for (const module of modules) {
       const file = relative(ROOT, module.moduleId)
       const tests = [...module.children.allTests()]
@@ -50,6 +44,20 @@ export default class SummaryReporter implements Reporter {
     }
     writeFileSync(String(process.env.HOLDFAST_TEST_SUMMARY), JSON.stringify(summary))
   }
+}
+
+function errorsOf(module: TestModule): string[] {
+  const suites = [module, ...module.children.allSuites()].filter((suite) => missingFor(suite) === undefined)
+  const errors = [
+    ...suites.flatMap((suite) => suite.errors().map((error) => ({ title: 'outside a test', error }))),
+    ...[...module.children.allTests('failed')].flatMap((test) =>
+      (test.result().errors ?? []).map((error) => ({ title: test.fullName, error })),
+    ),
+  ]
+  return errors.slice(0, ERRORS_PER_FILE).map(({ title, error: { message, diff = '', stacks = [] } }) => {
+    const line = stacks.find((frame) => frame.file === module.moduleId)?.line ?? ''
+    return `failed in ${relative(ROOT, module.moduleId)}:${line} (${title}): ${`${message}\n${diff}`.slice(0, 2_000)}`
+  })
 }
 
 function missingFor(task: TestCase | TestSuite | TestModule): Requirement | undefined {
