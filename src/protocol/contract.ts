@@ -293,8 +293,8 @@ export interface LeaseStore {
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /**
-   * The time of day of the server that keeps `key`, in ms since 1970. Schedules follow it on a machine whose own clock
-   * is far off.
+   * The time of day of the server that keeps `key`, in ms since 1970, or NaN if the server does not tell it. Schedules
+   * follow it on a machine whose own clock is far off. It may be wrong by a second.
    */
   timeMs?(key: string, call?: CallOptions): Promise<number>
   /** Closes the connections that the store opened itself, never a client that was passed to it. */

@@ -8,7 +8,7 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases, type LeaseClient, type LeaseStore } from '../../src/index.js'
+import { createLeases, type LeaseClient, type LeaseStore, systemClock } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -27,6 +27,7 @@ import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { clientOf } from '../stores/kubernetes/harness.js'
+import { skewed } from '../stores/kubernetes/virtual.js'
 import { keyOf, listOf } from '../ui/answers.js'
 import { untilAborted } from './cluster.js'
 
@@ -96,7 +97,16 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
       )
   },
 }
-const WITH_TIME = ['redis', 'postgres', 'mysql']
+/** How exactly a store tells its server's time. The Date header of HTTP has whole seconds. */
+const TIME_ERRORS_MS: Record<string, number> = {
+  redis: 100,
+  postgres: 100,
+  mysql: 100,
+  nats: 100,
+  quorum: 100,
+  etcd: 600,
+  kubernetes: 600,
+}
 const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql']
 
 describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
@@ -178,13 +188,36 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     expect(await b.hold(['seat:1', 'seat:2'], { waitMs: 20_000 }, ({ keys }) => keys)).toEqual(['seat:1', 'seat:2'])
   })
 
-  if (WITH_TIME.includes(name))
+  const errorMs = TIME_ERRORS_MS[name]
+  if (errorMs !== undefined) {
     it("the store tells its server's time", async () => {
       const beforeMs = Date.now()
       const timeMs = await firstStore.timeMs?.('key')
-      expect(timeMs).toBeGreaterThan(beforeMs - 100)
-      expect(timeMs).toBeLessThan(Date.now() + 100)
+      expect(timeMs).toBeGreaterThan(beforeMs - errorMs)
+      expect(timeMs).toBeLessThan(Date.now() + errorMs)
     })
+
+    it("machines that are two hours off say so, and go on with a job by the store's clock", async () => {
+      const times: number[] = []
+      for (const aheadMs of [0, 7_200_000, -7_200_000]) {
+        const skews: number[] = []
+        await using leases = createLeases({
+          store: firstStore,
+          closeStore: false,
+          callTimeoutMs: 8_000,
+          clock: skewed(systemClock, { aheadMs }),
+          onEvent: (event) => void (event.type === 'clock-skew' && skews.push(event.skewMs)),
+        })
+        const before = times.length
+        const task = leases.schedule('skewed', 200, (run) => times.push(run.scheduledFor.getTime()))
+        await waitUntil('a run', () => times.length > before)
+        await task.stop()
+        expect(skews[0] ?? 0).toBeCloseTo(aheadMs, -5)
+        expect(times.at(-1)).toBeCloseTo(Date.now(), -6)
+      }
+      expect(times).toEqual([...new Set(times)].sort())
+    })
+  }
 
   const RENEW_OFTEN = { ttlMs: 120_000, renewEveryMs: 200 }
 

@@ -14,6 +14,8 @@ export class Calendar {
   /** The store's time of day at `atMs` of the client's timeline. */
   #measured: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
   #measuring: Promise<void> | undefined
+  /** When the store last answered, with a time or without one. */
+  #answeredMs = Number.NEGATIVE_INFINITY
 
   constructor(context: Context) {
     this.#context = context
@@ -37,8 +39,7 @@ export class Calendar {
   /** Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. */
   async measure(key: string, times: CallTimes): Promise<void> {
     const { store, timeline } = this.#context
-    if (store.timeMs === undefined) return
-    if (this.#measured !== undefined && timeline.now() - this.#measured.atMs < MEASURED_FOR_MS) return
+    if (store.timeMs === undefined || timeline.now() - this.#answeredMs < MEASURED_FOR_MS) return
     this.#measuring ??= this.#read(key, times).finally(() => {
       this.#measuring = undefined
     })
@@ -49,7 +50,8 @@ export class Calendar {
     const { store, timeline } = this.#context
     const repeats = new Repeats<number | undefined>(this.#context, 'a reading of the clock', times)
     const { answer: storeMs, sentMs } = await askPatiently(repeats, async (call) => store.timeMs?.(key, call))
-    const errorMs = (timeline.now() - sentMs) / 2
+    this.#answeredMs = timeline.now()
+    const errorMs = (this.#answeredMs - sentMs) / 2
     if (storeMs !== undefined && Number.isFinite(storeMs)) this.#measured = { storeMs, atMs: sentMs + errorMs, errorMs }
   }
 }

@@ -7,8 +7,6 @@ const SKIPPED = 'HOLDFAST_RUN_SKIPPED'
 const INTERRUPTED = 'HOLDFAST_RUN_INTERRUPTED'
 
 export default {
-  // On a store that tells no time of day, a machine with a wrong clock can pause the job.
-  runsIn: ({ event, store }) => event !== 'wrong-clock' || ['postgres', 'redis', 'mysql'].includes(store),
   jobs: ['report'],
 
   assertSafe({ lines, storeWasUnsafe }) {

@@ -217,6 +217,17 @@ describe('the server', () => {
   })
 })
 
+it("the store tells the API server's time, whether the key has a Lease or not", async () => {
+  const key = fresh()
+  await acquire(pod, key)
+  for (const asked of [key, fresh()]) {
+    const beforeMs = Date.now()
+    const timeMs = await openOn(pod).timeMs?.(asked)
+    expect(timeMs).toBeGreaterThan(beforeMs - 1_100)
+    expect(timeMs).toBeLessThanOrEqual(Date.now())
+  }
+})
+
 it('without its watch the right to get, create and update is enough', async () => {
   const { token } = await jobs.account(['get', 'create', 'update'])
   const few = mount(proxy, { name: namespace, token })

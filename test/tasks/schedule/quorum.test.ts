@@ -23,3 +23,31 @@ it('a job runs once for each time while the nodes of a quorum are down one after
   }
   expect(minutes).toEqual(Array.from({ length: 18 }, (_, i) => i + 1))
 })
+
+const HOUR_MS = 3_600_000
+
+/** A quorum of nodes whose clocks are ahead by these times. A node with `undefined` is down. */
+function quorumWith(aheadMs: readonly (number | undefined)[]) {
+  const cluster = new Cluster()
+  const { clock } = cluster
+  const nodes = aheadMs.map((ms) => ({
+    ...memoryStore({ clock }),
+    timeMs: async () => (ms === undefined ? Promise.reject(new Error('down')) : clock.wallMs() + ms),
+  }))
+  return cluster.finish(quorumStore(nodes, { clock }).timeMs?.('report') as Promise<number>)
+}
+
+it.each([
+  [[HOUR_MS, 0, 0], MIDNIGHT],
+  [[0, -HOUR_MS, 0], MIDNIGHT],
+  [[undefined, 0, 0], MIDNIGHT],
+  [[undefined, HOUR_MS, 0], Number.NaN],
+  [[-HOUR_MS, HOUR_MS, 0], Number.NaN],
+])('a quorum whose nodes are %j ms ahead tells the time %d', async (aheadMs, expected) => {
+  expect(await quorumWith(aheadMs)).toBe(expected)
+})
+
+it('a quorum tells no time without a majority, or if its nodes tell none', async () => {
+  await expect(quorumWith([undefined, undefined, 0])).rejects.toThrow('no majority')
+  expect(quorumStore([memoryStore(), memoryStore(), memoryStore()]).timeMs).toBeUndefined()
+})

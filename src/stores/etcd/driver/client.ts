@@ -12,6 +12,8 @@ export type EtcdFetch = (
   },
 ) => Promise<{
   readonly status: number
+  /** Schedules read the server's clock from the Date header. */
+  readonly headers?: unknown
   text(): Promise<string>
   readonly body: AsyncIterable<Uint8Array> | ReadableStream<Uint8Array> | null
 }>

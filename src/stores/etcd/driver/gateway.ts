@@ -6,6 +6,7 @@ import { StoreError } from '../../../core/errors.js'
 import { giveUpMsOf } from '../../../core/store-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { closedError } from '../../shared/common.js'
+import { dateHeaderMs } from '../../shared/date-header.js'
 import { type Connection, checkConnection, type EtcdConnection } from './client.js'
 import type { Deadline } from './deadline.js'
 import { asNotApplied, connectionError, EtcdError, refused, SetupError } from './failure.js'
@@ -36,6 +37,7 @@ export class Gateway {
   #choice: Promise<void> | undefined
   #hasChosen: boolean
   #raftTerm: string | undefined
+  #latestHeaders: unknown
   #token: SharedCall<string> | undefined
 
   constructor(connection: EtcdConnection, clock: Clock) {
@@ -87,6 +89,11 @@ export class Gateway {
   /** The raft term of the latest response. It changes with the leader. */
   get raftTerm(): string | undefined {
     return this.#raftTerm
+  }
+
+  /** The server's time in the latest response, or NaN. */
+  get serverTimeMs(): number {
+    return dateHeaderMs(this.#latestHeaders)
   }
 
   /** The URL of the API at the current endpoint. */
@@ -208,6 +215,7 @@ export class Gateway {
       const text = await response.text()
       if (response.status !== 200) throw refused(text, response.status, what, endpoint)
       this.#unusable.delete(endpoint)
+      this.#latestHeaders = response.headers
       return text
     } catch (error) {
       const isAnswer = error instanceof EtcdError

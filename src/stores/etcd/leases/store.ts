@@ -207,6 +207,13 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
       return `etcd ${header?.cluster_id}`
     },
 
+    async timeMs(_key, call) {
+      check()
+      const range = { key: encode(prefix), count_only: true }
+      await gateway.read('a reading of the clock', '/kv/range', range, gateway.deadline(call))
+      return gateway.serverTimeMs
+    },
+
     async prune({ olderThanMs = DAY_MS } = {}) {
       check()
       return await prune(context, checkInteger('olderThanMs', olderThanMs))

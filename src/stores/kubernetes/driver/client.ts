@@ -44,6 +44,8 @@ export interface KubernetesCall {
 /** The calls on Leases that the store makes. */
 export interface KubernetesLeases {
   readNamespacedLease(at: KubernetesCall & { name: string }): Promise<KubernetesLease>
+  /** The same read, with the headers of the response. */
+  readNamespacedLeaseWithHttpInfo?(at: KubernetesCall & { name: string }): Promise<{ readonly headers?: unknown }>
   createNamespacedLease(what: KubernetesCall & { body: KubernetesLease }): Promise<KubernetesLease>
   replaceNamespacedLease(what: KubernetesCall & { name: string; body: KubernetesLease }): Promise<KubernetesLease>
   listNamespacedLease(what: KubernetesCall & { limit?: number; _continue?: string }): Promise<KubernetesLeaseList>

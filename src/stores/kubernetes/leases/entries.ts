@@ -4,10 +4,11 @@
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import { giveUpMsOf } from '../../../core/store-call.js'
-import type { CallOptions } from '../../../protocol/contract.js'
+import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
+import { dateHeaderMs } from '../../shared/date-header.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { EMPTY_RECORD, NotYet, type VersionedRecords } from '../../shared/versioned/entries.js'
-import type { KubernetesLease, KubernetesLeases } from '../driver/client.js'
+import type { KubernetesCall, KubernetesLease, KubernetesLeases } from '../driver/client.js'
 import { type ApiRequest, isConflict, isNotFound, retryAfterMs } from '../driver/failure.js'
 import { Refusals } from '../driver/refusals.js'
 import { keyOf, type LeaseRead, leaseOf, readLease } from './lease.js'
@@ -26,7 +27,7 @@ export function kubernetesRecords(
   namespace: string,
   clock: Clock,
   hub: WatchHub | undefined,
-): VersionedRecords<LeaseRead> {
+): VersionedRecords<LeaseRead> & Required<Pick<LeaseStore, 'timeMs'>> {
   /** When this process first saw each Lease that was never granted, by uid. */
   const ungrantedSinceMs = new BoundedMap<number>(UNGRANTED_MAX)
   const refusals = new Refusals(clock)
@@ -123,6 +124,18 @@ export function kubernetesRecords(
     read,
 
     serverTimeMs: async () => api.serverTimeMs,
+
+    /** A response has a Date header even if the Lease is missing. */
+    async timeMs(key, call) {
+      const name = toLeaseName(key)
+      const request: ApiRequest = { verb: 'get', namespace, name }
+      const get: (at: KubernetesCall & { name: string }) => Promise<unknown> =
+        api.readNamespacedLeaseWithHttpInfo ?? api.readNamespacedLease
+      const response = await ask(request, call, (signal) => get.call(api, { name, namespace, signal })).catch(
+        (error: unknown) => (isNotFound(error) ? error : Promise.reject(refusals.toStoreError(error, request))),
+      )
+      return api.serverTimeMs ?? dateHeaderMs(Object(response).headers)
+    },
 
     async write(key, record, over, kind, call) {
       const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)

@@ -80,12 +80,13 @@ export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreO
   if (watch !== false)
     checkMethods('watch', watch, ['watch'], 'must be a Watch of @kubernetes/client-node: new Watch(config)')
   const hub = watch === false ? undefined : new WatchHub(watch, namespace, clock)
+  const records = kubernetesRecords(api, namespace, clock, hub)
   const { isForgettable: _, ...store } = observedStore({
     name: 'kubernetes',
     capabilities: { ...kubernetesCapabilities, wakeUp: hub === undefined ? 'poll' : 'push' },
-    records: kubernetesRecords(api, namespace, clock, hub),
+    records,
     clock,
     random,
   })
-  return store
+  return { ...store, timeMs: records.timeMs }
 }

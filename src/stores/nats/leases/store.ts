@@ -13,6 +13,7 @@ import type { NatsKv } from '../driver/client.js'
 import { natsRecords } from './entries.js'
 import { toBucketKey } from './names.js'
 import { removeKey } from './prune.js'
+import { timeMsOf } from './time.js'
 
 /** Options of `natsStore`. */
 export interface NatsStoreOptions {
@@ -90,6 +91,8 @@ export function natsStore(kv: NatsKv, options: NatsStoreOptions = {}): NatsStore
     get capabilities() {
       return bucket.replicas > 1 ? replicated : natsCapabilities
     },
+
+    timeMs: () => timeMsOf(kv),
 
     async prune() {
       let count = 0

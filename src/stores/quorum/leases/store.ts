@@ -21,6 +21,7 @@ import { Healing } from './healing.js'
 import { inspect, list } from './inspect.js'
 import type { Quorum } from './quorum.js'
 import { renew } from './renew.js'
+import { timeMs } from './time.js'
 import { majorityOf } from './vote.js'
 import { watch } from './watch.js'
 import { Withdrawals } from './withdrawals.js'
@@ -101,6 +102,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     attempts: new Attempts(),
   }
   const watched = stores.filter((store) => store.watch !== undefined).length >= quorum.majority
+  const tellsTime = stores.filter((store) => store.timeMs !== undefined).length >= quorum.majority
   const closing = new Closing()
 
   const open = async <T>(run: () => Promise<T>): Promise<T> => {
@@ -122,6 +124,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
       if (closing.isClosed) throw closedError('quorum')
       yield* list(quorum, how)
     },
+    ...(tellsTime ? { timeMs: (key, call) => open(() => timeMs(quorum, key, call)) } : {}),
     ...(watched
       ? {
           watch: (key, { claim, signal }) =>

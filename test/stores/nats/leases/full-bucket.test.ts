@@ -36,6 +36,15 @@ async function fill(store: NatsStore, kind: string): Promise<unknown> {
   throw new Error('the bucket does not fill up')
 }
 
+it('a reading of the clock leaves no key in listings, and does not fail in a full bucket', async () => {
+  const { store: empty } = await limited('clock_empty', { max_msgs: 2 })
+  expect(await empty.timeMs?.('k')).toBeCloseTo(Date.now(), -5)
+  for await (const record of empty.list({ free: true })) expect.unreachable(record.key)
+  const { store: full } = await limited('clock_full', { max_msgs: 2 })
+  await fill(full, 'name')
+  expect(await full.timeMs?.('k')).toBeTypeOf('number')
+})
+
 describe.each([
   ['max_bytes', { max_bytes: 20_000 }],
   ['max_msgs', { max_msgs: 40 }],

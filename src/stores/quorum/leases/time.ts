@@ -1,0 +1,25 @@
+// The time of day of a quorum. A majority of the nodes must agree on it, so one wrong clock misleads no schedule.
+import type { CallOptions } from '../../../protocol/contract.js'
+import { answersOf, checkCall, type Quorum, round } from './quorum.js'
+
+const AGREEMENT_MS = 5_000
+
+/** Returns NaN if a majority answers, but does not agree. */
+export async function timeMs(quorum: Quorum, key: string, call?: CallOptions): Promise<number> {
+  const { clock, majority } = quorum
+  const what = 'a reading of the clock'
+  checkCall(quorum, call, what)
+  // Nodes answer at different moments, so their offsets from the monotonic clock are compared.
+  const offsetMs = await round<number, number>(quorum, call, {
+    what,
+    send: async (store, options) => ((await store.timeMs?.(key, options)) ?? Number.NaN) - clock.monoMs(),
+    judge(replies) {
+      const offsets = answersOf(replies)
+      const isAgreed = (one: number): boolean =>
+        offsets.filter((other) => Math.abs(other - one) <= AGREEMENT_MS).length >= majority
+      const isOver = offsets.length >= majority && !replies.includes(undefined)
+      return offsets.find(isAgreed) ?? (isOver ? Number.NaN : undefined)
+    },
+  })
+  return clock.monoMs() + offsetMs
+}

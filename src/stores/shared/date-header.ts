@@ -1,0 +1,10 @@
+// Reads a server's clock from the Date header of an HTTP response.
+
+/** The header is rounded down to whole seconds. */
+const ROUNDING_MS = 500
+
+/** Returns NaN without the header. `headers` is the `Headers` of `fetch`, or a plain object with lower-case names. */
+export function dateHeaderMs(headers: unknown): number {
+  const found: { get?(name: string): unknown; readonly date?: unknown } = Object(headers)
+  return Date.parse(String(typeof found.get === 'function' ? found.get('date') : found.date)) + ROUNDING_MS
+}
