@@ -1,30 +1,20 @@
 // Finds mistakes in the text of a cron pattern. Each function returns the problem in words, or undefined.
+import {
+  DAY,
+  type DayTest,
+  dayTestOf,
+  type Field,
+  HOUR,
+  MINUTE,
+  MONTH,
+  SECOND,
+  valuesOf,
+  WEEKDAY,
+  weekdayTestOf,
+} from './cron-fields.js'
 
 const NICKNAMES = /^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$/i
-const MONTHS = ['jan', 'feb', 'mar', 'apr', 'may', 'jun', 'jul', 'aug', 'sep', 'oct', 'nov', 'dec']
-const WEEKDAYS = ['sun', 'mon', 'tue', 'wed', 'thu', 'fri', 'sat']
-const DAYS_IN_MONTH = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
-
-interface Field {
-  readonly name: string
-  readonly min: number
-  readonly max: number
-  /** The names of the values, from `min` on. */
-  readonly names?: readonly string[]
-  /** croner's extensions, such as `L` for the last day. croner checks them itself. */
-  readonly extensions?: RegExp
-}
-
-const DAY: Field = { name: 'day of the month', min: 1, max: 31, extensions: /[lw]/ }
-const MONTH: Field = { name: 'month', min: 1, max: 12, names: MONTHS }
-const FIELDS: readonly Field[] = [
-  { name: 'second', min: 0, max: 59 },
-  { name: 'minute', min: 0, max: 59 },
-  { name: 'hour', min: 0, max: 23 },
-  DAY,
-  MONTH,
-  { name: 'weekday', min: 0, max: 7, names: WEEKDAYS, extensions: /[l#+]/ },
-]
+const DAYS_IN_MONTH = [31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
 
 const AWS =
   'AWS reads its six fields as minute to year, but here the first is the second. Leave out the year, and write * for ?'
@@ -42,38 +32,36 @@ function isFromAws(pattern: string): boolean {
   return fields.length === 6 && (fields[2] === '?' || fields[4] === '?')
 }
 
-/** Returns the lowest value of each item of the list, or undefined if the field is invalid. */
-function lowestValues(text: string, { min, max, names }: Field): number[] | undefined {
-  const numberOf = (word: string): number =>
-    /^\d+$/.test(word) ? Number(word) : names?.includes(word) ? names.indexOf(word) + min : Number.NaN
-  const values: number[] = []
-  for (const item of text.split(',')) {
-    const [, range, step = '1'] = /^([^/]*)(?:\/(\d+))?$/.exec(item) ?? []
-    if (range === undefined || item === '' || Number(step) < 1 || Number(step) > max - min + 1) return undefined
-    const [from = min, to = from, ...more] = /^[*?]?$/.test(range) ? [] : range.split('-').map(numberOf)
-    const end = range.endsWith('-sun') ? max : to
-    if (!(min <= from && from <= end && end <= max) || more.length > 0) return undefined
-    values.push(from)
-  }
-  return values
-}
-
 /** The result continues a sentence whose subject is the pattern. */
 export function syntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
   const fields = fieldsOf(pattern)
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
-  for (const [i, field] of FIELDS.entries()) {
-    const text = fields[i] ?? ''
-    if (field.extensions?.test(text) === true || lowestValues(text, field) !== undefined) continue
-    const rule = `the ${field.name} must be from ${field.min} to ${field.max}, or a list, range or step of those`
-    return `is invalid: ${isFromAws(pattern) ? AWS : rule}`
+  const [second = '', minute = '', hour = '', day = '', month = '', weekday = ''] = fields
+  const invalid = ({ name, min, max, extensions }: Field): string => {
+    const rule = `the ${name} must be from ${min} to ${max}, or a list, range or step of those`
+    return `is invalid: ${isFromAws(pattern) ? AWS : rule + (extensions === undefined ? '' : `, or a form such as ${extensions}`)}`
   }
-  const [, , , day = '', month = '', weekday = ''] = fields
-  // A range or step of months always has a month of 31 days, or is left to croner.
-  if (!/^[*?]$/.test(weekday) || /[*?/-]/.test(month)) return undefined
-  const longest = Math.max(...(lowestValues(month, MONTH) ?? []).map((number) => DAYS_IN_MONTH[number - 1] ?? 0))
-  return lowestValues(day, DAY)?.every((first) => first > longest) ? 'is invalid: no date matches it' : undefined
+  const [isDay, months, isWeekday] = [dayTestOf(day), valuesOf(month, MONTH), weekdayTestOf(weekday)]
+  if (valuesOf(second, SECOND) === undefined) return invalid(SECOND)
+  if (valuesOf(minute, MINUTE) === undefined) return invalid(MINUTE)
+  if (valuesOf(hour, HOUR) === undefined) return invalid(HOUR)
+  if (isDay === undefined) return invalid(DAY)
+  if (months === undefined) return invalid(MONTH)
+  if (isWeekday === undefined) return invalid(WEEKDAY)
+  // Unless both fields must match, the weekday is enough. Each weekday comes five times in each month of some year.
+  const mustBothMatch = /^(\+|[*?](,|$))/.test(weekday)
+  const hasDate = !mustBothMatch || hasDay(months, (date) => isDay(date) && isWeekday(date))
+  return hasDate ? undefined : 'is invalid: no date matches it'
+}
+
+/** Tries every shape that these months can have: each length, beginning on each weekday. */
+function hasDay(months: readonly number[], test: DayTest): boolean {
+  const lengths = new Set(months.flatMap((month) => (month === 2 ? [28, 29] : (DAYS_IN_MONTH[month - 1] ?? []))))
+  for (const lastDay of lengths)
+    for (let firstWeekday = 0; firstWeekday < 7; firstWeekday++)
+      for (let day = 1; day <= lastDay; day++) if (test({ day, lastDay, firstWeekday })) return true
+  return false
 }
 
 /** Finds a pattern that is valid here, but has other times in the system that it was probably copied from. */

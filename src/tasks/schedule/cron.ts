@@ -1,6 +1,5 @@
 // Cron patterns. croner computes their times, and is loaded at the first use. Since that is asynchronous, this file
 // checks a pattern itself, so that `schedule` can throw for a mistake.
-import { messageOf } from '../../core/causes.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { dialectProblem, syntaxProblem } from './cron-pattern.js'
@@ -42,17 +41,12 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
 /** As in crontab, a list of fixed hours runs once each in the nights of daylight saving. */
 export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timetable> {
   const { Cron } = await import('croner')
-  try {
-    const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
-    if (cron.nextRun() === null) throw new Error('no date matches it')
-    return { nextRun: (after) => cron.nextRun(after) }
-  } catch (error) {
-    throw new InvalidArgumentError('cron', pattern, `is invalid: ${messageOf(error).replace(/^CronPattern: /, '')}`)
-  }
+  const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
+  return { nextRun: (after) => cron.nextRun(after) }
 }
 
 /** The members of croner's `Cron` that tell how it was made. */
-interface CronObject {
+interface CronObject extends Partial<Timetable> {
   getPattern?(): string | undefined
   readonly options?: Readonly<Record<string, unknown>>
 }
@@ -68,7 +62,7 @@ export function problemsOfCronObject(when: Schedule): string[] {
   const hasDaylightSaving = timezone !== 'UTC' && cron.options.utcOffset === undefined
   return [
     (paused === true || Number.isFinite(maxRuns)) && "croner's options paused and maxRuns have no effect here",
-    syntaxProblem(pattern)?.includes('no date matches') === true && `no date matches "${pattern}"`,
+    cron.nextRun?.(new Date(0)) === null && `no date matches "${pattern}"`,
     alternativeWeekdays !== true && domAndDow !== true && dialectProblem(pattern),
     listsNightHour &&
       hasDaylightSaving &&

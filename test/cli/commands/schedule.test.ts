@@ -122,6 +122,7 @@ it.each<[string[], RegExp]>([
   [['k', '5m'], /five or six fields.*use --every/],
   [['k', '0 25 * * *'], /CRON "0 25 \* \* \*" is invalid: .*hour/],
   [['k', '0 0 30 2 *'], /no date matches it/],
+  [['k', '0 0 * * 1#9'], /CRON "0 0 \* \* 1#9" is invalid: the weekday/],
   [['k', '@daily', '--every', '1h'], /either CRON or --every/],
   [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
   [['k', '--every', '0s'], /--every must be longer than 0s/],

@@ -42,6 +42,11 @@ it.each([
 it.each([
   ['0 0 30 2 *', /no date matches it/],
   ['0 0 31 apr,jun *', /no date matches it/],
+  ['0 0 31 2-2 *', /no date matches it/],
+  [{ cron: '0 0 30W 2 *' }, /no date matches it/],
+  [{ cron: '0 0 1 * +MON#2' }, /no date matches it/],
+  ['0 0 * * 1#9', /the weekday must be .* 5#1 to 5#5/],
+  [{ cron: '0 0 L-2 * *' }, /the day of the month must be .* L, LW or 15W/],
   ['0 25 * * *', /the hour must be from 0 to 23/],
   ['*/0 * * * *', /the minute must be/],
   ['0 3 * *', /five or six fields/],
@@ -58,64 +63,47 @@ it.each([
   expect(() => new Cluster().start().leases.schedule('report', when as never, () => {})).toThrow(message)
 })
 
-it('a mistake that only croner finds is reported, and ends the task', async () => {
-  const cluster = new Cluster()
-  const { leases, process } = cluster.start()
-  leases.schedule('report', '0 0 * * 1#9', () => {})
-  await cluster.advance(1)
-  await vi.dynamicImportSettled()
-  await cluster.advance(1_000)
-  expect(cluster.events('work-failed')).toMatchObject([{ key: 'report', cause: { option: 'cron' } }])
-  expect(process.keepsAlive).toBe(false)
+const SOAK = process.env.HOLDFAST_SOAK === '1'
+const WORDS = '* ? 0 1 2 5 6 7 8 07 12 23 29 30 31 59 60 L LW 1W 30W 32W FEB dec sun FRI'.split(' ')
+
+it('the check accepts exactly those random patterns for which croner has a time', () => {
+  const draws = new Draws(1)
+  const maybe = (text: string) => (draws.chance(0.2) ? text : '')
+  const word = () => draws.pick(WORDS)
+  const item = () => word() + maybe(`-${word()}`) + maybe(`/${word()}`) + maybe(draws.pick(['L', `#${word()}`]))
+  const counts = { accepted: 0, refused: 0, never: 0 }
+  for (let round = 0; round < (SOAK ? 200_000 : 6_000); round++) {
+    const fields = ['0', '0', '*', '*', '*']
+    if (draws.chance(0.05)) {
+      fields[2] = draws.pick(['1', '8', '29', '30', '31', 'L', 'LW', '1W', '29W', '31W', '30-31', '31/2'])
+      fields[3] = draws.pick(['2', '2-2', '2/12', '4-6/2', '2,3'])
+      fields[4] =
+        draws.pick(['', '+']) + draws.pick(['*', '*,1', '6', '7', '1#1', '1#5', '5L', '0-7/7#2', '6/2', '1/2'])
+    } else fields[draws.whole(0, 4)] = maybe(draws.pick(['+', '', ''])) + item() + maybe(`,${item()}`)
+    const pattern = fields.join(' ')
+    const verdict = verdictOfCroner(pattern)
+    counts[verdict]++
+    const problem = syntaxProblem(pattern)
+    expect(problem === undefined ? 'accepted' : /no date/.test(problem) ? 'never' : 'refused', pattern).toBe(verdict)
+  }
+  expect(counts.accepted).toBeGreaterThan(500)
+  expect(counts.never).toBeGreaterThan(50)
 })
 
-it('every random pattern for which croner has a time passes the check', () => {
-  const draws = new Draws(1)
-  const words = [
-    '*',
-    '?',
-    '0',
-    '1',
-    '2',
-    '5',
-    '07',
-    '12',
-    '23',
-    '30',
-    '31',
-    '59',
-    '60',
-    'L',
-    'FEB',
-    'dec',
-    'sun',
-    'FRI',
-  ]
-  const item = () =>
-    draws.pick(words) +
-    draws.pick(['', '', '', `-${draws.pick(words)}`]) +
-    draws.pick(['', '', '', `/${draws.pick(words)}`])
-  let accepted = 0
-  for (let round = 0; round < 6_000; round++) {
-    const fields = ['0', '0', '*', '*', '*']
-    fields[draws.whole(0, 4)] = draws.chance(0.2) ? `${item()},${item()}` : item()
-    const pattern = fields.join(' ')
-    try {
-      if (new Cron(pattern, { utcOffset: 0 }).nextRun() === null) continue
-    } catch {
-      continue
-    }
-    accepted++
-    expect(syntaxProblem(pattern), pattern).toBeUndefined()
+function verdictOfCroner(pattern: string): 'accepted' | 'refused' | 'never' {
+  try {
+    return new Cron(pattern, { utcOffset: 0, sloppyRanges: true }).nextRun() === null ? 'never' : 'accepted'
+  } catch {
+    return 'refused'
   }
-  expect(accepted).toBeGreaterThan(500)
-})
+}
 
 it.each([
   ['0 3 * * *', { timezone: 'Europe/Berlin' }, []],
   ['0 9,17 * * *', { timezone: 'Europe/Berlin' }, []],
   ['30 2,14 * * *', { timezone: 'Europe/Berlin' }, [/daylight saving/]],
   ['0 0 30 2 *', {}, [/no date matches/]],
+  ['0 0 0 30 2 * 2030', {}, [/no date matches/]],
   ['0 12 * * ? *', {}, [/AWS/]],
   ['0 3 * * *', { maxRuns: 1 }, [/paused and maxRuns/]],
   ['0 3 * * *', { paused: true }, [/paused and maxRuns/]],
