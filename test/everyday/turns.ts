@@ -1,9 +1,9 @@
-// Checks that leaders and owners of partitions take turns, and lists the warnings that any task may print.
+// Checks that holders, leaders and owners of partitions take turns, and lists the warnings that any task may print.
 import { expect } from 'vitest'
 import type { Evidence, Line, Scene } from './feature.js'
 
-/** The steps under one key do not overlap, and a new holder has a higher token. */
-export function assertTurns({ lines, storeWasUnsafe }: Evidence): void {
+/** The steps under one key do not overlap, and a new lease has a higher token. `shortJobs` take a lease for each step. */
+export function assertTurns({ lines, storeWasUnsafe }: Evidence, shortJobs: readonly string[] = []): void {
   const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at)).sort((a, b) => a.from - b.from)
   const latest = new Map<string, Line>()
   for (const step of steps) {
@@ -12,7 +12,8 @@ export function assertTurns({ lines, storeWasUnsafe }: Evidence): void {
     if (before === undefined) continue
     const both = JSON.stringify([before, step])
     expect(step.from, `two holders: ${both}`).toBeGreaterThanOrEqual(before.to)
-    const lowest = before.token + (step.process === before.process ? 0 : 1)
+    const mayBeSameLease = step.process === before.process && !shortJobs.includes(step.job)
+    const lowest = before.token + (mayBeSameLease ? 0 : 1)
     expect(step.token, `tokens do not rise: ${both}`).toBeGreaterThanOrEqual(lowest)
   }
 }

@@ -1,10 +1,10 @@
-// The steps of a leader or of a partition's owner, and the life of a task.
+// The steps of a holder, of a leader or of a partition's owner, and the life of a task.
 import { pause } from './repeat.mjs'
 
 /** Does one step of work, and logs it if the lease was held from its start to its end. */
-export async function step({ log, now }, job, lease) {
+export async function step({ log, now }, job, lease, ms = 250) {
   const from = now()
-  await pause(250, lease.signal)
+  await pause(ms, lease.signal)
   const to = now()
   if (lease.held) log('done', { job, key: lease.key, token: lease.token, from, to })
 }

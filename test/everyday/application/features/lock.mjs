@@ -1,13 +1,6 @@
 // Two locks: `orders` is taken for a moment again and again, and `import` is held until its signal aborts.
-import { hang, pause, repeat } from '../repeat.mjs'
-
-/** Does one step of work, and logs it if the lease was held from its start to its end. */
-async function step({ log, now }, job, lease, ms) {
-  const from = now()
-  await pause(ms, lease.signal)
-  const to = now()
-  if (lease.held) log('done', { job, key: lease.key, token: lease.token, from, to })
-}
+import { hang, repeat } from '../repeat.mjs'
+import { step } from '../turns.mjs'
 
 export async function run(app) {
   const { leases, settings, log } = app
