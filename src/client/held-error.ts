@@ -3,6 +3,7 @@ import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseSettings } from './options.js'
+import { storedNumber } from './task-kinds.js'
 import type { Taken } from './waiter.js'
 
 /** The caller's `waitMs` is over, so the error is not delayed for longer. It then lacks the details. */
@@ -19,8 +20,21 @@ export class HeldErrors {
 
   async of(taken: Taken, { limit }: LeaseSettings): Promise<LeaseHeldError> {
     const isObserved = this.#context.store.capabilities.clock === 'observed'
-    const details = taken.own ?? detailsOf(await this.#inspect(taken.key), taken, limit)
-    return new LeaseHeldError(taken.key, { ...taken, ...details }, taken.waitedMs, isObserved)
+    const [details, task] = await Promise.all([
+      taken.own ?? this.#inspect(taken.key).then((record) => detailsOf(record, taken, limit)),
+      this.#taskOf(taken.key),
+    ])
+    return new LeaseHeldError(taken.key, { ...taken, ...details, task }, taken.waitedMs, isObserved)
+  }
+
+  /** A key such as `order#42` is also the key of a partition, if a group of that name has a plan. */
+  async #taskOf(key: string): Promise<string | undefined> {
+    const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
+    if (name === undefined) return undefined
+    if (suffix === 'last')
+      return storedNumber(await this.#inspect(key), 'last') === undefined ? undefined : `the schedule "${name}"`
+    const count = storedNumber(await this.#inspect(`${name}#plan`), 'count')
+    return count === undefined || Number(suffix) >= count ? undefined : `the partitions "${name}"`
   }
 
   #inspect(key: string): Promise<LeaseRecord | null> {

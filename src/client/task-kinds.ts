@@ -1,11 +1,20 @@
 // Which keys of a client belong to elections, schedules and partitions. The page and the metrics need to know, because
 // a standby that waits for days is healthy and a caller that waits for minutes is not.
 import type { LeaseKind } from '../core/telemetry.js'
+import type { LeaseRecord } from '../protocol/contract.js'
 
 /** Ends the claims of leaders. Claims are opaque to stores and to other versions, unlike the user's `meta`. */
 const LEADER_MARK = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
+
+const YEAR_MS = 365 * 86_400_000
+
+/** Returns one number of a task's register. Users may have keys of the same form, so the ttl and the value are checked. */
+export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
+  const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined
+  return typeof value === 'number' ? value : undefined
+}
 
 export class TaskKinds {
   readonly #tasks = new Map<string, { readonly kind: LeaseKind; count: number }>()

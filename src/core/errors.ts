@@ -92,6 +92,8 @@ interface Holding {
   permits?: number
   /** Whether the client that asked is the holder. */
   isOwn?: boolean
+  /** The task that keeps its state under the key, in words: `the partitions "orders"`. */
+  task?: string | undefined
 }
 
 /** Another caller held the lease at the last attempt. `remainingMs` is an upper bound. */
@@ -110,7 +112,8 @@ export class LeaseHeldError extends HoldfastError {
     const since = held.heldMs === undefined ? '' : `; that holder has had it for ${describeDuration(held.heldMs)}`
     const free = `it is free in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`
     const nested = held.isOwn === true ? NESTED_HOLD_ADVICE : ''
-    const why = held.permits === undefined ? nested : `. It is a full semaphore: all ${held.permits} permits are taken`
+    const full = held.permits === undefined ? nested : `. It is a full semaphore: all ${held.permits} permits are taken`
+    const why = held.task === undefined ? full : `. This key belongs to ${held.task}: give your lock a name without #`
     super('LEASE_HELD', `"${key}" is held by ${by}${waited}${since}; ${free}${why}`)
     this.key = key
     this.holder = held.holder

@@ -1,17 +1,10 @@
 // Shows schedules in `inspect` and `list`, and hides the registers in which tasks keep their shared values.
 import type { Context } from '../client/context.js'
 import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
+import { storedNumber } from '../client/task-kinds.js'
 import { byText, KEY_BYTES_MAX } from '../core/keys.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { PROGRESS_SUFFIX, parseProgress } from './schedule/progress.js'
-
-const YEAR_MS = 365 * 86_400_000
-
-/** Returns one number of a register. Users may have keys of the same form, so the ttl and the value are checked. */
-export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
-  const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined
-  return typeof value === 'number' ? value : undefined
-}
 
 /** Returns the key of the schedule's register, or undefined if `key` is too long to be the name of a schedule. */
 export function progressKeyOf(key: string, keyBytesMax: number): string | undefined {

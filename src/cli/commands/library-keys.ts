@@ -1,7 +1,9 @@
 // Reads the keys that schedules and partitions add: NAME#last, NAME#plan, NAME#members and NAME#0, NAME#1, …
+
+import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
-import { progressKeyOf, storedNumber } from '../../tasks/inspect.js'
+import { progressKeyOf } from '../../tasks/inspect.js'
 import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
 import { holdersOf } from './records.js'
 
