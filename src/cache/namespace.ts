@@ -169,13 +169,14 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   ): Promise<Result> {
     const { transactions } = this.#context
     const changes = this.#changesOf(keys)
-    const ownership = this.#owned && (await this.#owned.checkOwner(listOf(keys)))
+    const owned = this.#owned && (await this.#owned.beginWrite(listOf(keys)))
     return transactions.run(async () => {
+      if (owned !== undefined) transactions.atEnd(owned.end)
       this.#owned?.suspend(namesOf(changes))
       const holds = this.#isStrong ? await this.#hold(changes, { lock: true }) : []
       await transactions.submit(changes)
       const [oldest] = holds.sort((a, b) => a.sinceMs - b.sinceMs)
-      return write({ signal: ownership ?? (oldest ?? new AbortController()).signal })
+      return write({ signal: owned?.signal ?? (oldest ?? new AbortController()).signal })
     })
   }
 

@@ -60,6 +60,8 @@ export type LeaseEvent =
   | { readonly type: 'clock-skew'; readonly key: string; readonly skewMs: number }
   /** Running calls have kept a partition from moving for `blockedMs`. Its owner goes on serving it. */
   | { readonly type: 'move-blocked'; readonly key: string; readonly blockedMs: number }
+  /** One call of a partition's `run` has kept the next call for `id` waiting for `blockedMs`. */
+  | { readonly type: 'call-blocked'; readonly key: string; readonly id: string; readonly blockedMs: number }
 
 /** Why a scheduled run was cut off. */
 export type InterruptReason = 'shutdown' | 'lease-ended' | 'crash'

@@ -58,7 +58,7 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
   ['checking the lease for each call', 'partitions', 'work starts without the lease',
     'tasks/partitions/ownership.js', '&& !this.#term.signal.aborted', ''],
   ['one call per id', 'partitions', 'work overlaps',
-    'tasks/partitions/partitions.js', 'this.#lastCalls.set(id, call)', ''],
+    'tasks/partitions/turns.js', 'this.#queues.set(id, queue)', ''],
   ['joining again', 'partitions', 'shares stay uneven',
     'tasks/partitions/member.js', '?.signal.aborted === false', ''],
   ['following the plan', 'partitions', 'shares stay uneven',

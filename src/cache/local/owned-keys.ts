@@ -28,6 +28,12 @@ interface Copy {
   readonly payload: string
 }
 
+interface OwnedWrite {
+  /** Aborts when this process is to give up any of the keys. */
+  readonly signal: AbortSignal
+  readonly end: () => void
+}
+
 export class OwnedKeys<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>
@@ -76,14 +82,27 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     })
   }
 
-  /** Rejects with NotOwnerError unless this process owns all keys. The signal aborts when it loses any of them. */
-  async checkOwner(keys: readonly Key[]): Promise<AbortSignal> {
+  /**
+   * Rejects with NotOwnerError unless this process owns all keys. Their partitions do not move before `end` is called:
+   * the next owner would cache the row before the commit.
+   */
+  async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
+    let end = (): void => {}
+    const ended = new Promise<void>((resolve) => {
+      end = resolve
+    })
     const signals = new Set<AbortSignal>()
-    for (const id of keys.map(idOf)) {
-      // Without a lease `run` rejects, and its error names the owner.
-      signals.add((this.#owners.leaseForWrite(id) ?? (await this.#owners.run(id, (lease) => lease))).signal)
+    try {
+      for (const id of keys.map(idOf)) {
+        const take = () => this.#owners.leaseForWrite(id, ended)
+        // Without a lease `run` rejects, and its error names the owner.
+        signals.add((take() ?? (await this.#owners.run(id, (lease) => take() ?? lease))).signal)
+      }
+    } catch (error) {
+      end()
+      throw error
     }
-    return signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals])
+    return { signal: signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals]), end }
   }
 
   /** Stops caching these entries until the caller's transaction ends: other processes see the commit at once. */

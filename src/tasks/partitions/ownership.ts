@@ -10,8 +10,8 @@ import type { Group } from './group.js'
 import { Term } from './term.js'
 
 export class Ownership {
-  /** The calls of `run` that have started. */
-  readonly calls = new Set<Promise<unknown>>()
+  /** The running calls of `run` and writes of a cache, each with the function that gives up waiting for it. */
+  readonly #calls = new Map<Promise<unknown>, (() => void) | undefined>()
   readonly #group: Group
   readonly #election: BackgroundTask
   readonly #lease: Lease
@@ -36,7 +36,13 @@ export class Ownership {
 
   /** Like `accepting`, but also defined while the lease is only held for calls that are still running. */
   get leaseOfCalls(): Term | undefined {
-    return this.calls.size > 0 && this.#lease.held ? this.#term : this.accepting
+    return this.#calls.size > 0 && this.#lease.held ? this.#term : this.accepting
+  }
+
+  /** Makes a move wait for `call`, which must not reject. */
+  track(call: Promise<unknown>, abandon?: () => void): void {
+    if (!this.#calls.has(call)) void call.then(() => this.#calls.delete(call))
+    this.#calls.set(call, abandon)
   }
 
   /** Resolves when the lease may be released. */
@@ -46,6 +52,7 @@ export class Ownership {
       const endedMs = this.#movingSinceMs ?? this.#now()
       this.#term.end()
       if (await this.#drain(endedMs)) {
+        this.#abandonCalls(endedMs)
         if (this.#movingSinceMs !== undefined) this.#election.abort()
         if (failure === undefined) return
         throw failure.cause
@@ -65,7 +72,7 @@ export class Ownership {
     this.#movingSinceMs ??= this.#now()
     // A term that outlasts the wait for its calls has a `work` that ignores the signal. The election reports that.
     const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
-    if (this.calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
+    if (this.#calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
     else this.#term.end()
   }
 
@@ -94,7 +101,7 @@ export class Ownership {
     const { host, forceMoves } = this.#group
     const lease = this.#lease
     const ended = new AbortController()
-    void Promise.allSettled(this.calls).then(() => ended.abort())
+    void this.#noCalls().then(() => ended.abort())
     while (!ended.signal.aborted && lease.held) {
       const leftMs = lease.signal.aborted ? lease.remainingMs : sinceMs + host.drainMs - this.#now()
       if (leftMs <= 0 && !lease.signal.aborted) return forceMoves
@@ -103,11 +110,26 @@ export class Ownership {
     return true
   }
 
+  /** A call can start a write that outlasts it. */
+  async #noCalls(): Promise<void> {
+    while (this.#calls.size > 0) await Promise.all(this.#calls.keys())
+  }
+
+  /** With `forceMoves` or `maxHoldMs`, a call that ignores its signal for `drainMs` stops blocking its id. */
+  #abandonCalls(endedMs: number): void {
+    const { host, forceMoves, leaseOptions } = this.#group
+    if (this.#calls.size === 0 || !(forceMoves || Number.isFinite(host.settings(leaseOptions).maxHoldMs))) return
+    const abandonAll = (): void => {
+      for (const abandon of this.#calls.values()) abandon?.()
+    }
+    host.context.alarms.set(endedMs + host.drainMs, abandonAll, false)
+  }
+
   #keep(sinceMs: number): void {
     const blocked = { sinceMs, reportedMs: sinceMs }
     this.#blocked = blocked
     this.#reportBlocked(blocked)
-    void Promise.allSettled(this.calls).then(() => {
+    void Promise.all(this.#calls.keys()).then(() => {
       if (this.#blocked === blocked) this.#blocked = undefined
     })
     this.#movingSinceMs = undefined
@@ -123,7 +145,7 @@ export class Ownership {
       {
         code: 'HOLDFAST_MOVE_BLOCKED',
         key,
-        summary: `a call of run has kept the partition ${JSON.stringify(key)} from moving for ${describeDuration(blockedMs)}`,
+        summary: `a running call has kept the partition ${JSON.stringify(key)} from moving for ${describeDuration(blockedMs)}`,
         nextStep:
           'This process goes on serving it. Give the call a timeout, or set forceMoves if its writes are fenced',
       },

@@ -1,11 +1,13 @@
 // The object that `leases.partition` returns. It maps ids to partitions and runs one call per id at a time.
 import { checkFunction } from '../../core/checks.js'
+import { describeDuration } from '../../core/durations.js'
 import { InvalidArgumentError, LeaseLostError, type Outcome } from '../../core/errors.js'
 import { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'
 import { Member } from './member.js'
 import { Partition } from './partition.js'
 import { partitionOf } from './plan.js'
+import { BLOCKED_MS, Turns } from './turns.js'
 import { type KeyOwners, NotOwnerError, type PartitionLease } from './types.js'
 
 type Call<T> = (lease: PartitionLease) => T | PromiseLike<T>
@@ -13,11 +15,11 @@ type Call<T> = (lease: PartitionLease) => T | PromiseLike<T>
 export class LocalPartitions implements KeyOwners {
   readonly #partitions: readonly Partition[]
   readonly #task: BackgroundTask
-  /** For each busy id, a promise that resolves when its last call has ended. */
-  readonly #lastCalls = new Map<string, Promise<unknown>>()
+  readonly #turns: Turns
 
   constructor(group: Group) {
     this.#partitions = Array.from({ length: group.count }, (_, number) => new Partition(group, number))
+    this.#turns = new Turns(group.host.context, (id) => reportBlocked(group, this.partitionOf(id), id))
     this.#task = new BackgroundTask(group.host, group.name, (task) => new Member(group, this.#partitions, task).run())
     group.host.context.taskKinds.add(group.name, 'partition', this.#task.done)
   }
@@ -36,16 +38,17 @@ export class LocalPartitions implements KeyOwners {
     return this.#partitions[this.partitionOf(id)]?.lease
   }
 
-  leaseForWrite(id: string): PartitionLease | undefined {
-    const partition = this.#partitions[this.partitionOf(id)] as Partition
-    return this.#lastCalls.has(id) ? partition.ownership?.leaseOfCalls : partition.lease
+  leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined {
+    const { lease: accepting, ownership } = this.#partitions[this.partitionOf(id)] as Partition
+    const lease = this.#turns.isTaken(id) ? ownership?.leaseOfCalls : accepting
+    if (lease !== undefined) ownership?.track(ended)
+    return lease
   }
 
   async run<T>(id: string | number, work: Call<T>): Promise<T> {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
-    const outcome =
-      partition.lease === undefined ? undefined : await this.#enqueue(String(id), () => callAsOwner(partition, work))
+    const outcome = partition.lease && (await callAsOwner(partition, work, await this.#turns.take(String(id))))
     if (outcome === undefined) throw new NotOwnerError(this.#task.key, partition.number, await partition.otherOwner())
     if (outcome.is === 'threw') throw outcome.error
     return outcome.value as T
@@ -58,27 +61,34 @@ export class LocalPartitions implements KeyOwners {
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop()
   }
-
-  /** Calls `start` after all earlier calls for this id. `start` must not reject. */
-  async #enqueue<T>(id: string, start: () => Promise<T>): Promise<T> {
-    const call = Promise.resolve(this.#lastCalls.get(id)).then(start)
-    this.#lastCalls.set(id, call)
-    const result = await call
-    if (this.#lastCalls.get(id) === call) this.#lastCalls.delete(id)
-    return result
-  }
 }
 
 /** Returns undefined if the partition moved to another process while the call was queued. */
-async function callAsOwner(partition: Partition, work: Call<unknown>): Promise<Outcome | undefined> {
+async function callAsOwner(
+  partition: Partition,
+  work: Call<unknown>,
+  endTurn: () => void,
+): Promise<Outcome | undefined> {
   const { lease, ownership } = partition
-  if (lease === undefined || ownership === undefined) return undefined
-  const { calls } = ownership
-  const call = outcomeUnder(lease, work)
-  calls.add(call)
+  const call = lease && outcomeUnder(lease, work)
+  if (call !== undefined) ownership?.track(call, endTurn)
   const outcome = await call
-  calls.delete(call)
+  endTurn()
   return outcome
+}
+
+function reportBlocked({ host, keyOf }: Group, partition: number, id: string): void {
+  const key = keyOf(partition)
+  const call = `a call of run for ${JSON.stringify(id)} in the partition ${JSON.stringify(key)}`
+  host.context.events.report(
+    { type: 'call-blocked', key, id, blockedMs: BLOCKED_MS },
+    {
+      code: 'HOLDFAST_CALL_BLOCKED',
+      key,
+      summary: `${call} has kept the next call for that id waiting for ${describeDuration(BLOCKED_MS)}`,
+      nextStep: 'Give the call a timeout, and never nest calls of run for one id',
+    },
+  )
 }
 
 /** As in `hold`, a lost lease fails the call: a value from memory may be older than a write of the next owner. */

@@ -55,8 +55,11 @@ export interface Partitions {
 
 /** The methods that a cache with `owners` needs, in addition to the public methods. */
 export interface KeyOwners extends Partitions {
-  /** Like `leaseOf`, but also returns the lease during a handover, as long as a `run` for this id is in progress. */
-  leaseForWrite(id: string): PartitionLease | undefined
+  /**
+   * Like `leaseOf`, but also returns the lease during a handover, as long as a `run` for this id is in progress. If it
+   * returns a lease, a move waits for `ended` as it waits for a call of `run`.
+   */
+  leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined
 }
 
 /** `run` was called in a process that does not own the id's partition. The work has not started. */

@@ -80,6 +80,49 @@ it('a running call finishes its writes while its partition moves, so that nobody
   expect(table.read(1)?.version).toBe(3)
 })
 
+it.each(['outside of run', 'in a transaction that outlasts its run'])(
+  'a hung write %s blocks the move, is reported, and leaves no old value',
+  async (where) => {
+    const { join, owners, cache, rows, table, cluster } = await setup()
+    const [id, other] = range(100).filter((one) => owners.partitionOf(one) === 1) as [number, number]
+    const gate = new Gate()
+    const commit = () => gate.pass().then(() => table.write(id))
+    const writing =
+      where === 'outside of run'
+        ? rows.update(id, commit)
+        : cache.transaction(() => owners.run(id, () => rows.update(id, async () => {})).then(commit))
+    const added = await join()
+    expect(cluster.events('move-blocked')).toMatchObject([{ key: 'rows#1' }])
+    await cluster.finish(rows.update(other, async () => table.write(other)))
+    expect([await versionOf(added.rows.get(id)), await versionOf(rows.get(other))]).toEqual([1, 2])
+    gate.open()
+    await writing
+    await cluster.until(() => added.owners.leaseOf(id))
+    expect(await versionOf(added.rows.get(id))).toBe(2)
+  },
+)
+
+it('a write that a call starts during a move, and does not await, delays the move too', async () => {
+  const { owners, rows, cluster } = await setup()
+  const [call, write] = [new Gate(), new Gate()]
+  void owners.run(1, () => call.pass().then(() => void rows.update(1, write.pass)))
+  const stopping = owners.stop()
+  await cluster.until(() => owners.owned.length === 0)
+  call.open()
+  await cluster.advance(1_000)
+  expect(await cluster.store.inspect(`rows#${owners.partitionOf(1)}`)).toMatchObject({ state: 'held' })
+  write.open()
+  await cluster.finish(stopping)
+})
+
+it('a write that is refused for one of its keys does not block the move of the others', async () => {
+  const { join, owners, rows, cluster, id } = await setup()
+  const added = await join()
+  const own = range(100).find((one) => owners.leaseOf(one)) ?? id
+  await expect(cluster.finish(rows.update([own, added.id], async () => {}))).rejects.toThrow('is owned by')
+  await cluster.finish(owners.stop())
+})
+
 it.each(['copies', 'running loads'])('a partition that comes back does not bring back its old %s', async (kind) => {
   const { join, rows, table, cluster, owners } = await setup()
   const gates = kind === 'copies' ? [] : range(100).map(() => table.holdNextLoad())

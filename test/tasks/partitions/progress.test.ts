@@ -113,6 +113,52 @@ it('with forceMoves, the next owner takes over after drainMs, and the hung call 
   expect(await cluster.finish(results)).toEqual(['ok', 'LEASE_LOST'])
 })
 
+it('a call that keeps the next one for its id waiting is printed, but a long queue of short calls is not', async () => {
+  const printed = printedWarnings()
+  const { partitions, process } = join({}, cluster.start({ onEvent: undefined }))
+  await cluster.until(() => partitions.owned.length === 2)
+  await cluster.finish(Promise.all([1, 2, 3].map(() => partitions.run('a', () => process.wait(35_000)))))
+  expect(printed).toEqual([])
+  void partitions.run('a', () => process.wait(1_000))
+  void partitions.run('a', () => new Promise(() => {}))
+  void partitions.run('a', () => {})
+  void partitions.run('b', () => partitions.run('b', () => {}))
+  await cluster.advance(62_000)
+  expect(printed).toEqual([
+    expect.stringMatching(/^HOLDFAST_CALL_BLOCKED: .*"b" in the partition "orders#\d".* never nest/),
+    expect.stringMatching(/^HOLDFAST_CALL_BLOCKED: .*"a" in the partition/),
+  ])
+})
+
+it('after a forced move, calls behind the hung one are refused, and its id is served when the partition returns', async () => {
+  const { partitions } = join({ forceMoves: true })
+  await hang(partitions)
+  const [id] = idsOf(partitions, 1)
+  const queued = partitions.run(id, () => 'served').catch(({ code }) => code)
+  const young = join()
+  expect(await cluster.finish(queued)).toBe('NOT_OWNER')
+  await cluster.finish(young.partitions.stop())
+  await cluster.until(() => partitions.owned.length === 2)
+  expect(await cluster.finish(partitions.run(id, () => 'served'))).toBe('served')
+})
+
+it.each([
+  [{ maxHoldMs: 50_000 }, ['served']],
+  [{}, []],
+])('with %j, the calls for an id whose hung call has lost its lease end as %j', async (options, expected) => {
+  const { partitions } = join(options)
+  await hang(partitions)
+  await cluster.store.revoke('orders#1', { force: true })
+  await cluster.until(() => partitions.owned.length === 1, 16_000)
+  await cluster.until(() => partitions.owned.length === 2, 31_000)
+  const results: string[] = []
+  void partitions.run(idsOf(partitions, 1)[0], () => results.push('served'))
+  await cluster.advance(1_000)
+  expect(results).toEqual([])
+  await cluster.advance(15_000)
+  expect(results).toEqual(expected)
+})
+
 it('a partition whose lease was lost is served again, although a call still hangs', async () => {
   const { partitions } = join()
   await hang(partitions)
@@ -155,6 +201,19 @@ it('a cache with owners answers from memory and takes writes after a blocked mov
   await cluster.finish(partitions.run(id, () => carts.update(id, async () => row++)))
   expect([await cluster.finish(carts.get(id)), await cluster.finish(carts.get(id))]).toEqual([2, 2])
   expect(carts.stats.memoryHits).toBe(1)
+})
+
+it('a lock on a key of partitions or of a schedule is refused with the reason, in any process', async () => {
+  const { leases } = join()
+  const other = cluster.start().leases
+  leases.schedule('report', 3_600_000, () => {})
+  for (const key of ['orders#2', 'user#1', 'user#last']) await cluster.finish(leases.acquire(key))
+  await cluster.advance(20_000)
+  const refusal = (key: string, client = other) => cluster.finish(client.acquire(key, { waitMs: 0 }).catch(String))
+  for (const client of [leases, other])
+    expect(await refusal('orders#1', client)).toMatch(/This key belongs to the partitions "orders": give your lock/)
+  expect(await refusal('report#last')).toMatch('This key belongs to the schedule "report"')
+  for (const key of ['orders#2', 'user#1', 'user#last']) expect(await refusal(key)).toMatch(/unless renewed$/)
 })
 
 it('there can be 1,024 partitions, and a whole number is the same id as its text', async () => {

@@ -1,0 +1,57 @@
+// Gives the calls for one id their turns, one at a time and in order.
+import { Fifo } from '../../core/fifo.js'
+import type { Alarm } from '../../core/timers.js'
+import type { TaskHost } from '../task.js'
+
+/** A call that keeps the next one waiting for this long is reported. */
+export const BLOCKED_MS = 60_000
+
+interface Queue {
+  readonly waiting: Fifo<() => void>
+  /** Set while a call waits for the running one. */
+  alarm: Alarm | undefined
+}
+
+export class Turns {
+  readonly #context: TaskHost['context']
+  readonly #onBlocked: (id: string) => void
+  readonly #queues = new Map<string, Queue>()
+
+  constructor(context: TaskHost['context'], onBlocked: (id: string) => void) {
+    this.#context = context
+    this.#onBlocked = onBlocked
+  }
+
+  isTaken(id: string): boolean {
+    return this.#queues.has(id)
+  }
+
+  /** Waits for the earlier calls. Returns the function that ends the turn, which may be called more than once. */
+  async take(id: string): Promise<() => void> {
+    const busy = this.#queues.get(id)
+    const queue = busy ?? { waiting: new Fifo<() => void>(), alarm: undefined }
+    this.#queues.set(id, queue)
+    if (busy !== undefined) {
+      queue.alarm ??= this.#watch(id)
+      await new Promise<void>((start) => queue.waiting.push(start))
+    }
+    let hasEnded = false
+    return () => {
+      if (!hasEnded) this.#startNext(id, queue)
+      hasEnded = true
+    }
+  }
+
+  #startNext(id: string, queue: Queue): void {
+    const start = queue.waiting.shift()
+    this.#context.alarms.cancel(queue.alarm)
+    queue.alarm = queue.waiting.size > 0 ? this.#watch(id) : undefined
+    if (start === undefined) this.#queues.delete(id)
+    else start()
+  }
+
+  #watch(id: string): Alarm {
+    const { alarms, timeline } = this.#context
+    return alarms.set(timeline.now() + BLOCKED_MS, () => this.#onBlocked(id), false)
+  }
+}
