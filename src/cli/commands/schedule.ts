@@ -2,7 +2,7 @@
 
 import { type Command, Option } from 'commander'
 import { type CurrentRun, InvalidArgumentError } from '../../index.js'
-import { loadCron, parseCronSyntax } from '../../tasks/schedule/cron.js'
+import { loadCron, parseCron, parseCronSyntax } from '../../tasks/schedule/cron.js'
 import { dialectProblem } from '../../tasks/schedule/cron-pattern.js'
 import type { Timetable } from '../../tasks/schedule/times.js'
 import { parseDuration } from '../duration.js'
@@ -17,6 +17,9 @@ type Schedule = number | Timetable
 const USAGE = 'holdfast schedule KEY "0 3 * * *" --timezone UTC -- COMMAND…'
 
 const SIGNAL_NUMBER_MAX = 64
+
+/** The forms of CRON that earlier versions refuse: a time zone as prefix, and steps such as `0/5`. */
+const NEWER_SYNTAX = /^(CRON_)?TZ=|(^|[\s,+])\w*\//
 
 const HELP = `
 Examples, on every machine:
@@ -100,10 +103,10 @@ async function readSchedule(words: readonly string[], { every, timezone }: Sched
   return everyMs
 }
 
-/** A pattern that other dialects read differently gets only a warning, because earlier versions have accepted it. */
+/** A pattern that other dialects read differently is refused. It gets only a warning if earlier versions accept it. */
 async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
   try {
-    const parsed = parseCronSyntax({ cron, timezone })
+    const parsed = (NEWER_SYNTAX.test(cron) ? parseCron : parseCronSyntax)({ cron, timezone })
     const times = await loadCron(parsed)
     const problem = dialectProblem(parsed.pattern)
     if (problem !== undefined) log(`warning: CRON ${quote(cron)} is ambiguous: ${problem}`)

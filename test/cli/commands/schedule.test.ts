@@ -86,6 +86,12 @@ it.each([
   expect(job.stdout()).toContain(`T${time}:00.000Z`)
 })
 
+it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
+  const job = onTerminal(place(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
+  await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
+  expect(job.stdout()).toContain('T21:45:00.000Z')
+})
+
 describe('an interrupted run', () => {
   async function interrupted(interrupt: (job: Running, run: Run) => unknown, ...options: string[]) {
     const at = place()
@@ -123,6 +129,8 @@ it.each<[string[], RegExp]>([
   [['k', '0 25 * * *'], /CRON "0 25 \* \* \*" is invalid: .*hour/],
   [['k', '0 0 30 2 *'], /no date matches it/],
   [['k', '0 0 * * 1#9'], /CRON "0 0 \* \* 1#9" is invalid: the weekday/],
+  [['k', '0/15 * * * ? *'], /is ambiguous: AWS/],
+  [['k', 'CRON_TZ=UTC 0 12 * * ? *'], /is ambiguous: AWS/],
   [['k', '@daily', '--every', '1h'], /either CRON or --every/],
   [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
   [['k', '--every', '0s'], /--every must be longer than 0s/],

@@ -91,7 +91,7 @@ it("the library's warning for a run that was given up is printed once", async ()
 })
 
 it('a pattern that AWS reads differently still runs, with a warning', async () => {
-  const job = place().start('schedule', 'k', 'CRON_TZ=Europe/Berlin 0/5 12 * * ? *', '--', 'true')
+  const job = place().start('schedule', 'k', '0 12 * * ? *', '--', 'true')
   await waitUntil('the warning', () => job.stderr().includes('is ambiguous: AWS'))
   job.kill('SIGTERM')
 })
