@@ -9,6 +9,8 @@ const RECORDS_MAX = 500
 const BATCH_BYTES = 2 ** 20
 /** Batches are kept for an hour. A cache that is further behind is cleared. */
 const RETENTION_US = 3_600_000_000
+/** A record that names no table. It tells all followers that the inbox has lost records. */
+export const LOSS_RECORD = '[""]'
 
 export interface ChangeTables {
   /** Columns: `id`, `at_us`, and `record`, which is JSON: the table's name, followed by its changed rows or by null. */
@@ -26,6 +28,8 @@ export interface ChangeTables {
   recordedName(table: string): string | undefined
   inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
+  /** Whether this batch is the last one and the inbox is empty. For a driver that needs two statements to get rows. */
+  isIdleAt?(number: number, atUs: number): Promise<boolean>
   /** Returns false if the log has this number already. */
   append(number: number, atUs: string, records: string): Promise<boolean>
   deleteFromInbox(ids: readonly string[]): Promise<unknown>
@@ -84,7 +88,8 @@ class SqlLog implements ChangeLog {
   /** An idle poll is one statement. */
   async read(position: string): Promise<ChangeBatch | undefined> {
     const { inbox, log, nowUs, query, feed } = this.#database
-    const [number] = partsOf(position)
+    const [number, atUs] = partsOf(position)
+    if (await this.#database.isIdleAt?.(number, atUs)) return { changes: [], position, ageMs: 0 }
     for (;;) {
       const [current, next] = await query(
         `select number, at_us, ${nowUs} - at_us as age_us, case when number > ${number} then records end as records,
@@ -162,14 +167,17 @@ class SqlLog implements ChangeLog {
 
   #changesIn(records: string): RowChange[] {
     const names = this.#tables.map((table) => this.#database.recordedName(table))
+    const lost = (reason: string): RowChange[] =>
+      this.#tables.map((table) => ({ table, row: null, lost: new Error(reason) }))
     try {
-      return (parseExactly(records) as [string, ...(ChangedRow | null)[]][]).flatMap(([name, ...rows]) =>
+      const parsed = parseExactly(records) as [string, ...(ChangedRow | null)[]][]
+      if (parsed.some(([name]) => name === '')) return lost(`${this.#database.inbox} was truncated or upgraded`)
+      return parsed.flatMap(([name, ...rows]) =>
         this.#tables.flatMap((table, i) => (names[i] === name ? rows.map((row) => ({ table, row })) : [])),
       )
     } catch {
       // The parser's message would quote the application's data.
-      const lost = new Error('a record of the change log is not JSON, as after a column has changed its type')
-      return this.#tables.map((table) => ({ table, row: null, lost }))
+      return lost('a record of the change log is not JSON, as after a column has changed its type')
     }
   }
 }

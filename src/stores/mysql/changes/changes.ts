@@ -54,6 +54,14 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
       inspect: () => installation.inspect(),
+      // With INTO, the answer has the session's status, for which the driver would otherwise send a second statement.
+      async isIdleAt(number, atUs) {
+        const { changed } = await executor.query(
+          `SELECT 1 INTO @holdfast_idle FROM ${log} WHERE number = ${number} AND at_us = ${atUs}
+          AND NOT EXISTS (SELECT 1 FROM ${log} WHERE number > ${number}) AND NOT EXISTS (SELECT 1 FROM ${inbox})`,
+        )
+        return changed === 1
+      },
       append: (number, atUs, records) =>
         query(`INSERT INTO ${log} VALUES (${number}, ${atUs}, ${textSql(records)})`).then(
           () => true,

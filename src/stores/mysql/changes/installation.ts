@@ -2,22 +2,25 @@
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
+import { LOSS_RECORD } from '../../../cache/follow/sql-log.js'
 import type { Inspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Schema } from '../../shared/sql/schema.js'
+import type { Answer } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import type { MysqlDriver } from '../driver/mysql2.js'
-import { identifier, textSql } from '../driver/names.js'
+import { identifier, NOW, textSql } from '../driver/names.js'
 import { type InstalledTrigger, inspectLog, installedTriggers, knownAccounts, textRows } from './catalog.js'
-import { type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
+import { FIRST_ID, type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
 
 export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
 /** The shortest wait that MySQL allows. The application's writes queue behind it. */
 const LOCK_WAIT_SECONDS = 1
 const LOCK_WAIT_TIMEOUT = 1205
+const isLocked = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
 
 /** The difference between the installed and the wanted triggers of one table. */
 interface Plan {
@@ -30,10 +33,10 @@ interface Plan {
 }
 
 export class Installation {
-  readonly database: Database
+  readonly database: Database<Answer>
   readonly recordedNames = new Map<string, string>()
   readonly #driver: MysqlDriver
-  readonly #catalog: Executor
+  readonly #catalog: Executor<Answer>
   readonly #own: OwnTables
   readonly #tables: readonly string[]
   readonly #columns: ReadonlyMap<string, readonly string[]>
@@ -57,7 +60,10 @@ export class Installation {
       create: async () => {
         const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
         // The inbox may have held unread changes. Emptying the log makes every reader clear its cache.
-        await driver.define(CALL.label, tablesSql(own, { emptiesLog: wasInstalled && missing.includes(own.name) }))
+        const emptiesLog = wasInstalled && missing.includes(own.name)
+        // An open transaction whose trigger has missed the inbox still has a lock on its name.
+        const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
+        await whileLocked(systemClock, isLocked, run)
       },
     }
     this.database = new Database(driver, schema, { migrate: true, clock: systemClock })
@@ -79,10 +85,10 @@ export class Installation {
         throw this.#explain(error, [...tablesSql(this.#own), ...script])
       })
     }
+    await this.#recordTruncation()
     const failures: unknown[] = []
     for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
       const run = (): Promise<void> => this.#driver.define(CALL.label, statements, LOCK_WAIT_SECONDS)
-      const isLocked = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
       await (when === 'start' ? whileLocked(systemClock, isLocked, run) : run()).catch((error) => failures.push(error))
     }
     if (failures.length > 0) {
@@ -103,6 +109,17 @@ export class Installation {
       triggers.map(({ name, created, definer }) => [name, created, definer]),
     ])
     return { structure: digest(described), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
+  }
+
+  /** Tells the followers if the inbox's ids have started over. The time is above `FIRST_ID`, and raises them again. */
+  async #recordTruncation(): Promise<void> {
+    const { inbox } = this.#own
+    const { query } = this.#catalog
+    const [[, definition = ''] = []] = await textRows(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
+    if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_ID) return
+    // Some values of sql_mode hide the next id. A record without rows reveals it.
+    const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, '["-"]')`)
+    if (insertId < FIRST_ID) await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW}, ${NOW}, ${textSql(LOSS_RECORD)})`)
   }
 
   /** Leaves out the names that are no table. */

@@ -8,6 +8,8 @@ const ROWS = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
 /** Columns of these types could exceed `max_allowed_packet`, and so make the application's write fail. */
 export const LEFT_OUT = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
 const NO_SUCH_TABLE = 1146
+/** The ids of the inbox start here. TRUNCATE resets them to 1, which is the only trace that it leaves. */
+export const FIRST_ID = 10 ** 15
 
 export interface OwnTables {
   readonly name: string
@@ -31,7 +33,8 @@ export interface WantedTrigger {
 
 export const tablesSql = ({ inbox, log }: OwnTables, { emptiesLog = false } = {}): string[] => [
   `CREATE TABLE IF NOT EXISTS ${inbox}
-  (id BIGINT AUTO_INCREMENT PRIMARY KEY, at_us BIGINT NOT NULL, record LONGBLOB NOT NULL) ENGINE = InnoDB`,
+  (id BIGINT AUTO_INCREMENT PRIMARY KEY, at_us BIGINT NOT NULL, record LONGBLOB NOT NULL)
+  ENGINE = InnoDB AUTO_INCREMENT = ${FIRST_ID}`,
   `CREATE TABLE IF NOT EXISTS ${log}
   (number BIGINT PRIMARY KEY, at_us BIGINT NOT NULL, records LONGBLOB NOT NULL) ENGINE = InnoDB`,
   ...(emptiesLog ? [`DELETE FROM ${log} WHERE number >= 0`] : []),

@@ -170,7 +170,7 @@ function send(connection: MysqlConnection, statement: Statement, done: Done<Answ
     const endTransaction = (status = 0): void => {
       if ((status & IN_TRANSACTION) === 0) finish()
       else if ((status & AUTOCOMMIT) === 0) connection.query({ sql: 'COMMIT AND NO CHAIN NO RELEASE' }, finish)
-      else finish(error ?? new OpenTransactionError(ownStatus !== undefined))
+      else finish(error ?? new OpenTransactionError(ownStatus !== undefined && !sql.startsWith('SELECT')))
     }
     if (ownStatus !== undefined) return endTransaction(ownStatus)
     // mysql2 returns no status with rows or with an error.

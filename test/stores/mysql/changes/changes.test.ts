@@ -60,6 +60,36 @@ it('mysqlChanges neither waits for an open transaction nor skips it when it comm
   expect(await items.get(3, () => -1)).toBe(0)
 })
 
+it('an idle poll of MySQL is one statement, and fails in a transaction that the application has left open', async () => {
+  await newDatabase()
+  const pool = newPool({ connectionLimit: 1 })
+  const log = await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
+  const position = await log.end()
+  const sent = async () => Number(((await pool.query("SHOW STATUS LIKE 'Questions'"))[0] as ChangedRow)[0].Value)
+  const before = await sent()
+  for (const _ of range(5)) expect(await log.read(position)).toEqual({ changes: [], position, ageMs: 0 })
+  expect((await sent()) - before - 1).toBe(5)
+  expect(await log.read(`${position}1`)).toBeUndefined()
+  await pool.query('START TRANSACTION WITH CONSISTENT SNAPSHOT')
+  await expect(log.read(position)).rejects.toThrow('open transaction')
+})
+
+it("a tag of the row's id invalidates every spelling of a key that MySQL takes for the same", async () => {
+  const pool = await newDatabase()
+  await pool.query(
+    "CREATE TABLE people (id INT, name CHAR(9) CHARSET utf8mb4, n INT); INSERT people VALUES (1, 'Ada', 0)",
+  )
+  const cache = openCache()
+  const load = async (name: string) =>
+    ((await pool.query('SELECT * FROM people WHERE name = ?', [name]))[0] as ChangedRow[])[0]
+  const people = cache.namespace('people', { ...LASTING, load, tags: (row) => [`person:${row.id}`] })
+  await cache.follow(mysqlChanges(pool), { people: (row) => cache.invalidateTag(`person:${row.id}`) })
+  const allAre = async (n: number) => (await people.getMany(['Ada', 'ADA', 'adá'])).every((row) => row?.n === n)
+  expect(await allAre(0)).toBe(true)
+  await pool.query('UPDATE people SET n = 1')
+  await waitUntil('the new row under each key', () => allAre(1))
+})
+
 it('mysqlChanges passes rows exactly, for any table name, column type and pool options', async () => {
   const pool = await newDatabase()
   const table = "`it's ``?`"

@@ -65,6 +65,81 @@ it.each([
   expect(cache.types()).not.toContain('follow-failed')
 })
 
+it.each(['', 'ANSI'])(
+  'with sql_mode "%s", each truncation of the MySQL inbox clears all caches and says so, and a repair alone does not',
+  async (mode) => {
+    const admin = await newDatabase()
+    const pool = newPool()
+    pool.pool.on('connection', (one) => one.query(`SET sql_mode = '${mode}'`))
+    const logs = [await openLog(pool), await openLog(pool)] as const
+    const lossesAfter = async (sql: string) => {
+      const position = await logs[0].end()
+      await admin.query(sql)
+      await logs[0].maintain()
+      const losses = []
+      for (const log of logs) losses.push((await log.read(position))?.changes.map(({ lost }) => String(lost)))
+      return losses
+    }
+    const reported = logs.map(() => [expect.stringContaining('was truncated')])
+    expect(await lossesAfter('DO 0')).toEqual([[], []])
+    expect(await lossesAfter('UPDATE items SET n = 1; TRUNCATE holdfast_changes')).toEqual(reported)
+    expect(await lossesAfter('TRUNCATE holdfast_changes; UPDATE items SET n = 2')).toEqual(reported)
+    expect(await lossesAfter('OPTIMIZE TABLE holdfast_changes')).toEqual([[], []])
+  },
+)
+
+it.each([
+  'DROP TABLE holdfast_changes_log',
+  'TRUNCATE holdfast_changes_log',
+  'TRUNCATE holdfast_changes',
+  "INSERT INTO holdfast_changes_log VALUES (2, 1, '[]'), (3, 2, '[]')",
+])('after "%s", the repair and the pruning in MySQL need no lock that an open write has', async (migration) => {
+  printedWarnings()
+  const pool = await newDatabase()
+  const log = await openLog(pool)
+  await log.end()
+  await pool.query(migration)
+  const writer = await pool.getConnection()
+  onTestFinished(() => writer.destroy())
+  await writer.query('BEGIN; UPDATE items SET n = 1')
+  await log.maintain()
+  await writer.query('COMMIT')
+  const position = await log.end()
+  await pool.query('DELETE FROM items')
+  expect((await log.read(position))?.changes).toContainEqual({ table: 'items', row: expect.objectContaining({ n: 1 }) })
+})
+
+it.each(['triggers', 'inbox'])(
+  'writes in MySQL pass while the creation of the %s waits for an open transaction',
+  async (what) => {
+    printedWarnings()
+    const pool = await newDatabase()
+    if (what === 'inbox') await openLog(pool).then(() => pool.query('DROP TABLE holdfast_changes'))
+    const other = await pool.getConnection()
+    onTestFinished(() => other.destroy())
+    await other.query('BEGIN; UPDATE items SET n = 1 WHERE id = 1')
+    const opening = openLog(pool)
+    const isWaiting = async () =>
+      (await select(pool, 'SHOW PROCESSLIST')).some(({ State }) => /metadata lock/.test(State))
+    await waitUntil('the installation waits', isWaiting)
+    await pool.query('SET lock_wait_timeout = 4; INSERT INTO items (id) VALUES (2)')
+    await other.query('COMMIT')
+    expect(await (await opening).inspect()).toMatchObject({ isBlind: false })
+  },
+)
+
+it('a MySQL user with rights on the followed table alone writes to it, and cannot read the log', async () => {
+  const admin = await newDatabase()
+  const { until } = await following(admin)
+  await admin.query("CREATE USER clerk@'127.0.0.1'; GRANT SELECT (id), UPDATE ON test.items TO clerk@'127.0.0.1'")
+  const clerk = newPool('clerk')
+  await clerk.query('UPDATE items SET n = 1')
+  await until(1)
+  for (const table of ['holdfast_changes', 'holdfast_changes_log']) {
+    await expect(clerk.query(`SELECT 1 FROM ${table}`)).rejects.toThrow('denied')
+  }
+})
+
 it('a record that is not JSON clears the cache, and the follower goes on', async () => {
   const pool = await newDatabase()
   const { cache, set } = await following(pool)
