@@ -161,8 +161,8 @@ describe('pgoutput', () => {
     `${hex('I')}${int(7)}${hex('N')}${int(2, 2)}${cell(String(id))}${cell(name)}`
   function recordsOf(message: string): unknown[] {
     const output = new PgOutput()
-    output.recordsOf(RELATION)
-    return output.recordsOf(message).map((record) => JSON.parse(record))
+    output.changesOf(Buffer.from(RELATION, 'hex'))
+    return JSON.parse(JSON.stringify(output.changesOf(Buffer.from(message, 'hex'))))
   }
 
   it('a row comes back exactly, and a row that is cut off is refused', () => {

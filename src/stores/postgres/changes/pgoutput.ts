@@ -39,11 +39,6 @@ export class PgOutput {
   #bytes: Buffer = Buffer.alloc(0)
   #offset = 0
 
-  /** Returns the records of a message as JSON, without converting values. */
-  recordsOf(hex: string): string[] {
-    return this.changesOf(Buffer.from(hex, 'hex')).map((record) => JSON.stringify(record))
-  }
-
   changesOf(message: Buffer): ChangeRecord[] {
     this.#bytes = message
     this.#offset = 0

@@ -24,12 +24,24 @@ const VISIBILITY_POLLS_MAX = 100
 /** Each poll decodes open transactions again. A pause of this many times its duration bounds the server's load. */
 const PAUSE_FACTOR = 9
 const PAUSE_MAX_MS = 30_000
+/** The server logs each start of a decoding. A role that may not mute this pauses after each move of the slot. */
+const LOGGED_PAUSE_MS = 1_500
+/** Lasts until the end of the transaction. Errors still reach the client. */
+const MUTE = "set_config('log_min_messages', 'fatal', true)"
 const STREAM_RETRY_MS = 60_000
 const BUSY_RETRY_MS = 500
 const PAGE_BYTES = 8_192n
 const SLOT_IN_USE = '55006'
 /** The classes of SQLSTATE after a migration has dropped or restricted the type of a logged value. */
 const UNCONVERTIBLE = /^(22|23|3F|42|XX)/
+
+interface Copied {
+  /** The slot can move here. */
+  readonly lsn: string
+  readonly hasCopied: boolean
+  readonly isMuted: boolean
+  readonly decodingMs: number
+}
 
 export class Replication implements Feed {
   readonly stateSql: string
@@ -39,6 +51,9 @@ export class Replication implements Feed {
   #streaming: { readonly stream: SlotStream; readonly output: PgOutput } | undefined
   #streamAtMs = 0
   #pollAtMs = 0
+  /** The pause after any process has moved the slot, so that more processes do not log more lines. */
+  #afterMoveMs = 0
+  #lastConfirmed = 0n
   /** Makes the next copy record only which tables have changed, to get past a value that cannot be converted. */
   #omitsRows = false
   /** The end of the write-ahead log at an earlier time, which the slot has yet to reach. */
@@ -73,6 +88,8 @@ export class Replication implements Feed {
     const { endLsn, end, confirmed, isActive } = parseState(state)
     const nowMs = this.#clock.monoMs()
     const isAtEnd = confirmed >= end
+    if (confirmed !== this.#lastConfirmed) this.#pollAtMs = Math.max(this.#pollAtMs, nowMs + this.#afterMoveMs)
+    this.#lastConfirmed = confirmed
     if (this.#streaming?.stream.isClosed) this.#streaming = undefined
     if (this.#streaming === undefined) {
       if (isAtEnd || isActive || nowMs < this.#pollAtMs) return false
@@ -119,18 +136,24 @@ export class Replication implements Feed {
     const startMs = this.#clock.monoMs()
     await own.catalog(
       `select pg_replication_slot_advance(slot_name, ${literal(copied.lsn)})::text ${slotSql(own)} and case
-        when confirmed_flush_lsn < ${literal(copied.lsn)} then pg_try_advisory_xact_lock(${own.lockKey('slot')}) end`,
+        when confirmed_flush_lsn < ${literal(copied.lsn)} then pg_try_advisory_xact_lock(${own.lockKey('slot')}) end
+        ${copied.isMuted ? `and ${MUTE} <> ''` : ''}`,
     )
-    // The move decodes as much as the copy did, and its time does not include the copying of rows.
-    const pauseMs = Math.min(PAUSE_MAX_MS, PAUSE_FACTOR * (this.#clock.monoMs() - startMs))
-    if (copied.lsn === endLsn) this.#pollAtMs = this.#clock.monoMs() + pauseMs
+    const nowMs = this.#clock.monoMs()
+    const hasBacklog = copied.lsn !== endLsn
+    const costMs = copied.decodingMs + nowMs - startMs
+    if (!hasBacklog) this.#pollAtMs = nowMs + Math.min(PAUSE_MAX_MS, PAUSE_FACTOR * costMs)
+    this.#afterMoveMs = hasBacklog || copied.isMuted ? 0 : LOGGED_PAUSE_MS
     return copied.hasCopied
   }
 
   /** Returns undefined if another process is using the slot. The cursor keeps a large transaction on the server. */
-  async #peekAndCopy(tx: Executor, endLsn: string): Promise<{ lsn: string; hasCopied: boolean } | undefined> {
+  async #peekAndCopy(tx: Executor, endLsn: string): Promise<Copied | undefined> {
     const own = this.#own
     if ((await textRows(tx, `select 1 where pg_try_advisory_xact_lock(${own.lockKey('slot')})`)).length === 0) return
+    await textRows(tx, `do $$ begin perform ${MUTE}; exception when insufficient_privilege then null; end $$`)
+    const [[level] = []] = await textRows(tx, "select current_setting('log_min_messages')")
+    const isMuted = level === 'fatal'
     await textRows(
       tx,
       `declare changes no scroll cursor for select lsn::text, encode(data, 'hex')
@@ -138,9 +161,12 @@ export class Replication implements Feed {
         'proto_version', '1', 'publication_names', '${own.globalName}')`,
     )
     const output = new PgOutput()
-    for (let count = 0, lastLsn = '', hasCopied = false; ; ) {
+    const startMs = this.#clock.monoMs()
+    for (let count = 0, lastLsn = '', hasCopied = false, decodingMs = 0; ; ) {
       const rows = await textRows(tx, `fetch ${FETCH_MAX} from changes`)
-      if (rows.length === 0) return { lsn: count < MESSAGES_MAX ? endLsn : lastLsn, hasCopied }
+      // The first fetch decodes everything.
+      if (count === 0) decodingMs = this.#clock.monoMs() - startMs
+      if (rows.length === 0) return { lsn: count < MESSAGES_MAX ? endLsn : lastLsn, hasCopied, isMuted, decodingMs }
       count += rows.length
       lastLsn = rows.at(-1)?.[0] as string
       const messages = rows.map(([, hex = '']) => Buffer.from(hex, 'hex'))

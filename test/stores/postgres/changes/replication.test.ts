@@ -1,4 +1,6 @@
 // What replication costs the server, and which values it gives a handler. pg streams the slot; postgres.js polls it.
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import postgresJs from 'postgres'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { parseExactly } from '../../../../src/cache/follow/exact-json.js'
@@ -17,6 +19,13 @@ import { pgPool } from '../clients.js'
 const newWorld = useServers()
 const SLOT = 'pg_replication_slots where database = current_database()'
 
+/** Returns a function that counts the starts of a decoding that the server has logged since this call. */
+function watchServerLog({ postgres }: World) {
+  const count = () => readFileSync(join(postgres.folder, 'log'), 'utf8').split('starting logical decoding').length
+  const before = count()
+  return () => count() - before
+}
+
 const open = (client: PostgresClient) =>
   (postgresChanges(client, { from: 'replication' }) as ChangeDatabase).open(['items'])
 
@@ -29,8 +38,8 @@ async function following(client: PostgresClient, table = 'items') {
   return { cache, rows, follower, until: (n: number) => waitUntil(`n = ${n}`, () => rows.some((row) => row.n === n)) }
 }
 
-function pollingClient({ url }: World) {
-  const sql = postgresJs(url)
+function pollingClient({ url }: Pick<World, 'url'>, onStatement = (_text: string) => {}) {
+  const sql = postgresJs(url, { debug: (_, text) => onStatement(text) })
   onTestFinished(() => sql.end({ timeout: 1 }))
   return sql
 }
@@ -63,6 +72,16 @@ describe.each([
       1.50, '101', '[1,3)', gen_random_uuid()) returning to_json(things)::text as json`)
     await waitUntil('the row', () => rows.length > 0)
     expect(rows).toEqual([parseExactly(inserted.rows[0].json)])
+  })
+
+  it("adds to the server's log only when it starts", async () => {
+    const world = await newWorld()
+    const { until } = await following(clientOf(world))
+    const change = (n: number) => world.pool.query(`update items set n = ${n} where id = 1`).then(() => until(n))
+    await change(1)
+    const logged = watchServerLog(world)
+    for (const n of [2, 3]) await change(n)
+    expect(logged()).toBe(0)
   })
 
   it('goes on with a clear if the type of a changed value has been dropped', async () => {
@@ -166,24 +185,48 @@ it('behind PgBouncer the slot is polled', async () => {
   expect(cache.events).toEqual([])
 })
 
-it('after an expensive poll of the slot, the next one waits nine times as long', async () => {
-  const world = await newWorld()
-  const client = pollingClient(world)
-  await open(client)
+/** Returns a function that writes a row, and tells whether a poll on this clock has copied it. */
+function pollerOn({ pool }: World, client: PostgresClient, monoMs: () => number) {
   const own = new CacheTables(client, 'public', 'holdfast_changes', 'a test')
-  let nowMs = 0
-  const feed = new Replication(own, client, { ...systemClock, monoMs: () => nowMs })
-  const catalog = own.catalog.bind(own)
-  vi.spyOn(own, 'catalog').mockImplementation((sql) => catalog(sql).finally(() => (nowMs += 1_000)))
-  const writeAndRefill = async () => {
-    await world.pool.query('update items set n = n + 1 where id = 1')
-    return feed.refill((await world.pool.query(`select ${feed.stateSql} as state`)).rows[0].state)
+  const feed = new Replication(own, client, { ...systemClock, monoMs })
+  return async () => {
+    await pool.query('update items set n = n + 1 where id = 1')
+    return feed.refill((await pool.query(`select ${feed.stateSql} as state`)).rows[0].state)
   }
+}
+
+it.each([
+  ['decoding', 'fetch'],
+  ['move', 'pg_replication_slot_advance'],
+])('after an expensive %s of the slot, the next poll waits nine times as long', async (_, statement) => {
+  const world = await newWorld()
+  let [nowMs, costMs] = [0, 1_000]
+  const client = pollingClient(world, (text) => {
+    if (text.includes(statement)) [nowMs, costMs] = [nowMs + costMs, 0]
+  })
+  await open(client)
+  const writeAndRefill = pollerOn(world, client, () => nowMs)
   expect(await writeAndRefill()).toBe(true)
   nowMs += 8_999
   expect(await writeAndRefill()).toBe(false)
   nowMs += 1
   expect(await writeAndRefill()).toBe(true)
+})
+
+it("processes whose role may not mute the server's log poll the slot once in 1.5 seconds between them", async () => {
+  const world = await newWorld()
+  await open(world.pool)
+  await world.pool.query('create role plain login replication; grant all on all tables in schema public to plain')
+  const client = pollingClient({ url: world.url.replace('postgres@', 'plain@') })
+  let nowMs = 0
+  const [one, other] = [pollerOn(world, client, () => nowMs), pollerOn(world, client, () => nowMs)]
+  const inTurn = async (afterMs: number) => {
+    nowMs += afterMs
+    return [await one(), await other(), await one(), await other()]
+  }
+  expect(await inTurn(0)).toEqual([true, true, false, false])
+  expect(await inTurn(1_499)).toEqual([false, false, false, false])
+  expect(await inTurn(1)).toEqual([true, false, false, false])
 })
 
 it('a slot is created while transactions overlap and the catalog changes', async () => {
