@@ -160,9 +160,10 @@ describe('reads', () => {
     await expect(rows.get(2)).rejects.toBe(table.error)
   })
 
-  it('a value is cached by its second load even if other tags change during every load', async () => {
+  it('a value is cached by its second load even if hundreds of other tags change during every load', async () => {
     const { cache, table, rows } = setUp({ tags: () => ['mine'] })
-    for (const _ of range(4)) await rows.get(1, (id) => cache.invalidateTag('other').then(() => table.load(id)))
+    const others = range(501).map(String)
+    for (const _ of range(4)) await rows.get(1, (id) => cache.invalidateTag(others).then(() => table.load(id)))
     expect(table.loads).toBe(2)
   })
 

@@ -1,15 +1,16 @@
 // The behaviour of two caches that share a store, as two processes do. It runs on the memory store and on real Redis
 // with every client and topology.
 import { randomUUID } from 'node:crypto'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { type Backend, ticketOf } from '../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
 import type { CacheKey, CacheStore, NamespaceOptions } from '../../src/cache/index.js'
 import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../src/core/clock.js'
+import { slotOf } from '../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
-import { waitUntil } from '../servers/waiting.js'
+import { pass, waitUntil } from '../servers/waiting.js'
 import { type Connected, clientKind, clientKinds, topologyKinds } from '../stores/redis/clients.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
 
@@ -40,6 +41,21 @@ const setups: { name: string; connect?: () => Promise<Connected> }[] = [
     { name: `${kind.name} Sentinel`, connect: () => kind.sentinel(replication) },
   ]),
 ]
+
+it('a Cluster counts as down for as long as any primary is silent, so that reads wait for it only once', async () => {
+  const { client, close } = await clientKind('ioredis 6').cluster(cluster)
+  onTestFinished(close)
+  const cache = openCache({ store: redisCacheStore(client, { prefix: 'silent:' }), storeTimeoutMs: 300 })
+  const meta = await cluster.ownerOf(slotOf('{meta}'))
+  const silent = cluster.nodes.find(({ port }) => port !== meta.port) as RedisServer
+  await silent.freeze()
+  onTestFinished(() => silent.thaw())
+  expect(await versionOf(cache.namespace('rows').get(1, new Table().load))).toBe(1)
+  await pass(600)
+  expect(new Set(cache.types())).toEqual(new Set(['store-down']))
+  silent.thaw()
+  await waitUntil('the end of the outage', () => cache.types().includes('store-up'))
+})
 
 describe.each(setups)('$name', ({ connect }) => {
   let connected: Connected | undefined
@@ -85,6 +101,17 @@ describe.each(setups)('$name', ({ connect }) => {
     expect([await versionOf(early), await versionOf(late), await versionOf(b.get(1))]).toEqual([1, 2, 2])
     expect(a.stats).toMatchObject({ discardedLoads: 1, loads: 2 })
     expect(b.stats.hits).toBe(1)
+  })
+
+  it.each([
+    ['other tags', range(500).map(String), 0],
+    ['its tag among others', ['1', 'org a', '2'], 1],
+    ['its tag and then 500 others', ['org a', ...range(500).map(String)], 1],
+  ])('the first load with a new tag is kept only if that tag is unchanged: %s', async (_, changed, discardedLoads) => {
+    const { table, a, cacheB } = twoCaches({ tags })
+    await a.get(1, (id) => cacheB.invalidateTag(changed).then(() => table.load(id)))
+    await a.get(1)
+    expect(a.stats).toMatchObject({ discardedLoads, loads: 1 + discardedLoads })
   })
 
   it('clear drops cached and loading values of its namespace only', async () => {

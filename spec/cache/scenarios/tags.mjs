@@ -6,6 +6,23 @@ const counter = (state, variant) => {
   return state.tagCounter
 }
 
+/** Whether the store remembers each invalidation after `since`, and all of them were of other tags. */
+function onlyOthersSince(state, since, variant) {
+  const [series, last] = state.tagCounter
+  if (series !== since[0] || last < since[1]) return false
+  for (let number = since[1] + 1; number <= last; number++) {
+    const recent = state.recent?.[`${series}.${number}`] ?? (variant.trustForgotten ? 'other' : undefined)
+    if (recent !== 'other') return false
+  }
+  return true
+}
+
+function countInvalidation(state, tag, variant) {
+  const now = counter(state, variant)
+  now[1]++
+  if (variant.remembers) state.recent = { ...state.recent, [now.join('.')]: tag }
+}
+
 const tagReader = (name, variant = {}) => ({
   name,
   steps: [
@@ -43,6 +60,7 @@ const tagReader = (name, variant = {}) => ({
         step.say(`counter unchanged, tag ${own.tag}`)
         return
       }
+      if (!state.tag && onlyOthersSince(state, own.counterBefore, variant)) state.tag = [...own.counterBefore]
       if (!state.tag) {
         state.tag = [...now]
         if (!variant.acceptMissing) {
@@ -71,7 +89,7 @@ const tagReader = (name, variant = {}) => ({
 })
 
 const invalidateTag = (state, variant) => {
-  counter(state, variant)[1]++
+  countInvalidation(state, 'own', variant)
   if (state.tag) state.tag = [...state.tagCounter]
 }
 
@@ -98,7 +116,15 @@ const tags = (variant, count = 2) => ({
       name: 'another tag is invalidated',
       times: 1,
       act: (state) => {
-        counter(state, variant)[1]++
+        countInvalidation(state, 'other', variant)
+      },
+    },
+    {
+      name: 'Redis forgets the recent invalidations',
+      times: 1,
+      act: (state) => {
+        if (!state.recent) return false
+        delete state.recent
       },
     },
     {
@@ -211,9 +237,15 @@ export default [
     holds('tags known after the load, 3 readers', {
       ...tags({}, 3),
       faults: tags({})
-        .faults.slice(1)
+        .faults.slice(2)
         .map((fault) => ({ ...fault, times: 1 })),
     }),
+  ),
+  holds('a missing tag starts before the load if only other tags were invalidated', tags({ remembers: true })),
+  fails(
+    'control: a forgotten invalidation counts as one of another tag',
+    ['read', 'end'],
+    tags({ remembers: true, trustForgotten: true }),
   ),
   fails('control: versions are not compared with those before the load', ['read', 'end'], tags({ naive: true })),
   fails('control: a missing tag is accepted', ['read', 'end'], tags({ acceptMissing: true })),

@@ -32,8 +32,11 @@ export interface Backend extends CacheStore {
   fill(fills: readonly Fill[]): Promise<boolean[]>
   /** Ends the tickets of this token, so that other processes can load at once. */
   abandon(names: readonly string[], token: string): Promise<void>
-  /** Reads tag versions, and keeps the tags for at least `keepMs`. A missing tag starts at the global tag counter. */
-  tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions>
+  /**
+   * Reads tag versions, and keeps the tags for at least `keepMs`. A missing tag starts at the global tag counter. It
+   * starts at the earlier reading `since` if the store remembers each later invalidation, and none was of this tag.
+   */
+  tagVersions(names: readonly string[], keepMs: number, since?: number): Promise<TagVersions>
   /** Sets the marker of a strong write. Returns false if the write needs the lock and another write holds it. */
   beginWrite(write: Write): Promise<boolean>
   /** Applies invalidations, and afterwards publishes their names in numbered messages. */
@@ -109,6 +112,9 @@ export interface TagVersions {
   readonly counter: number
   readonly versions: readonly number[]
 }
+
+/** The store remembers this many invalidations of tags, each in the place of its number modulo this limit. */
+export const RECENT_TAGS_MAX = 500
 
 export const SAME_COUNTER_MAX = 1_000_000
 

@@ -14,6 +14,7 @@ import {
   type Link,
   type MessageListener,
   type Position,
+  RECENT_TAGS_MAX,
   type Replacement,
   type StoreStatus,
   type TagVersions,
@@ -47,6 +48,7 @@ export class MemoryCacheStore implements Backend {
   protected lastEpoch = 0
   protected sequence = 0
   protected tagCounter = 0
+  readonly #recentTags: { readonly number: number; readonly name: string }[] = []
   readonly #checkpoints = new Map<string, string>()
   readonly #listeners = new Set<MessageListener>()
   readonly #clock: Clock
@@ -100,9 +102,11 @@ export class MemoryCacheStore implements Backend {
     for (const name of names) if (this.#ticket(name)?.startsWith(`${token} `)) this.tickets.delete(name)
   }
 
-  async tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions> {
+  async tagVersions(names: readonly string[], keepMs: number, since = this.tagCounter): Promise<TagVersions> {
+    const later = this.#tagsInvalidatedAfter(since)
     const versions = names.map((name) => {
-      const { text = String(this.tagCounter), expiresAtMs = 0 } = this.#get(name) ?? {}
+      const first = later?.has(name) === false ? since : this.tagCounter
+      const { text = String(first), expiresAtMs = 0 } = this.#get(name) ?? {}
       this.#set(name, text, Math.max(expiresAtMs, this.#now() + keepMs))
       return Number(text)
     })
@@ -123,7 +127,7 @@ export class MemoryCacheStore implements Backend {
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
     for (const one of invalidations) {
       if (one.kind === 'epoch') this.epochs.delete(one.name)
-      else if (one.kind === 'tag') this.#set(one.name, String(++this.tagCounter), this.#get(one.name)?.expiresAtMs ?? 0)
+      else if (one.kind === 'tag') this.#invalidateTag(one.name)
       else if (one.kind === 'replace') this.#replace(one)
       else this.#drop(one.name)
       if (one.kind === 'end-write') this.#endWrite(one.name, one.token, one.keepMarker)
@@ -148,6 +152,24 @@ export class MemoryCacheStore implements Backend {
   }
 
   async probe(): Promise<void> {}
+
+  #invalidateTag(name: string): void {
+    const number = ++this.tagCounter
+    this.#recentTags[number % RECENT_TAGS_MAX] = { number, name }
+    this.#set(name, String(number), this.#get(name)?.expiresAtMs ?? 0)
+  }
+
+  /** Returns undefined if the store has forgotten one of these invalidations. */
+  #tagsInvalidatedAfter(since: number): Set<string> | undefined {
+    if (since > this.tagCounter) return undefined
+    const names = new Set<string>()
+    for (let number = since + 1; number <= this.tagCounter; number++) {
+      const recent = this.#recentTags[number % RECENT_TAGS_MAX]
+      if (recent?.number !== number) return undefined
+      names.add(recent.name)
+    }
+    return names
+  }
 
   #replace({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
     const stored = this.#get(name)

@@ -67,7 +67,8 @@ async function unchangedTags(
   const tags = [...new Set(loaded.flatMap((one) => one.tags))]
   if (tags.length === 0) return new Map()
   const keepMs = Math.ceil(Math.max(...loaded.map(({ ttlMs }) => ttlMs))) + staleMs + TAG_EXTRA_MS
-  const { counter, versions } = await connection.call((store) => store.tagVersions(tags.map(tagName), keepMs))
+  const names = tags.map(tagName)
+  const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
   if (counter < before || !isSameCounter(counter, before)) return new Map()
   // A version above the counter comes from an earlier counter, which the store lost before the load.
   const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)

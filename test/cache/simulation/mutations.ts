@@ -109,7 +109,13 @@ export const mutations: readonly Mutation[] = [
     guard: 'a missing tag starts at the counter',
     scenario: 'tags',
     seed: 0,
-    patch: ['backend/memory-store.ts', 'text = String(this.tagCounter)', "text = '0'"],
+    patch: ['backend/memory-store.ts', 'text = String(first)', "text = '0'"],
+  },
+  {
+    guard: 'a missing tag that was invalidated during the load starts at the counter',
+    scenario: 'tags',
+    seed: 0,
+    patch: ['backend/memory-store.ts', 'later?.has(name) === false', 'later !== undefined'],
   },
   {
     guard: 'a hit compares its epoch',

@@ -1,7 +1,7 @@
 // The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
 // slot: its text, the ticket in `:load`, and the hash `:writes`. The hash maps each marker's token to its expiry. Its
 // field `lock` names the holder of the lock, and `next` the first waiting writer.
-import { NEXT_WRITER_MS, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
+import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
 const HELPERS = `
@@ -142,12 +142,34 @@ end
 return {}
 `
 
-/** Keys: the counter, then the tags. Argument: the ttl of the tags, in ms. */
+/** The recent invalidations of tags expire this long after the last one. Each is its number and the tag's SHA-1. */
+const RECENT_TAGS_MS = 600_000
+
+/**
+ * Keys: the counter, the recent invalidations, then the tags. Arguments: the ttl of the tags in ms, and the earlier
+ * reading of the counter. Version 0.2 does not record its invalidations, so they count as forgotten.
+ */
 const TAG_VERSIONS = `
-local answer = { call('GET', KEYS[1]) or startCounter(KEYS[1]) }
-for i = 2, #KEYS do
-  answer[i] = call('GET', KEYS[i]) or answer[1]
-  if call('PTTL', KEYS[i]) < tonumber(ARGV[1]) then call('SET', KEYS[i], answer[i], 'PX', ARGV[1]) end
+local counter = call('GET', KEYS[1]) or startCounter(KEYS[1])
+local function invalidatedAfter(since)
+  if since > tonumber(counter) then return false end
+  local tags = {}
+  for number = since + 1, tonumber(counter) do
+    local recent = call('HGET', KEYS[2], digits(number % ${RECENT_TAGS_MAX})) or ''
+    if not startsWith(recent, digits(number) .. ' ') then return false end
+    tags[string.sub(recent, -40)] = true
+  end
+  return tags
+end
+local answer, later = { counter }
+for i = 3, #KEYS do
+  local version = call('GET', KEYS[i])
+  if not version then
+    if later == nil then later = invalidatedAfter(tonumber(ARGV[2])) end
+    version = later and not later[redis.sha1hex(KEYS[i])] and ARGV[2] or counter
+  end
+  if call('PTTL', KEYS[i]) < tonumber(ARGV[1]) then call('SET', KEYS[i], version, 'PX', ARGV[1]) end
+  answer[i - 1] = version
 end
 return answer
 `
@@ -199,8 +221,11 @@ while argsTaken < #ARGV do
     -- Without the right to publish, readers still notice that the number has grown.
     redis.pcall('PUBLISH', counter, increment(counter) .. ' ' .. names)
   elseif kind == 'tag' then
-    local tag, counter = key(), key()
-    call('SET', tag, increment(counter), 'XX', 'KEEPTTL')
+    local tag, counter, recent = key(), key(), key()
+    local number = increment(counter)
+    call('SET', tag, number, 'XX', 'KEEPTTL')
+    call('HSET', recent, digits(number % ${RECENT_TAGS_MAX}), number .. ' ' .. redis.sha1hex(tag))
+    call('PEXPIREAT', recent, digits(clock() + ${RECENT_TAGS_MS}))
   elseif kind == 'epoch' then
     call('DEL', key())
   elseif kind == 'checkpoint' then

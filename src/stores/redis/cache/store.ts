@@ -40,6 +40,7 @@ const MESSAGES = '{meta}:changes'
 /** The identity of the servers on which the epoch of the cache began. */
 const HISTORY = '{meta}:history'
 const TAG_COUNTER = '{meta}:tags'
+const RECENT_TAGS = '{meta}:recent-tags'
 /** The most entries in one command. Clients spread a command into a function call, which limits its length. */
 const ITEMS_MAX = 2_000
 
@@ -128,8 +129,9 @@ class RedisCacheStore implements Backend {
     await this.#bySlot(names, (part) => this.#run('abandon', part.map(ticketKey), [token]))
   }
 
-  async tagVersions(names: readonly string[], keepMs: number): Promise<TagVersions> {
-    const [counter, ...versions] = await this.#run('tagVersions', [TAG_COUNTER, ...names], [String(keepMs)])
+  async tagVersions(names: readonly string[], keepMs: number, since = 0): Promise<TagVersions> {
+    const keys = [TAG_COUNTER, RECENT_TAGS, ...names]
+    const [counter, ...versions] = await this.#run('tagVersions', keys, [String(keepMs), String(since)])
     return { counter: Number(counter), versions: versions.map(Number) }
   }
 
@@ -186,6 +188,8 @@ class RedisCacheStore implements Backend {
 
   async probe(): Promise<void> {
     await this.#run('probe', ['{meta}:probe'], [])
+    // Reads need the status of all primaries, and would wait for a silent one again.
+    if (this.#server.driver.cluster) await this.#identitiesOfPrimaries()
   }
 
   async #identitiesOfPrimaries(): Promise<string> {
@@ -263,7 +267,7 @@ function stepOf(one: Invalidation): Step {
     case 'entry':
       return { keys: [name, ticketKey(name)], args: [kind] }
     case 'tag':
-      return { keys: [name, TAG_COUNTER], args: [kind] }
+      return { keys: [name, TAG_COUNTER, RECENT_TAGS], args: [kind] }
     case 'epoch':
       return { keys: [name], args: [kind] }
     case 'end-write':

@@ -212,6 +212,7 @@ describe('in Redis', () => {
       '{rows:1}': true,
       '{rows:2}:writes': true,
       '{meta}:tag:all': true,
+      '{meta}:recent-tags': true,
       '{meta}:tags': false,
       '{meta}:changes': false,
       '{meta}:epoch': false,
@@ -229,6 +230,13 @@ describe('in Redis', () => {
     expect(await cli(port, 'del', 'holdfast:cache:{meta}:tags', 'holdfast:cache:{meta}:tag:all')).toBe('2')
     await tagged.get(2)
     expect(await versionOf(tagged.get(1))).toBe(2)
+  })
+
+  it('the first load with a tag is discarded if version 0.2 has invalidated any tag meanwhile', async () => {
+    const { port, cache, table, settings } = await setUp()
+    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
+    await tagged.get(1, (id) => cli(port, 'incr', 'holdfast:cache:{meta}:tags').then(() => table.load(id)))
+    expect(tagged.stats.discardedLoads).toBe(1)
   })
 
   it('a writer that was refused gets the lock before one that asks later', async () => {
