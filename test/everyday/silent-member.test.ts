@@ -1,8 +1,10 @@
 // One server of several accepts connections and never answers.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
-import type { RedisServer } from '../servers/redis.js'
+import { cli, RedisCluster, type RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
 import { now } from './feature.js'
+import { WITHIN_MS } from './process.js'
 import { everyday, everydayOf, TTL_MS } from './stage.js'
 
 everyday('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (stage) => {
@@ -12,6 +14,31 @@ everyday('silent-member', 'a healthy majority serves old and new processes', ['q
   await stage.goesOn(undefined, now() + TTL_MS)
   await old.stop()
 })
+
+everydayOf(
+  'cache',
+  'silent-member',
+  'reads and writes go on beside a silent Cluster node',
+  ['redis'],
+  async (stage) => {
+    const cluster = await RedisCluster.start()
+    for (const node of cluster.nodes) {
+      await stage.adopt(node)
+      // The other nodes would otherwise notice the silence, and answer with errors.
+      await cli(node.port, 'config', 'set', 'cluster-node-timeout', '600000')
+    }
+    const both = await stage.startTwo({ clusterPorts: cluster.ports })
+    const silent = cluster.nodes[0] as RedisServer
+    await silent.freeze()
+    await stage.saysSo()
+    const since = now()
+    // A process writes once between any four of its reads.
+    const goesOn = ({ lines }: (typeof both)[0]) =>
+      lines.filter(({ type, from }) => type === 'read' && from > since).length > 3
+    await waitUntil('reads and writes in both processes', () => both.every(goesOn), WITHIN_MS)
+    silent.thaw()
+  },
+)
 
 everydayOf(
   'lock',

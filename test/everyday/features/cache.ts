@@ -6,7 +6,7 @@ const DOWN = 'HOLDFAST_CACHE_DOWN'
 const DELAYED = 'HOLDFAST_INVALIDATION_DELAYED'
 
 export default {
-  // The cache is in Redis. Only the quorum has a silent member, and the cache runs beside it.
+  // The cache is in Redis. It also runs beside the quorum's silent member.
   runsIn: ({ store }) => store === 'redis' || store === 'quorum',
   prepare: (pool) => pool.query('create table cached_counters (tenant text, id int, n int, primary key (tenant, id))'),
   jobs: ['counters'],
@@ -21,8 +21,10 @@ export default {
     }
   },
 
-  warnings({ event }) {
+  warnings({ event, store }) {
     switch (event) {
+      case 'silent-member':
+        return store === 'redis' ? { must: [DOWN, DELAYED] } : {}
       case 'server-restart':
       case 'changed-credentials':
         return { must: [DOWN, DELAYED] }

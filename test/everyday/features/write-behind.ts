@@ -6,7 +6,8 @@ const FAILED = 'HOLDFAST_SAVE_FAILED'
 
 export default {
   // The journal is in the application's Postgres, which an event strikes only if it is the lease store too.
-  runsIn: ({ store }) => store === 'postgres',
+  // It also runs beside the quorum's silent member.
+  runsIn: ({ store }) => store === 'postgres' || store === 'quorum',
   prepare: (pool) => pool.query('create table counts (place serial, tenant text, key text, n int)'),
   jobs: ['save'],
 

@@ -1,12 +1,15 @@
 // A cache of counters in Redis. Release 2 has another shape, tags and a shorter ttl.
 import { createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
+import { Cluster } from 'ioredis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
 function open({ settings, pool, redis, log, now }) {
-  const { tenant, release, hangs, scale, ttlMs } = settings
+  const { tenant, release, hangs, scale, ttlMs, clusterPorts } = settings
+  const cluster = clusterPorts && new Cluster(clusterPorts.map((port) => ({ host: '127.0.0.1', port })))
+  cluster?.on('error', () => {})
   // A busy machine must not count as an outage.
-  const store = redisCacheStore(redis, { prefix: `${tenant}:cache:` })
+  const store = redisCacheStore(cluster ?? redis, { prefix: `${tenant}:cache:` })
   const cache = createCache({ store, storeTimeoutMs: 5_000 })
   const field = release === 1 ? 'n' : 'count'
   const counters = cache.namespace('counters', {
@@ -40,7 +43,12 @@ function open({ settings, pool, redis, log, now }) {
     if (isHit) log('done', { job: 'counters', id, n: rows[0].n })
     return isHit
   }
-  return { work, close: () => cache.close().catch((error) => log('failed', { message: error.message })) }
+
+  async function close() {
+    await cache.close().catch((error) => log('failed', { message: error.message }))
+    cluster?.disconnect()
+  }
+  return { work, close }
 }
 
 export async function run(app) {
