@@ -1,4 +1,4 @@
-// The public client: the lock client of `client/`, extended by the tasks that are built on it.
+// The public client. It adds tasks (leader elections, schedules and partitions) to the lock client of `client/`.
 import { Client, type LockClient } from './client/create-leases.js'
 import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
@@ -16,8 +16,8 @@ import type { Task, TaskHost } from './tasks/task.js'
 /** The client that `createLeases` returns. Code that only takes locks can ask for the smaller type `Leases`. */
 export interface LeaseClient extends LockClient {
   /**
-   * Runs `work` in one process at a time, and in another process when it ends. This process stays a candidate until
-   * the task is stopped. Errors are reported as the event `work-failed`.
+   * Runs `work` in one process at a time. When `work` ends there, another process can take over. This process stays a
+   * candidate until the task is stopped. Errors are reported as the event `work-failed`.
    */
   elect(name: string, work: LeaderWork): Task
   elect(name: string, options: LeaseOptions, work: LeaderWork): Task
@@ -94,7 +94,10 @@ class ClientWithTasks extends Client implements LeaseClient {
     }
   }
 
-  /** The base class aborts the leases of the tasks and waits for their release, so this only ends their loops. */
+  /**
+   * The base class aborts the tasks' leases and waits until they are released. So this override only has to end the
+   * tasks' loops.
+   */
   override close(options?: { drainMs?: number | undefined }): Promise<void> {
     const closed = super.close(options)
     if (this.#host.context.closing) for (const task of this.#host.tasks) task.abort(options?.drainMs)

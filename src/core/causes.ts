@@ -1,6 +1,6 @@
 // Reads the chain of causes of an error. Anything can be thrown, so nothing here trusts its argument.
 
-/** Ends a chain that loops. */
+/** Causes can form a cycle, so at most this many are read. */
 const CAUSES_MAX = 10
 
 /** Returns `error`, its `cause`, the cause of that, and so on. */
@@ -21,7 +21,10 @@ export function messageOf(thrown: unknown): string {
   return Array.isArray(errors) && errors.length > 0 ? errors.map(messageOf).join('; ') : 'no message'
 }
 
-/** The messages of an error and its causes in one text. A message that an outer error quotes is left out. */
+/**
+ * The messages of an error and its causes in one text. If an outer error already quotes a message, that message is not
+ * repeated.
+ */
 export function describeCauses(error: unknown): string {
   let text = ''
   for (const message of causesOf(error).map(messageOf)) {

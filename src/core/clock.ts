@@ -5,15 +5,15 @@
 export interface Timer {
   /** Prevents the timer from firing. Does nothing if it has fired. */
   cancel(): void
-  /** Sets whether the timer keeps the process alive, as a new timer does. */
+  /** Sets whether the timer keeps the process alive. A new timer does. */
   keepAlive(on: boolean): void
 }
 
 /** The clocks of one process, and its timers. All times are in ms. */
 export interface Clock {
-  /** Time since an arbitrary start: never steps, but may stand still while the machine sleeps. */
+  /** The time since an arbitrary start. It never jumps, but may stand still while the machine sleeps. */
   monoMs(): number
-  /** The time of day since 1970: counts sleep, but may be set forward and back. */
+  /** The time since 1970. It goes on while the machine sleeps, but may be set forward and back. */
   wallMs(): number
   /** Calls `fn` once, not before `delayMs` have passed. */
   setTimer(delayMs: number, fn: () => void): Timer

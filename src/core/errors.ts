@@ -65,14 +65,15 @@ const CODES = new Map<unknown, ErrorCode>()
 /** An option or argument is invalid. Thrown before any command is sent. `option` is its name. */
 export class InvalidArgumentError extends HoldfastError {
   readonly option: string
-  /** The refused value. Text comes without its passwords, and an object is left out when the error is logged. */
+  /** The refused value. Passwords in a string are hidden. If the value is an object, loggers do not print it. */
   declare readonly value: unknown
 
   constructor(option: string, value: unknown, expected: string) {
     const shown = withoutPassword(option, value)
     super('INVALID_ARGUMENT', `${option} ${expected}; got ${describe(shown)}`)
     this.option = option
-    // A client or a configuration holds passwords, and loggers print the enumerable fields of an error.
+    // Loggers print the enumerable fields of an error. An object such as a database client may hold passwords, so it is
+    // not made enumerable.
     const isObject = Object(shown) === shown
     Object.defineProperty(this, 'value', isObject ? { get: () => shown } : { value: shown, enumerable: true })
   }
@@ -92,7 +93,7 @@ interface Holding {
   permits?: number
   /** Whether the client that asked is the holder. */
   isOwn?: boolean
-  /** The task that keeps its state under the key, in words: `the partitions "orders"`. */
+  /** If a task keeps its state under this key, a description of the task, such as `the partitions "orders"`. */
   task?: string | undefined
 }
 
@@ -102,10 +103,13 @@ export class LeaseHeldError extends HoldfastError {
   readonly holder: string
   readonly remainingMs: number
   readonly waitedMs: number
-  /** How long the holder has had the key, if the store told that in time. */
+  /** How long the holder has had the key, if the store reported that in time. */
   readonly heldMs: number | undefined
 
-  /** `observed`: the store has no clock, so `remainingMs` is how long this process must still watch the record. */
+  /**
+   * `observed` means that the store has no clock. `remainingMs` is then how long this process must still see the record
+   * unchanged before the lease counts as expired.
+   */
   constructor(key: string, held: Holding, waitedMs: number, observed = false) {
     const waited = waitedMs > 0 ? ` after ${Math.round(waitedMs)} ms of waiting` : ''
     const by = held.holder === '' ? 'another caller' : held.holder
@@ -195,7 +199,7 @@ export class StaleTokenError extends HoldfastError {
     this.resource = resource
     this.token = token
     this.admitted = admitted
-    telemetry.observer?.writeRefused(resource) // Every fence makes this error, also those that users write.
+    telemetry.observer?.writeRefused(resource) // Counted here, since users' own fences create this error too.
   }
 }
 

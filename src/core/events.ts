@@ -24,7 +24,7 @@ export type LeaseEvent =
     }
   /** A lease was released, or handed to the next waiter of this process. With `minHoldMs` its key may stay taken. */
   | { readonly type: 'released'; readonly key: string; readonly token: number }
-  /** A release was not confirmed. It goes on in the background; the ttl frees the lease in any case. */
+  /** A release was not confirmed. It is retried in the background. At worst the lease expires after its ttl. */
   | { readonly type: 'release-failed'; readonly key: string; readonly token: number; readonly cause: unknown }
   /** A lease ended before its holder released it. */
   | { readonly type: 'lost'; readonly key: string; readonly token: number; readonly reason: LostReason }
@@ -60,7 +60,7 @@ export type LeaseEvent =
   | { readonly type: 'clock-skew'; readonly key: string; readonly skewMs: number }
   /** Running calls have kept a partition from moving for `blockedMs`. Its owner goes on serving it. */
   | { readonly type: 'move-blocked'; readonly key: string; readonly blockedMs: number }
-  /** One call of a partition's `run` has kept the next call for `id` waiting for `blockedMs`. */
+  /** A call of a partition's `run` has been waiting for `blockedMs`, behind an earlier call for the same `id`. */
   | { readonly type: 'call-blocked'; readonly key: string; readonly id: string; readonly blockedMs: number }
 
 /** Why a scheduled run was cut off. */
@@ -130,6 +130,7 @@ function publish<Event extends { readonly type: string }>(event: Event): void {
   try {
     channel.publish(event)
   } catch {
-    // Node reports a throwing subscriber by itself; other platforms' channels must not break a lease.
+    // Node catches and reports the error of a subscriber. Other platforms may throw it here, and it must not affect a
+    // lease.
   }
 }

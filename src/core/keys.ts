@@ -15,7 +15,7 @@ export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX)
   if (key.includes('\0')) throw new InvalidArgumentError(option, key, 'must not contain a NUL character')
   if (!isWellFormed(key))
     throw new InvalidArgumentError(option, key, 'must be well-formed text (it has half of a surrogate pair)')
-  // A character takes at most three bytes for each UTF-16 unit: short keys need no counting.
+  // A UTF-16 unit takes at most three bytes in UTF-8, so the bytes of a short key need not be counted.
   if (key.length * 3 > bytesMax && utf8Bytes(key) > bytesMax) {
     throw new InvalidArgumentError(
       option,
@@ -38,7 +38,10 @@ export function checkHolder(holder: unknown): asserts holder is string {
 const encoder = new TextEncoder()
 const utf8Bytes = (text: string) => encoder.encode(text).length
 
-/** Half a surrogate pair has no UTF-8: stores would replace it, and two keys would become one. */
+/**
+ * Half a surrogate pair cannot be encoded in UTF-8. Stores would write a replacement character, so two different keys
+ * could become the same.
+ */
 const LONE_SURROGATE = /[\uD800-\uDBFF](?![\uDC00-\uDFFF])|(?<![\uD800-\uDBFF])[\uDC00-\uDFFF]/
 const isWellFormed: (text: string) => boolean =
   'isWellFormed' in String.prototype
@@ -51,7 +54,7 @@ export function byText(a: string, b: string): number {
   for (let i = 0; i < length; i++) {
     const [left, right] = [a.charCodeAt(i), b.charCodeAt(i)]
     if (left === right) continue
-    // Surrogates stand for code points above every single UTF-16 unit.
+    // A surrogate is part of a code point above U+FFFF, so it sorts after every unit that is not a surrogate.
     const pairs = Number(left >= 0xd800 && left < 0xe000) - Number(right >= 0xd800 && right < 0xe000)
     return pairs === 0 ? left - right : pairs
   }

@@ -8,8 +8,8 @@ type Complete<Options, Names extends readonly string[]> = [Exclude<keyof Options
   : { readonly missing: Exclude<keyof Options, Names[number]> }
 
 /**
- * Throws InvalidArgumentError unless `options` is an object whose keys are all among `names`. An instance of a class
- * may have further fields, because it is usually the application's own configuration.
+ * Throws InvalidArgumentError unless `options` is an object whose keys are all among `names`. The keys of a class
+ * instance are not checked, because such an object is usually the application's own configuration.
  */
 export function checkOptions<Options extends object, const Names extends readonly string[]>(
   options: Options,
@@ -27,13 +27,16 @@ export function checkOptions<Options extends object, const Names extends readonl
   }
 }
 
-/** Whether an object was written as `{ ... }`, also in another realm such as that of a test runner. */
+/** Whether an object was written as `{ ... }`, in this realm or in another, such as a test runner's sandbox. */
 export function isPlainObject(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value)
   return prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
-/** The name that was probably meant, whatever its case and unit; undefined if none is close. */
+/**
+ * The known name that was probably meant, or undefined if none is close. Letter case and a unit suffix such as `Ms` are
+ * ignored.
+ */
 export function mostSimilar(name: string, known: readonly string[]): string | undefined {
   const wordOf = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
   const word = wordOf(name)

@@ -2,18 +2,19 @@
 // from a request.
 
 /**
- * `://user:` and the rest of the word, which has a password if it has an `@`. Unless a port follows the colon, the
- * match may cross spaces to reach the `@`. The path of a web address, as in `http://host:8080/@name`, is no password.
+ * Matches `://user:` and the text up to the next space. That text contains a password if it contains an `@`. A password
+ * may contain spaces, so the match may cross spaces to reach the `@`, except if a port number follows the colon. An `@`
+ * in the path of a web address, as in `http://host:8080/@name`, does not count.
  */
 const AFTER_USER = /(:\/\/[^\s:/[]*:)(?!(?<=https?:\/\/[^/]*)\d{1,5}\/)((?:(?!\d{1,5}\b)[^@\n"']{0,256}@)?\S*)/g
 /** NATS takes a token in place of the user, and some Redis clients take the password there. */
 const TOKEN = /((?:nats|tls|rediss?|valkeys?):\/\/)(?!TOKEN@HOST)[^\s:/@[]+@/g
-/** The examples in messages. */
+/** The placeholder in the example URLs of error messages. It is not a real password, so it stays visible. */
 const PLACEHOLDER = /^password@host\b[^@]*$/i
 /** `password=secret`, in a query string or a connection string. */
 const AS_PARAMETER = /((?:password\d?|passwd|pwd|authToken)=)(?:'[^']*'?|[^\s&;"]+)/gi
 const IN_JSON = /("(?:password|passphrase)": ?")[^"]+/gi
-/** Redis repeats the arguments of a command that it does not know. */
+/** Redis quotes the arguments of an unknown command in its error. For AUTH and HELLO they include the password. */
 const REDIS_ECHO = /(unknown command .(?:auth|hello)., with args beginning with: ).+/gi
 
 /** Returns `text` with `***` in place of the passwords of URLs and connection strings. */
@@ -28,7 +29,7 @@ export function hidePasswords(text: string): string {
     .replace(REDIS_ECHO, '$1***')
 }
 
-/** Whether an option of this name holds a password, also if the name is misspelt. */
+/** Whether an option of this name holds a password. The pattern is loose, so that it also matches misspelt names. */
 export const namesPassword = (option: string): boolean => /pass?w|pass$|passphrase|pwd|secret|credential/i.test(option)
 
 /**
@@ -61,7 +62,9 @@ function hideInFields(error: unknown, seen: Set<unknown>): void {
 const isError = (value: unknown): value is Error =>
   Object.prototype.toString.call(value) === '[object Error]' && typeof (value as Error).message === 'string'
 
-/** ioredis attaches the refused command to its error, also if that is the login. */
+/**
+ * ioredis attaches the refused command to its error. If that command is the login, its arguments contain the password.
+ */
 function withoutLogin(value: unknown): unknown {
   const { name, args } = Object(value) as { name?: unknown; args?: unknown }
   return (name === 'auth' || name === 'hello') && Array.isArray(args) ? { name, args: ['***'] } : value

@@ -13,12 +13,16 @@ export const systemRandom: Random = {
   unit: () => Math.random(),
 }
 
-/** This many claims share one random string. Drawing one for each would be the slowest part of an acquire. */
+/**
+ * This many claims share one random string. Generating a new string for each claim would be the slowest part of an
+ * acquire.
+ */
 const CLAIMS_PER_DRAW = 64
 
 /**
- * Returns a generator of claims, each made of a random string, the time of day and a counter. The time keeps claims
- * unique when a virtual machine is cloned with its random state. `time.wallMs` must be current at each call.
+ * Returns a generator of claims, each made of a random string, the time of day and a counter. If a virtual machine is
+ * cloned, both copies may generate the same random strings. The time keeps their claims different. `time.wallMs` must
+ * be current at each call.
  */
 export function claims(random: Random, time: { readonly wallMs: number }): () => string {
   let left = 0

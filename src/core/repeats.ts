@@ -1,11 +1,11 @@
-// The repeated requests of one operation. A request that has timed out may be slow rather than lost, so the first answer
-// to any of the requests counts.
+// The repeated requests of one operation. A request that has timed out may be slow rather than lost, so the caller uses
+// the first answer to any of the requests.
 
 import type { HoldfastError } from './errors.js'
 import type { Caller, CallOptions, RunOptions } from './store-call.js'
 import type { Alarms } from './timers.js'
 
-/** An answer, and when its own request was sent. */
+/** An answer, and the time when the request that it answers was sent. */
 export interface Answered<T> {
   readonly answer: T
   readonly sentMs: number
@@ -14,18 +14,27 @@ export interface Answered<T> {
 /** The two time limits of a call. */
 export interface CallTimes {
   readonly callTimeoutMs: number
-  /** How long after `callTimeoutMs` a request runs on. */
+  /** How long after `callTimeoutMs` a late answer is still accepted. */
   readonly lateMs: number
 }
 
-/** A caller that makes a single attempt waits for all of this time, so it stays short even with a long ttl. */
+/**
+ * The upper bound of `callTimeoutMs` plus `lateMs`. A caller that makes a single attempt may have to wait this long, so
+ * the bound does not grow with the ttl.
+ */
 const ANSWER_MS_MAX = 15_000
 
-/** The `lateMs` that goes with the default call timeout. A timeout that the application has set is a hard limit. */
+/**
+ * The `lateMs` for the default call timeout. It does not apply to a timeout that the application has set, because such
+ * a timeout is a hard limit.
+ */
 export const lateMsOf = (ttlMs: number, callTimeoutMs: number): number =>
   Math.min(ANSWER_MS_MAX, ttlMs / 2) - callTimeoutMs
 
-/** The `lateMs` of a call that has a fallback, such as a release. Its caller waits only for a store known to be slow. */
+/**
+ * The `lateMs` for a call whose failure does little harm, such as a release. The caller waits for a late answer only if
+ * the store is known to be slow.
+ */
 export const lateMsIfSlow = (caller: Caller, { lateMs }: CallTimes): number => (caller.isSlow ? lateMs : 0)
 
 export interface RepeatOptions<T> extends Pick<RunOptions<T>, 'key' | 'keepAlive' | 'limit' | 'onSettled'> {
@@ -55,7 +64,7 @@ export class Repeats<T> {
     this.#times = times
   }
 
-  /** Whether a request that has timed out still runs on. */
+  /** Whether a request that has timed out may still be answered. */
   get isAnswerPossible(): boolean {
     return this.#running > 0 && this.#times.lateMs > 0
   }
@@ -97,7 +106,10 @@ export class Repeats<T> {
     })
   }
 
-  /** Waits for the requests that run on. Without an answer, rejects with the store's last error, or else with `timeout`. */
+  /**
+   * Waits for a late answer to the requests that have timed out. Without an answer, rejects with the store's last
+   * error, or else with `timeout`.
+   */
   late(timeout: unknown): Promise<Answered<T>> {
     const { alarms } = this.#context
     const { callTimeoutMs, lateMs } = this.#times
@@ -116,13 +128,16 @@ export class Repeats<T> {
     })
   }
 
-  /** Ends `late`, drops the requests that are not sent yet, and aborts the signal of the others. */
+  /**
+   * Rejects a pending `late` call and drops the requests that are not sent yet. The requests that were sent get an
+   * aborted signal when the store next reads it.
+   */
   end(): void {
     this.#isEnded = true
     this.#endLate?.()
   }
 
-  /** Returns false if an answer was kept, which `resolve` then gets at once. */
+  /** Passes the next answer to `resolve`. If an earlier answer was kept, passes that one at once and returns false. */
   #waitForAnswer(resolve: (answered: Answered<T>) => void): boolean {
     const kept = this.#kept
     this.#kept = undefined
@@ -132,7 +147,10 @@ export class Repeats<T> {
   }
 }
 
-/** Makes a call that is safe to repeat. After a timeout it is sent once more, and the first answer to either counts. */
+/**
+ * Makes a call that is safe to repeat. After a timeout the request is sent once more. Returns the first answer to
+ * either request.
+ */
 export async function askPatiently<T>(
   repeats: Repeats<T>,
   send: (call: CallOptions) => Promise<T>,

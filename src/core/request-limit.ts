@@ -24,7 +24,10 @@ export class RequestLimit {
   readonly #waiting = new Fifo<LimitedRequest>()
   #inFlight = 0
   #isSending = false
-  /** When the store last answered while requests were waiting, or when the first of them began to wait. */
+  /**
+   * The start of the store's silence: its latest answer, or the time when the queue stopped being empty, whichever is
+   * later.
+   */
   #answeredMs = 0
 
   constructor(timeline: Timeline) {

@@ -1,7 +1,10 @@
 // The errors of sockets, DNS and TLS that prove that a request did not reach its server.
 import { causesOf } from './causes.js'
 
-/** These codes can also come from an open connection, so the failed system call is checked too. */
+/**
+ * Codes of a failed attempt to connect. An open connection can fail with these codes too, so `wasNeverSent` also checks
+ * which system call failed.
+ */
 const NO_CONNECTION =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|EADDRNOTAVAIL|ENOENT|UND_ERR_CONNECT_TIMEOUT)$/
 const CONNECTING_CALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo']
@@ -9,7 +12,10 @@ const CONNECTING_CALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo
 /** The server's certificate was rejected, which happens before any request is sent. */
 const BAD_CERTIFICATE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_TO_)/
 
-/** Whether `error`, or one of its causes, shows that no connection was made. Any other failure may have been applied. */
+/**
+ * Whether `error`, or one of its causes, shows that no connection was made. After any other failure, the server may
+ * have applied the request.
+ */
 export function wasNeverSent(error: unknown): boolean {
   return causesOf(error).some((cause) => {
     const { code, syscall, errors } = Object(cause) as { code?: unknown; syscall?: unknown; errors?: unknown }

@@ -1,5 +1,5 @@
-// One call to a store, with a timeout. A store that hangs must not hang its callers, and every failure becomes a
-// HoldfastError that says whether the request may have been applied (G13).
+// One call to a store, with a timeout. The timeout keeps a store that hangs from blocking its callers. Every failure
+// becomes a HoldfastError that says whether the request may have been applied (G13).
 
 import { HoldfastError, StoreError } from './errors.js'
 import type { LimitedRequest, RequestLimit } from './request-limit.js'
@@ -11,8 +11,8 @@ export interface CallOptions {
   /** The timeout of this call in ms. */
   readonly timeoutMs?: number
   /**
-   * How long after the timeout an answer is still of use. The caller repeats the request at the timeout, and the store
-   * should let this one run on. Default 0.
+   * How long after the timeout an answer is still of use. At the timeout the caller sends the request again, but the
+   * store should not cancel the first request yet. Default 0.
    */
   readonly lateMs?: number
   /** Aborts when the caller has no more use for the answer. */
@@ -23,7 +23,7 @@ export interface CallOptions {
 export const giveUpMsOf = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0)
 
-/** Learns how the calls of a `Caller` end. */
+/** Is notified when a call of a `Caller` succeeds or fails. */
 export interface CallObserver {
   answered(): void
   /** Called only for calls that name their `key`. */
@@ -39,11 +39,17 @@ export interface RunOptions<T> {
   readonly limit?: RequestLimit | undefined
   /** See `CallOptions.lateMs`. A late answer goes to `onLate`. */
   readonly lateMs?: number
-  /** The caller waits through `lateMs` too, because it does not repeat the request. */
+  /** The caller waits for the timeout plus `lateMs`. For callers that do not repeat the request. */
   readonly awaitsLate?: boolean
-  /** Checked before a delayed request is sent. If it returns false, the request is dropped, or its signal aborts. */
+  /**
+   * Whether the caller still wants the answer. If not, a request that `limit` has delayed is dropped. A request that
+   * was sent gets an aborted signal when the store next reads `signal`.
+   */
   isWanted?(): boolean
-  /** Called once it is certain that the request cannot be applied later. This can be after the timeout, or never. */
+  /**
+   * Called when the store has answered, or has failed without applying the request. From then on the request cannot
+   * take effect unnoticed. The call may come after the timeout, or never.
+   */
   readonly onSettled?: (() => void) | undefined
   /** Receives an answer that arrives after the timeout. */
   onLate?(answer: T): void
@@ -58,9 +64,9 @@ const SLOW_FOR_MS = 60_000
 
 /** What a `Caller` has learned from requests that ended after their timeout. */
 interface LateEnds {
-  /** The store's latest error, unless it has answered since. It may explain why later requests time out. */
+  /** The store's latest error, cleared by its next answer. The error may explain why later requests time out. */
   error: HoldfastError | undefined
-  /** Takes the instant of the answered request's timeout. */
+  /** Reports an answer that may be late. `timeoutAtMs` is the time of that request's timeout. */
   onAnswer(timeoutAtMs: number): void
 }
 
@@ -97,7 +103,10 @@ export class Caller {
   }
 }
 
-/** Every operation makes a call, so one object serves both as the store's options and as the timeout's alarm. */
+/**
+ * One object serves both as the options for the store and as the alarm for the timeout. This saves an allocation in
+ * every operation.
+ */
 class Call<T> implements CallOptions, Alarm, LimitedRequest {
   readonly timeoutMs: number
   readonly lateMs: number
@@ -219,7 +228,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
 /** Whether the request that failed with this error may have reached the store, or may still reach it. */
 export const mayHaveBeenApplied = (error: unknown): boolean => error instanceof StoreError && error.outcome !== 'none'
 
-/** A foreign error does not say whether the request was applied, so its outcome is `unknown`. */
+/** An error that is not a HoldfastError does not say whether the request was applied, so its outcome is `unknown`. */
 function asHoldfastError(what: string, thrown: unknown): HoldfastError {
   if (thrown instanceof HoldfastError) return thrown
   const text = thrown instanceof Error ? thrown.message : String(thrown)

@@ -1,5 +1,6 @@
-// The hooks through which `holdfast/otel` observes all clients and caches of a process. They are separate from events,
-// because a listener for an event switches off its warning. Without an observer, a hook reads one property.
+// The hooks through which `holdfast/otel` observes all clients and caches of a process. The hooks are separate from
+// events, because listening to an event switches off its printed warning. Without an observer, a hook costs only one
+// property read.
 
 /** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
@@ -17,7 +18,10 @@ export interface ObservedWait {
   granted(lease: ObservedLease): void
   /** `code` is that of the caller's error. */
   gaveUp(code: string): void
-  /** The wait does not count: it was a single attempt on a taken key, or another caller's run has served it. */
+  /**
+   * Leaves the wait out of the metrics. Either it was a single attempt on a taken key, or the caller received the
+   * result of another caller's work.
+   */
   dropped(): void
 }
 
@@ -33,7 +37,7 @@ export interface Observer {
   trouble(event: { readonly type: string }): void
 }
 
-/** A current number of a client or a cache. `name` is a key, the name of a task, or a namespace. */
+/** A current measurement of a client or a cache. `name` is a key, the name of a task, or a namespace. */
 export type Reading =
   | { readonly is: 'held' | 'task'; readonly name: string; readonly kind: LeaseKind }
   | { readonly is: 'stats'; readonly name: string; readonly stats: Readonly<Record<CacheCounter, number>> }
@@ -49,7 +53,7 @@ export type CacheCounter =
   | 'failedLoads'
   | 'discardedLoads'
 
-/** Asked for its numbers when metrics are collected. */
+/** A client or a cache. Its `readings` is called when metrics are collected. */
 export interface Readable {
   readings(): Iterable<Reading>
 }
@@ -63,12 +67,15 @@ const shared = globalThis as { [name: symbol]: Telemetry | undefined }
 const SLOT = Symbol.for('holdfast.telemetry.1')
 shared[SLOT] ??= { observer: undefined, readables: new Set() }
 
-/** One for each process, also if it has loaded the library both as ES modules and as CommonJS. */
+/** A process has one such object, even if it has loaded the library both as ES modules and as CommonJS. */
 export const telemetry: Telemetry = shared[SLOT]
 
 let collected: FinalizationRegistry<WeakRef<Readable>> | undefined
 
-/** Registers also without an observer, because `holdfast/otel` may be imported later. It keeps nothing alive. */
+/**
+ * Registers `readable` even if there is no observer yet, because `holdfast/otel` may be imported later. The reference
+ * is weak, so `readable` can still be garbage-collected.
+ */
 export function addReadable(readable: Readable): void {
   if (typeof FinalizationRegistry !== 'function') return // as on some edge platforms
   const reference = new WeakRef(readable)

@@ -2,7 +2,7 @@
 import type { Clock } from './clock.js'
 
 export interface TimeLimit {
-  /** Default: no limit but `signal`. */
+  /** How long to wait. Default: only `signal` ends the wait. */
   readonly ms?: number
   /** Returns the error with which the call rejects after `ms`. */
   readonly timedOut?: () => unknown
@@ -10,7 +10,10 @@ export interface TimeLimit {
   readonly signal?: AbortSignal
 }
 
-/** Settles like `work`, or rejects when the limit is reached. The signal that `work` gets aborts then. */
+/**
+ * Settles like `work`, or rejects when `ms` have passed or `signal` aborts. In both cases the signal passed to `work`
+ * aborts too.
+ */
 export async function withTimeLimit<T>(
   clock: Pick<Clock, 'setTimer'>,
   { ms, timedOut, signal }: TimeLimit,

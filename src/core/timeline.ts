@@ -1,16 +1,19 @@
-// Measures elapsed time with the monotonic clock and the wall clock together. The first stops while the machine sleeps,
-// and the second can be set back, so with only one of them a lease could outlive its ttl (G5). The price is that
-// setting the wall clock forward ends leases early.
+// Measures elapsed time with the monotonic clock and the wall clock together. The monotonic clock stops while the
+// machine sleeps, and the wall clock can be set back. With only one of them, a holder could go on working after its ttl
+// (G5). The price is that setting the wall clock forward ends leases early.
 import type { Clock } from './clock.js'
 
-/** Smaller differences are noise: the clocks are read one after the other, and one counts in whole ms. */
+/**
+ * Smaller differences between the clocks are noise: they are read one after the other, and the wall clock counts in
+ * whole ms.
+ */
 const TOLERANCE_MS = 2
 
-/** The time of one client: rises with whichever clock advances more, and never falls. */
+/** The time of one client. It advances with whichever clock has advanced more, and never goes back. */
 export class Timeline {
   readonly #clock: Clock
   #wallMs: number
-  /** How much the wall clock was ahead of the monotonic one when they last agreed. */
+  /** The wall clock minus the monotonic clock, as measured at the start or after the latest jump of the wall clock. */
   #gapMs: number
   /** How far the wall clock has advanced beyond the monotonic one, through sleep and steps forward. */
   #extraMs = 0
@@ -26,7 +29,7 @@ export class Timeline {
     return this.#extraMs
   }
 
-  /** The time of day when `now` was last asked. */
+  /** The time of day at the latest call of `now`. */
   get wallMs(): number {
     return this.#wallMs
   }
@@ -39,7 +42,10 @@ export class Timeline {
     return monoMs + this.#extraMs
   }
 
-  /** A pause between the two readings looks like a step, so only a second reading counts. */
+  /**
+   * If the process pauses between reading the two clocks, the wall clock seems to have jumped. So both are read again,
+   * and only this second result is used.
+   */
   #readAgain(): number {
     const monoMs = this.#clock.monoMs()
     const gapMs = this.#clock.wallMs() - monoMs

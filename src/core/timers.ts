@@ -1,5 +1,6 @@
 // Keeps all timers of a client as alarms in one binary heap, so that ten thousand leases need one timer of the
-// platform. While a lease is held, that timer also fires regularly to notice sleep and clock steps (G5).
+// platform. While a lease is held, that timer also fires regularly, to notice whether the machine has slept or its
+// clock has jumped (G5).
 import type { Clock, Timer } from './clock.js'
 import type { Timeline } from './timeline.js'
 
@@ -67,7 +68,7 @@ export class Alarms {
     if (alarm !== undefined && alarm.place >= 0) this.#remove(alarm)
   }
 
-  /** Sets an alarm in the form of a clock's timer, so that `sleep` works with alarms. */
+  /** Sets an alarm, with the signature of `Clock.setTimer`, so that `sleep` works with alarms. */
   setTimer(delayMs: number, fire: () => void): Timer {
     let alarm = this.set(this.#timeline.now() + delayMs, fire)
     return {
@@ -110,8 +111,9 @@ export class Alarms {
   }
 
   /**
-   * Ensures that the timer fires at `atMs` or earlier. Firing early is harmless, so an earlier timer is kept, unless
-   * the machine has slept since it was set: it would be late by the length of the sleep.
+   * Ensures that the timer fires at `atMs` or earlier. Firing early is harmless, so a timer that is set for an earlier
+   * time is kept. But if the machine has slept since the timer was set, the timer is replaced. Otherwise it would be
+   * late by the length of the sleep.
    */
   #arm(atMs: number): void {
     const { skippedMs } = this.#timeline

@@ -1,5 +1,5 @@
-// Prints trouble that no listener receives, as a process warning of the type `HoldfastWarning`. Repeats are counted,
-// so that an outage does not flood the log. docs/troubleshooting.md explains each code.
+// Prints background failures that no event listener receives, as process warnings of the type `HoldfastWarning`.
+// Repeats are only counted, so that an outage does not flood the log. docs/troubleshooting.md explains each code.
 import { describeCauses } from './causes.js'
 import type { Clock } from './clock.js'
 import { hidePasswords } from './passwords.js'
@@ -30,11 +30,14 @@ interface Window {
   latest: Trouble
 }
 
-/** Stands for all keys of a code that are beyond `KEYS_PER_WINDOW`. */
+/** Once a code has windows for `KEYS_PER_WINDOW` keys, all further keys are counted together under this symbol. */
 const OTHER_KEYS = Symbol('other keys')
 type WindowsByKey = Map<string | undefined | typeof OTHER_KEYS, Window>
 
-/** All clients and caches of a process share the system clock, and so their windows. */
+/**
+ * The windows are kept per clock. All clients and caches of a process use the system clock, so their repeats are
+ * counted together.
+ */
 const windowsByClock = new WeakMap<Clock, Map<string, WindowsByKey>>()
 
 /** Prints `trouble`, unless it was printed in the last minute. Repeats are printed as a count when that minute ends. */

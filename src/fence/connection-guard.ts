@@ -1,5 +1,6 @@
-// Keeps statements from running after their fenced transaction. When one branch of a `Promise.all` fails, the
-// transaction is rolled back while the other branches go on. Their next statements would commit without the fence.
+// Keeps statements from running after their fenced transaction has ended. When one branch of a `Promise.all` fails, the
+// transaction is rolled back while the other branches go on. Without this guard, their next statements would commit
+// without the fence.
 import { StoreError } from '../core/errors.js'
 
 export const transactionEnded = (): StoreError =>

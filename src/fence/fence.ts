@@ -15,8 +15,8 @@ export interface Admission {
 /** The options of `admit`. */
 export interface AdmitOptions {
   /**
-   * The name of the protected data. Default: the key of the lease. Use each resource with one key of one store, since
-   * the tokens of two keys cannot be compared.
+   * The name of the protected data. Default: the key of the lease. Always protect a resource with the same key in the
+   * same store, since the tokens of two keys cannot be compared.
    */
   readonly resource?: string
 }
@@ -31,7 +31,10 @@ export function admits(admitted: Admission | undefined, asked: Admission): boole
   return asked.token === admitted.token && asked.claim === admitted.claim
 }
 
-/** Throws InvalidArgumentError for an invalid grant. A missing, rounded or textual token could pass a comparison. */
+/**
+ * Throws InvalidArgumentError for an invalid grant. Otherwise a token that is missing, rounded or a string could pass
+ * the fence's comparison.
+ */
 export function checkGrant(grant: unknown): asserts grant is Grant {
   if (typeof grant !== 'object' || grant === null) {
     throw new InvalidArgumentError('grant', grant, 'must be the grant of a lease: lease.grant')

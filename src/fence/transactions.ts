@@ -1,20 +1,22 @@
 // The steps of `fence.transaction` that Postgres and MySQL share. A holder's first transaction locks the fence's row
 // exclusively and raises the token. The holder's later transactions take a shared lock, so they run concurrently. The
-// next holder waits for all of them.
+// next holder needs the exclusive lock, so it waits until all those transactions have ended.
 import type { Grant } from '../protocol/contract.js'
 import { withGuardedConnection } from './connection-guard.js'
 import { inKeyOrder } from './fence.js'
 
 /**
- * How a transaction has locked the fence. `outdated` is an exclusive lock whose transaction has a snapshot from before
- * the lock. That snapshot may lack the last writes of the previous holder.
+ * How a transaction has locked the fence. `outdated` means that the lock is exclusive, but the transaction took its
+ * snapshot before it got the lock. That snapshot may lack the last writes of the previous holder.
  */
 export type FenceLock = 'shared' | 'exclusive' | 'outdated'
 
 export interface FencedDatabase<Tx> {
-  /** Begins a transaction, admits the grants in order, runs `use` with their locks, and commits. */
+  /** Begins a transaction, checks the grants against the fence in order, runs `use` with their locks, and commits. */
   transact<T>(grants: readonly Grant[], use: (tx: Tx, locks: readonly FenceLock[]) => Promise<T>): Promise<T>
-  /** Handles an error of the admission, such as a missing table. Returns whether another attempt may succeed. */
+  /**
+   * Handles an error from checking the grants, such as a missing table. Returns whether another attempt may succeed.
+   */
   repair(error: unknown): Promise<boolean>
 }
 
@@ -30,8 +32,9 @@ export class FencedTransactions {
     work: ((tx: Tx) => Result | PromiseLike<Result>) | undefined,
   ): Promise<Result> {
     const grants = inKeyOrder(grant)
-    // Transactions that start together would all find the old token, and would each take the exclusive lock in turn. So
-    // the first transaction only raises the token, without running work. Then all of them take the shared lock.
+    // If several transactions with a new token started together, all would find the old token and would take the
+    // exclusive lock one after another. So the others wait for the first transaction. If any are waiting, the first one
+    // only raises the token and commits, without running `work`. Then all of them run under the shared lock.
     const id = JSON.stringify(grants.map(({ key, token }) => [key, token]))
     const followers: (() => void)[] = []
     const earlier = this.#followers.get(id)

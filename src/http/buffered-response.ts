@@ -92,7 +92,10 @@ export class BufferedResponse {
     this.#freeSocket?.()
   }
 
-  /** Calls writeHead before the first byte, as Node does. Middlewares such as sessions add their headers there. */
+  /**
+   * Calls `writeHead` before the first byte, as Node does. Session middlewares and others wrap that method to add their
+   * headers.
+   */
   #begin(): void {
     if (!this.#begun) (this.#res.writeHead as (status: number) => void)(this.#res.statusCode)
   }
@@ -152,7 +155,8 @@ export class BufferedResponse {
     Object.assign(this.#res, refused, { flushHeaders() {}, write: () => false, end: () => this.#res })
     const { socket } = this.#res
     if (!socket) return
-    // Express destroys the socket when an error follows the response. Defer that until the buffer is sent.
+    // If a handler throws after it has responded, Express destroys the socket. That is deferred until the buffered
+    // response has been sent.
     const { destroy } = socket
     let ends = false
     socket.destroy = () => {

@@ -13,9 +13,9 @@ import { groupHeaders, hasBody, isUnread, limitSize, nodeIncoming, peek } from '
 import { filesIn, type UploadedFile } from './payload.js'
 
 /**
- * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The payload is the body and the files
- * that earlier parsers have read, within their own limits. An unread body is buffered, up to `bodyBytesMax`, and stays
- * readable. The handler finds the run in `res.locals.run`.
+ * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The request's fingerprint covers the
+ * body and the files that earlier parsers have read. The size limits of those parsers apply. An unread body is
+ * buffered, up to `bodyBytesMax`, and stays readable. The handler finds the run in `res.locals.run`.
  *
  * @example
  * ```ts

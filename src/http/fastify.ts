@@ -1,5 +1,5 @@
-// The `Idempotency-Key` hooks for Fastify 5. The handler's payload waits in `onSend` until it is recorded. The types
-// are structural: Fastify is not imported.
+// The `Idempotency-Key` hooks for Fastify 5. The `onSend` hook holds the handler's response back until the response is
+// recorded. The types are structural: Fastify is not imported.
 
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
@@ -43,13 +43,13 @@ interface InFlight {
   readonly outer: ReturnType<FastifyReply['getHeaders']>
   /** Whether a response has reached this `onSend` hook. */
   answered: boolean
-  /** Resolves to the response to send, once the record is written or released. */
+  /** Resolves to the response to send, once the store has recorded the outcome or freed the idempotency key. */
   readonly settled: Promise<Captured>
 }
 
 /**
  * Handles `Idempotency-Key` as `idempotent` does. Put the hooks into the options of a route. Fastify's `bodyLimit`
- * limits a parsed body. A body that is left to the handler, such as a form with files, is buffered, up to
+ * limits a parsed body. If Fastify leaves the body unread, as for a form with files, the hooks buffer it, up to
  * `bodyBytesMax`. The handler gets the run from `fastifyRun(request)`.
  *
  * @example
@@ -79,7 +79,8 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
         body: (bytesMax) => bodyOf(request, bytesMax),
         scope: () => options.scope(request as Request),
       }
-      // Fastify runs the handler only after this hook returns, so the hook must return as soon as the run begins.
+      // Fastify runs the handler only after this hook returns, so the hook cannot wait for `gate.handle` to end. It
+      // returns as soon as the gate asks for the handler to run.
       let begin: () => void = () => {}
       const begun = new Promise<'begun'>((resolve) => {
         begin = () => resolve('begun')
@@ -108,7 +109,8 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
     async onSend(request, reply, payload) {
       const current = inFlight.get(request)
       if (current === undefined) return payload
-      // This is a second response, which a slow hook has delayed. It must never be sent.
+      // The handler has responded twice, and a slow hook has delayed this second response. It must not be sent, so this
+      // hook never returns.
       if (current.answered) return await new Promise(() => {})
       current.answered = true
       const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())
@@ -127,7 +129,7 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
 
 /**
  * Wraps `reply.send`. After the first response, further responses and errors of the handler are only logged, as in
- * plain Fastify. The returned function says whether the handler threw an error without a status.
+ * plain Fastify. Returns a function that says whether the handler threw an error without an HTTP status.
  */
 function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: () => boolean): () => boolean {
   const { send } = reply
@@ -147,7 +149,7 @@ function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: ()
 const runs = new WeakMap<object, RunInfo>()
 
 /**
- * Returns the run of a request inside its handler, or undefined if the request needs no key.
+ * Returns the `RunInfo` of a request, for use in its handler. Returns undefined if the request needs no key.
  *
  * @example
  * ```ts
@@ -192,7 +194,10 @@ function nodeBytes(bytes: Uint8Array): Uint8Array {
   return NodeBuffer?.from(bytes.buffer, bytes.byteOffset, bytes.byteLength) ?? bytes
 }
 
-/** Reads the handler's payload up to the limit. `sent` replaces the payload, since a stream can be read only once. */
+/**
+ * Reads the handler's payload, up to `bytesMax`. The caller must send `sent` in place of the payload, since a stream
+ * can be read only once.
+ */
 async function captureOf(
   reply: FastifyReply,
   given: unknown,
@@ -209,14 +214,17 @@ async function captureOf(
   return { response: { ...head, body: bytes, overflow: true }, sent: prependBytes(bytes, rest) }
 }
 
-/** Fastify copies the status and the headers of a Response only after the hooks, which is too late for the record. */
+/**
+ * Copies the status and the headers of a Response to the reply, and returns its body. Fastify does this only after the
+ * hooks, which is too late for the record.
+ */
 function bodyOfResponse(reply: FastifyReply, { status, headers, body }: Response): unknown {
   reply.code(status)
   for (const [name, value] of headers) reply.header(name, value)
   return body
 }
 
-/** Converts a Node stream or a web stream: both are async iterables. */
+/** Converts a Node stream or a web stream to a web stream of bytes. Both kinds are async iterables. */
 function streamOf(payload: unknown): ReadableStream<Uint8Array> {
   const chunks = (payload as AsyncIterable<Uint8Array | string>)[Symbol.asyncIterator]()
   return new ReadableStream({

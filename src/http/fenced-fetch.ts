@@ -12,7 +12,9 @@ export interface FencedFetchOptions {
   fetch?: ((input: Request) => Promise<Response>) | undefined
   /** The name of the header. Default `Fencing-Grant`. */
   header?: string | undefined
-  /** How the claim is sent. Default `digest`, which a reader of the header cannot use to renew or release the lease. */
+  /**
+   * How the claim is sent. Default `digest`: a reader of the header cannot use a digest to renew or release the lease.
+   */
   claim?: ClaimForm | undefined
 }
 
@@ -25,8 +27,8 @@ const REDIRECTS = new Set([301, 302, 303, 307, 308])
  *
  * A redirect within the origin is followed with the grant, unless the request's `redirect` option forbids it. A
  * redirect to another origin is returned to the caller, so that the grant does not leak. Browsers hide the target of a
- * redirect, so none is followed there. The server checks the grant with `fenced`, and with a fence around its own
- * writes (G7).
+ * redirect, so in a browser no redirect is followed. The server checks the grant with `fenced`, and with a fence around
+ * its own writes (G7).
  *
  * @example
  * ```ts

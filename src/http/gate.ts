@@ -1,5 +1,5 @@
-// The handling of `Idempotency-Key` that all frameworks share: runs the handler through `once`, with the key and the
-// fingerprint of the request, and turns the errors of `once` into problem documents.
+// The handling of `Idempotency-Key` that all frameworks share. It runs the handler through `once`, which runs a
+// function once per idempotency key and records its result. The errors of `once` become problem documents (RFC 9457).
 
 import { checkFunction, checkInteger } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
@@ -29,24 +29,27 @@ export type ResponseDecision = FailureDecision
 export interface IdempotentOptions<Incoming> {
   /**
    * Returns the owner of the key: the authenticated user or tenant. Each scope has its own keys. A scope must not be
-   * empty, and has at most 440 bytes of UTF-8, where % and : count three each.
+   * empty, and has at most 440 bytes of UTF-8, where each `%` and `:` counts as three bytes.
    */
   scope(request: Incoming): string | Promise<string>
-  /** Whether a request without the header is refused with 400. Default true; else it is handled without a record. */
+  /**
+   * Whether a request without the header is refused with 400. Default true. With false, such a request is handled
+   * without a record.
+   */
   required?: boolean | undefined
   /** The methods that are handled; all others pass. Default POST and PATCH. */
   methods?: readonly string[] | undefined
   /** The name of the header. Default `Idempotency-Key`. */
   header?: string | undefined
   /**
-   * Decides by its status whether a response is recorded. Default: `forget` from 400 to 499, else `record`. It is also
-   * called with 500 for a handler that threw, and with 504 for one that never responded. Both cases are `unknown` by
-   * default, since there is no response to record.
+   * Decides from a response's status whether the response is recorded. Default: `forget` from 400 to 499, else
+   * `record`. This function is also called with 500 for a handler that threw, and with 504 for one that never
+   * responded. Both cases are `unknown` by default, since there is no response to record.
    */
   decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
   /**
-   * Decides by its lower-case name whether a header is replayed. Default: all but `set-cookie`. Hop-by-hop headers are
-   * never replayed.
+   * Decides from a header's lower-case name whether the header is replayed. Default: all but `set-cookie`. Hop-by-hop
+   * headers are never replayed.
    */
   keepHeader?: ((name: string) => boolean) | undefined
   /** The longest request body that is buffered, in bytes. A longer one gets 413. Default 1 MiB. */
@@ -58,7 +61,7 @@ export interface IdempotentOptions<Incoming> {
   responseBytesMax?: number | undefined
   /** How long the response is kept, in ms. Default 24 hours. */
   retentionMs?: number | undefined
-  /** How long to wait for the same request when it is running. Default 0: 409 at once. */
+  /** How long a repeat waits while the first request is still running. Default 0: 409 at once. */
   waitMs?: number | undefined
   /** The ttl of a running request's claim on its key, as for `once`. */
   ttlMs?: number | undefined
@@ -280,7 +283,8 @@ export class Gate<Request> {
       this.#report(error)
       return { is: 'answer', response: error.outcome.value as Captured, replayed: false }
     }
-    // Another process has taken the key over. A response that was never meant to be recorded can still be sent.
+    // Another process has taken the key over, so this process cannot record a response. But the outcome may be a
+    // response that was not going to be recorded anyway, and that can still be sent.
     if (error instanceof LeaseLostError && error.outcome?.is === 'threw') return this.#respondTo(error.outcome.error)
     if (error instanceof KeyReusedError) return refuse(REUSED)
     if (error instanceof UnknownOutcomeError) {
@@ -341,8 +345,8 @@ const UNAVAILABLE: Problem = {
 }
 
 /**
- * Returns the key of the record. A key that is too long is replaced by its digest. The digest form has three parts and
- * the plain form has two, so they cannot collide.
+ * Returns the key of the record. A key that is too long is replaced by its digest. The result then has three parts
+ * (scope, `sha256`, digest) instead of two (scope, key), so the two forms cannot collide.
  */
 function recordKeyOf(scope: string, key: string): string {
   checkScope(scope)

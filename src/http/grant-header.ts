@@ -3,8 +3,9 @@
 //   Fencing-Grant: token="1764543210123456", key="invoice%3A42", claim="sha256-N3t…"
 //
 // The token is a string because integers of structured fields have at most 15 digits. The key is percent-encoded
-// because their strings are ASCII. The claim is sent as a digest, because headers end up in logs and the claim allows
-// renewing and releasing the lease. A fence only compares claims for equality, so a digest is enough.
+// because strings of structured fields are ASCII. The claim is sent as a digest, because headers end up in logs, and a
+// reader of the claim could renew or release the lease. A fence only compares claims for equality, so a digest is
+// enough.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkGrant } from '../fence/fence.js'
@@ -18,8 +19,9 @@ export const GRANT_HEADER = 'Fencing-Grant'
 export type ClaimForm = 'digest' | 'full'
 
 /**
- * Returns the header value for a grant. Use `full`, which sends the claim itself, only on a trusted connection, and
- * only if the holder also passes its grant directly to the same fence.
+ * Returns the header value for a grant. `full` sends the claim itself instead of its digest. It is needed only if the
+ * holder also passes its grant directly to the same fence, which would take the claim and its digest for two claims.
+ * Use `full` only on a trusted connection.
  *
  * Throws InvalidArgumentError for an invalid grant, and for one with a `limit` above 1, which no fence can check.
  *

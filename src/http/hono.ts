@@ -51,7 +51,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       c.set('run' as never, run as never)
       await next()
       const { error } = c as { error?: Error }
-      const failed = error !== undefined && !('getResponse' in error) // an HTTPException is an answer
+      const failed = error !== undefined && !('getResponse' in error) // an HTTPException is a deliberate response
       return { ...(await capture(c.res, gate.responseBytesMax)), failed }
     })
     if (result.is === 'pass') {
@@ -59,9 +59,9 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       return undefined
     }
     const response = responseOf(withReplayHeader(result.response, result.replayed))
-    // Hono merges the headers of the previous `c.res` into a new response, which keeps the headers of earlier
-    // middlewares such as CORS. If the handler ran, the response already has those headers, so `c.res` is cleared
-    // first.
+    // When `c.res` is assigned, Hono merges the headers of the previous `c.res` into the new response. That keeps the
+    // headers of earlier middlewares, such as CORS. If the handler ran, the response already has those headers, so
+    // `c.res` is cleared first to skip the merge.
     c.res = (ran ? undefined : c.res) as never
     c.res = response
     return undefined

@@ -22,8 +22,8 @@ const REPLAYED_HEADER = 'idempotency-replayed'
  * request, 409 with Retry-After while the first request runs, 500 if its outcome is unknown (its handler threw), and
  * 503 if the store is unreachable.
  *
- * The handler receives the run. Pass `run.key` to other services as their idempotency key. The request body is buffered
- * first, up to `bodyBytesMax`.
+ * The handler's second argument, `run`, describes this execution. Pass `run.key` to other services as their idempotency
+ * key. The request body is buffered first, up to `bodyBytesMax`.
  *
  * @example
  * ```ts
@@ -98,7 +98,7 @@ export function incomingOf(
 /** Reads a handler's response up to the size limit. */
 export async function capture(response: Response, bytesMax: number): Promise<Captured> {
   const { bytes, rest } = await readBounded(response.body, bytesMax)
-  // The buffered response gets a `content-length`, and clients refuse that together with `transfer-encoding`.
+  // The buffered response gets a `content-length`. Clients refuse a response that also has `transfer-encoding`.
   const headers = [...response.headers].filter(([name]) => name !== 'transfer-encoding')
   return { status: response.status, headers, body: bytes, rest }
 }

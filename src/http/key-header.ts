@@ -1,5 +1,5 @@
-// Parses the `Idempotency-Key` header, a structured-field string. Many clients omit the quotes, so both forms give the
-// same key.
+// Parses the `Idempotency-Key` header, a structured-field string. Many clients omit the quotes, so a value gives the
+// same key with or without them.
 
 const KEY_LENGTH_MAX = 255
 

@@ -94,7 +94,8 @@ export async function peek(request: NodeRequest, bytesMax: number): Promise<Uint
       if (!request.complete) return
       const body = concat(chunks, length)
       request.unshift(body) // must happen in this tick, before the stream emits 'end'
-      // `new Response(request)` refuses a stream that counts as read. Node has no public way to reset that.
+      // `new Response(request)` refuses a stream that is marked as read. Node has no public way to clear the mark, so
+      // this resets a private field.
       if (request._readableState !== undefined) request._readableState.dataEmitted = false
       settle(() => resolve(body))
     }

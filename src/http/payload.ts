@@ -12,7 +12,7 @@ export interface RequestHead {
 
 /**
  * `body` is bytes, text or a parser's result. `files` are uploads that a middleware keeps outside the body. JSON is
- * compared by its data, a form by its parts, and any other body by its bytes.
+ * compared by its parsed value, a form by its parts, and any other body by its bytes.
  */
 export async function fingerprintOfRequest(
   { method, target, contentType }: RequestHead,
@@ -28,7 +28,7 @@ export async function fingerprintOfRequest(
     target,
     type,
     body: fingerprintOfBody(parsed, type),
-    files: described.length === 0 ? undefined : described, // stored fingerprints omit an empty list
+    files: described.length === 0 ? undefined : described, // an empty list would not match stored fingerprints
   })
 }
 
@@ -61,7 +61,10 @@ function digestsOfParts(body: Uint8Array): string[] | undefined {
   })
 }
 
-/** Parsed JSON without a canonical form is hashed as text. Throws for values that JSON cannot represent. */
+/**
+ * Hashes parsed JSON. If `fingerprintOf` refuses the value, its JSON text is hashed instead. Throws for values that
+ * JSON cannot represent.
+ */
 function fingerprintOfParsed(data: unknown): string {
   try {
     return fingerprintOf(data)
@@ -76,7 +79,10 @@ function fingerprintOfParsed(data: unknown): string {
   }
 }
 
-/** A replacer that refuses values which JSON would lose: every Map, for example, would be written as {}. */
+/**
+ * A replacer for `JSON.stringify` that throws for values whose content would be lost. For example, every Map would be
+ * written as {}.
+ */
 function plainOnly(this: Record<string, unknown>, name: string, value: unknown): unknown {
   const given = this[name]
   const prototype: unknown = typeof given === 'object' && given !== null ? Object.getPrototypeOf(given) : null
@@ -111,11 +117,13 @@ export interface UploadedFile {
   readonly tempFilePath?: string
 }
 
-/** Lists the files of an upload middleware, which stores one file, a list, or lists by field name. */
+/**
+ * Lists the files that an upload middleware has stored in `value`: one file, a list of files, or lists by field name.
+ */
 export function filesIn(value: unknown, field = ''): UploadedFile[] {
   if (typeof value !== 'object' || value === null) return []
   if (Array.isArray(value)) return value.flatMap((file) => filesIn(file, field))
-  const isFile = Object.values(value).some((member) => typeof member !== 'object') // such as its name
+  const isFile = Object.values(value).some((member) => typeof member !== 'object') // such as a file's name
   if (isFile) return [{ fieldname: field, ...value }]
   return Object.entries(value).flatMap(([name, file]) => filesIn(file, name))
 }

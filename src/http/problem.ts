@@ -33,9 +33,10 @@ export function problemAnswer({ status, code, title, detail, retryAfterSeconds }
 /** The answer as a web-standard Response. */
 export function responseOf(answer: Answer & { readonly rest?: ReadableStream<Uint8Array> | undefined }): Response {
   const { status, headers, body, rest } = answer
-  const bytes = body.length === 0 ? null : (body as Uint8Array<ArrayBuffer>) // 204 and 304 refuse even an empty body
+  const bytes = body.length === 0 ? null : (body as Uint8Array<ArrayBuffer>) // 204 and 304 require a null body
   const content = rest === undefined ? bytes : prependBytes(body, rest)
-  // The headers go to the constructor. Without them, the Response class of @hono/node-server adds a content type.
+  // The headers are passed to the constructor, not set afterwards. Otherwise the Response class of @hono/node-server
+  // adds a content type.
   return new Response(content, { status, headers: headers.map(([name, value]): [string, string] => [name, value]) })
 }
 

@@ -10,7 +10,7 @@ export interface Captured extends Answer {
   readonly rest?: ReadableStream<Uint8Array> | undefined
   /** The body exceeded the size limit and has been streamed to the client. */
   readonly overflow?: boolean | undefined
-  /** The handler threw an error without a status, and the framework produced this response. */
+  /** The handler threw an error without a status, and the framework produced this response for the error. */
   readonly failed?: boolean | undefined
 }
 

@@ -22,7 +22,8 @@ export const LIMIT_MAX = 1_000
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [name: string]: Json }
 
 /**
- * The proof of a lease that a fence checks: plain data that can be sent to another process. `key` includes the prefix.
+ * The proof of a lease, which a fence checks. It is plain data that can be sent to another process. `key` includes the
+ * prefix.
  */
 export interface Grant {
   readonly key: string
@@ -32,7 +33,10 @@ export interface Grant {
   readonly claim: string
   /** A label for people. Never compared. */
   readonly holder: string
-  /** The request's `limit`, if above 1. Fences refuse such a grant: the newest holder would fence out the others. */
+  /**
+   * The request's `limit`, if above 1. Fences refuse such a grant, because they would admit only the newest of its
+   * holders.
+   */
   readonly limit?: number
 }
 
@@ -50,8 +54,8 @@ export interface AcquireRequest {
    */
   readonly limit?: number
   /**
-   * A claim to end: the caller's previous claim, or one that it read with `inspect`. The store ends that claim in the
-   * same atomic step, whether or not it grants the request.
+   * A claim to end: the caller's previous claim, or a claim that the caller has read with `inspect`. The store ends
+   * that claim in the same atomic step, whether or not it grants the request.
    */
   readonly replaces?: string
   /**
@@ -59,7 +63,10 @@ export interface AcquireRequest {
    * capability `tokenFloor`.
    */
   readonly tokenFloor?: number
-  /** The claim has the token `tokenFloor` on other nodes of a quorum, so no other claim can have had that token. */
+  /**
+   * Set by a quorum if its other nodes have already granted the token `tokenFloor` to this claim. No other claim can
+   * then have had that token.
+   */
   readonly restores?: boolean
   /** Shown by `inspect`. At most 4 KiB as JSON. */
   readonly meta?: Json
@@ -71,7 +78,10 @@ export interface AcquireRequest {
 
 /** A place in the key's queue. */
 export interface QueueRequest {
-  /** The client repeats its request within this many ms. It loses its place after twice that time without a request. */
+  /**
+   * The client repeats its request within this many ms. If twice that time passes without a request, the client loses
+   * its place.
+   */
   readonly pollMs: number
   /** @deprecated The client never sets it: a waiter that is woken sends another acquire. */
   readonly told?: boolean
@@ -106,11 +116,15 @@ export interface Refused {
   /** The time until the first holder expires (unless it renews), or until the reservation ends. An upper bound. */
   readonly remainingMs: number
   /**
-   * On a store without a clock: the holder seems to have sent no heartbeat for its ttl. This is only a guess from wall
-   * clocks. The client repeats its request for `remainingMs`, as part of the same attempt.
+   * Set only by a store without a clock, if the holder seems to have sent no heartbeat for a whole ttl. This is only a
+   * guess from wall clocks. The client then keeps repeating its request during `remainingMs`, as part of the same
+   * attempt.
    */
   readonly looksAbandoned?: boolean
-  /** With `replaces`: whether the replaced claim still held the key. It has ended despite the refusal. */
+  /**
+   * With `replaces`: whether the replaced claim still held the key. That claim has ended, although the request was
+   * refused.
+   */
   readonly replaced?: boolean
 }
 
@@ -120,15 +134,17 @@ export interface RenewRequest {
   readonly claim: string
   readonly ttlMs: number
   /**
-   * The client will renew this claim until it releases or withdraws it, so the store may let several claims of the
-   * process expire together, as the etcd store does. Without this flag each claim expires by its own ttl.
+   * The client promises to renew this claim until it releases or withdraws the claim. So the store may give several
+   * claims of the process one common expiry, as the etcd store does. Without this flag each claim expires by its own
+   * ttl.
    */
   readonly shares?: boolean
   /** Reports a local handover to this claim. Needs the capability `successors`. */
   readonly succeeds?: HandoverRequest
   /**
-   * The last renewal of this claim: the lease expires `ttlMs` from now, even if that shortens it. The client uses this
-   * to keep a key taken after the work has ended. Without the capability `lastRenewal` a store renews as usual.
+   * No further renewal of this claim will follow. The lease expires `ttlMs` from now, even if that shortens the lease.
+   * The client uses this to keep a key taken after the work has ended. Without the capability `lastRenewal` a store
+   * renews as usual.
    */
   readonly last?: boolean
 }
@@ -141,7 +157,10 @@ export interface RenewRequest {
 export interface HandoverRequest {
   /** The claim of the previous holder. */
   readonly claim: string
-  /** The token of the new holder: one above the previous token. The store has reserved this value (G2). */
+  /**
+   * The token of the new holder: one above the previous token. The store skips this value in its own grants, so no
+   * other holder can get it (G2).
+   */
   readonly token: number
 }
 
@@ -181,7 +200,8 @@ export interface LeaseRecord {
   readonly waiters: readonly { readonly holder: string; readonly waitedMs: number }[]
   /**
    * The holders of a key that is held with a `limit` above 1, oldest first; absent otherwise. `holder`, `claim`,
-   * `heldMs`, `revoked` and `meta` then describe the oldest holder, and `remainingMs` the one that expires last.
+   * `heldMs`, `revoked` and `meta` then describe the oldest holder, and `remainingMs` describes the holder that expires
+   * last.
    */
   readonly holders?: readonly HolderRecord[]
 }
@@ -240,8 +260,8 @@ export interface StoreCapabilities {
   readonly tellsTurns?: boolean
   /**
    * Whether the store supports local handovers (`succeeds`). Such a store skips one token after each grant. The
-   * holder's process may give that token to its next waiter. Default false. Users' stores and wrappers pass this field
-   * and `succeeds` on by name, so neither can be renamed.
+   * holder's process may give that token to its next waiter. Default false. This field and `succeeds` cannot be
+   * renamed, because stores and wrappers written by users refer to both names.
    */
   readonly successors?: boolean
   /** Whether `last` of a renewal is honoured. Default false. */
@@ -288,13 +308,13 @@ export interface LeaseStore {
    */
   serverId?(call?: CallOptions): Promise<string>
   /**
-   * The time in ms during which the server has certainly lost no write. If a restart can lose data, this is the uptime.
-   * A quorum checks it after a grant.
+   * For how many ms, counted back from now, the server has certainly lost no write. If a restart can lose data, this is
+   * the uptime. A quorum checks this value after a grant.
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /**
-   * The time of day of the server that keeps `key`, in ms since 1970, or NaN if the server does not tell it. Schedules
-   * follow it on a machine whose own clock is far off. It may be wrong by a second.
+   * The time of day of the server that keeps `key`, in ms since 1970, or NaN if the server does not tell it. The time
+   * may be wrong by a second. Schedules use it if their own machine's clock is far off.
    */
   timeMs?(key: string, call?: CallOptions): Promise<number>
   /** Closes the connections that the store opened itself, never a client that was passed to it. */

@@ -4,7 +4,8 @@ import { isHeldExclusively, type KeyState, sharedHolders } from './state.js'
 
 /**
  * Whether the claim can be granted. Counts the holders, the waiters ahead of the claim and the claim itself. That
- * number must not exceed the smallest of their limits, so a request never displaces an earlier waiter.
+ * number must not exceed the smallest of their limits. Waiters are counted so that a request never takes the place of
+ * an earlier waiter.
  */
 export function hasRoom(state: KeyState, claim: string, limit: number, nowMs: number): boolean {
   if (isHeldExclusively(state, nowMs)) return false

@@ -1,6 +1,7 @@
 // The operations on one key, as pure functions. Each takes the key's state, a request and the store's time, and returns
 // the new state and the answer. The memory, SQLite, NATS and Kubernetes stores call these functions. The Redis,
-// Postgres and MySQL stores implement the same rules in Lua and SQL, and tests compare their answers.
+// Postgres and MySQL stores implement the same rules in Lua and SQL, and tests compare their answers with those of
+// these functions.
 import type {
   AcquireRequest,
   Granted,
@@ -45,7 +46,8 @@ export function acquire(
     const replaced = leaseOf(before, replaces, nowMs) !== undefined || wasReleased(before, replaces)
     return { state, answer: { ...answer, replaced }, wake: waitersWithRoom(state, nowMs) }
   }
-  // This request may be the first to notice that a lease or a reservation has expired.
+  // This request may be the first to notice that a lease or a reservation has expired. The key is then reserved for the
+  // next waiter, which has to be woken.
   const turnPassed = current.reservedUntilMs !== before.reservedUntilMs
   return turnPassed ? { state, answer, wake: waitersWithRoom(state, nowMs) } : { state, answer }
 }
@@ -137,7 +139,10 @@ export function revoke(state: KeyState, force: boolean, nowMs: number, rules: Ru
   return force ? freed(next, true, nowMs) : { state: next, answer: true }
 }
 
-/** Whether the record can be pruned: it has no holder, waiter or remembered claim. Only its token must survive. */
+/**
+ * Whether the key's record can be deleted: it has no holder, no waiter and no withdrawn claim to remember. The store
+ * must still keep later tokens above the record's token.
+ */
 export function isForgettable(state: KeyState, nowMs: number): boolean {
   return (
     !isHeld(state, nowMs) &&
@@ -146,10 +151,11 @@ export function isForgettable(state: KeyState, nowMs: number): boolean {
   )
 }
 
-/** Whether an acquire of this claim could succeed, so that its watcher should be woken. */
+/** Whether an acquire of this claim could succeed. If so, the client that waits with this claim should be woken. */
 export function mayBeFree(state: KeyState, claim: string, nowMs: number): boolean {
   if (!isHeld(state, nowMs) && nowMs >= state.reservedUntilMs) return true
-  // The store knows the limit of a claim only if the claim is queued.
+  // The store knows a claim's `limit` only if the claim is queued. For any other claim it assumes the highest limit,
+  // because a needless wake-up is harmless.
   const { limit = 1 } = state.queue.find((waiter) => waiter.claim === claim) ?? { limit: LIMIT_MAX }
   return hasRoom(state, claim, limit, nowMs)
 }
@@ -195,7 +201,10 @@ function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
   return { ...next, shared: sharedHolders(next, nowMs).filter((holder) => holder.claim !== claim), lastEnded: claim }
 }
 
-/** Ends a claim and remembers it for `endedRetentionMs` or longer, so that its late acquire is refused (G6). */
+/**
+ * Ends a claim and remembers it for `endedRetentionMs` or longer. If an acquire of the claim arrives late, it is then
+ * refused (G6).
+ */
 function forget(state: KeyState, claim: string, nowMs: number, rules: Rules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
   const others = sweep(state.ended, nowMs).filter((entry) => entry.claim !== claim)
@@ -225,8 +234,8 @@ function passTurn(state: KeyState, nowMs: number): KeyState {
 }
 
 /**
- * Applies a local handover. It bypasses the queue: callers that were waiting in a process when it got the key are
- * served before the next process.
+ * Applies a local handover. The new holder skips the store's queue. So when a process gets the key, the callers already
+ * waiting in that process are served before the next process.
  */
 function handOver(state: KeyState, claim: string, handover: HandoverRequest, nowMs: number): KeyState {
   if (state.claim !== handover.claim || !isHeldExclusively(state, nowMs) || state.revoked) return state
@@ -258,7 +267,9 @@ function refusal(state: KeyState, because: Refused['because'], nowMs: number): R
   return { is: 'held', because, holder: first?.holder ?? '', token: state.token, remainingMs }
 }
 
-/** Appends a claim to the queue. A claim that is queued already keeps its place for two more poll intervals. */
+/**
+ * Appends a claim to the queue. If the claim is already in the queue, it keeps its place for two more poll intervals.
+ */
 function joinQueue(state: KeyState, request: AcquireRequest, { pollMs }: QueueRequest, nowMs: number): KeyState {
   const { claim, holder, limit = 1 } = request
   const own = state.queue.find((waiter) => waiter.claim === claim)

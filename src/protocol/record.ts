@@ -19,7 +19,7 @@ export function record(key: string, state: KeyState, nowMs: number): LeaseRecord
     remainingMs: held ? expiresMs - nowMs : 0,
     heldMs: held ? nowMs - oldest.grantedMs : 0,
     changes: state.changes,
-    revoked: held && oldest.revoked, // a revocation marks all holders, so it includes the oldest
+    revoked: held && oldest.revoked, // a revocation marks all holders, so checking the oldest is enough
     meta: oldest.meta,
     waiters: state.queue
       .filter((waiter) => waiter.freshUntilMs > nowMs)

@@ -15,7 +15,7 @@ export interface KeyState {
   readonly revoked: boolean
   readonly changes: number
   readonly meta: Json | null
-  /** The claim that released the key last. A late acquire of it is refused. */
+  /** The claim that released the key last. If an acquire of this claim arrives late, it is refused. */
   readonly lastEnded: string
   /** Withdrawn claims. Each is refused until its `untilMs`. */
   readonly ended: readonly Ended[]
@@ -44,7 +44,7 @@ export interface Ended {
 export interface Waiter {
   readonly claim: string
   readonly holder: string
-  /** The limit of its last request; absent for 1. */
+  /** The `limit` of the waiter's last request; absent if that is 1. */
   readonly limit?: number
   readonly sinceMs: number
   readonly pollMs: number
@@ -54,7 +54,10 @@ export interface Waiter {
 
 /** The parts of the protocol that differ between stores. */
 export interface Rules {
-  /** Returns the token for a new grant. It must be above `previous` and at least `floor`. */
+  /**
+   * Returns the token for a new grant. It must be above `previous`, and at least `floor`, which is the request's
+   * `tokenFloor` or 0.
+   */
   nextToken(previous: number, floor: number, nowMs: number): number
   /** A withdrawn claim is remembered for this time, or for two ttls of the key if that is longer. */
   readonly endedRetentionMs: number
@@ -73,7 +76,10 @@ export interface Step<Answer> {
 /** The minimum time for which a withdrawn claim is remembered. */
 export const ENDED_RETENTION_MS = 60_000
 
-/** The state of a key without a record. `token` is the highest that the key may have had before it was pruned. */
+/**
+ * The state of a key without a record. `token` is the highest token that the key may have had before its record was
+ * deleted.
+ */
 export const unknownKey = (token = 0): KeyState => ({
   token,
   claim: '',
@@ -96,7 +102,8 @@ export const counterToken = (previous: number, floor: number): number => Math.ma
 
 /**
  * The token rule `microseconds`: the clock's time, so that tokens keep rising if the record is lost. The token is
- * always above `previous`. A `floor` replaces the time, so that all nodes of a quorum grant the same token.
+ * always above `previous`. If the request has a `floor`, it is used instead of the time, so that all nodes of a quorum
+ * grant the same token.
  */
 export const microsecondToken = (previous: number, floor: number, clockMicroseconds: number): number =>
   Math.max(previous + 1, floor > 0 ? floor : clockMicroseconds)

@@ -10,7 +10,7 @@ export interface VirtualClockOptions {
   wallMs?: number
 }
 
-/** More timers than this at one instant count as an endless loop. */
+/** If more timers than this fire at one instant, the clock assumes an endless loop and throws. */
 const TIMERS_AT_ONCE_MAX = 100_000
 
 /**
@@ -80,8 +80,8 @@ export class VirtualClock implements Clock {
   }
 
   /**
-   * Lets time pass, timer by timer, until the condition holds or the promise has settled. Returns its value.
-   * The condition is checked after every timer. Throws after `limitMs`, by default one minute.
+   * Lets time pass, timer by timer, until the condition holds or the promise has settled. For a promise, returns its
+   * value. The condition is checked after every timer. Throws after `limitMs`, by default one minute.
    */
   async advanceUntil<T>(goal: PromiseLike<T>, limitMs?: number): Promise<T>
   async advanceUntil(goal: () => boolean, limitMs?: number): Promise<void>

@@ -36,9 +36,12 @@ export interface Fault {
   readonly delayBeforeMs?: number
   /** The delay of the reply. */
   readonly delayAfterMs?: number
-  /** The request is lost, nothing is applied. `true`: no answer comes; `'error'`: a StoreError with outcome `none`. */
+  /** Loses the request. With `true` no answer comes. With `'error'` the call fails with the outcome `none`. */
   readonly dropBefore?: boolean | 'error'
-  /** Applied, but the reply is lost. `true`: no answer comes; `'error'`: a StoreError with outcome `unknown`. */
+  /**
+   * Applies the request but loses the reply. With `true` no answer comes. With `'error'` the call fails with the
+   * outcome `unknown`.
+   */
   readonly dropAfter?: boolean | 'error'
   /** A duplicate of the request arrives after this delay. Its reply is dropped. */
   readonly duplicateAfterMs?: number
@@ -96,8 +99,8 @@ export interface FaultyStore extends LeaseStore {
 
 /**
  * Puts a faulty network in front of a store. The inner store is called without the caller's timeout and signal, because
- * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown` after its timeout
- * and `lateMs`, or at its signal. Without both, the call never ends.
+ * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown`, either after
+ * its timeout plus `lateMs` or when its signal aborts. If it has neither a timeout nor a signal, the call never ends.
  * `serverId`, `keptForMs` and `timeMs` pass through without faults.
  *
  * @example
@@ -196,7 +199,7 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
     return answer
   }
 
-  /** The answer, or `unknown` at the caller's timeout or signal. */
+  /** Returns the answer. Rejects with the outcome `unknown` if the call times out or its signal aborts first. */
   function orGiveUp<Answer>(
     operation: FaultyOperation,
     call: CallOptions | undefined,
@@ -212,7 +215,7 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
       const onAbort = () => giveUp('aborted while it was under way')
       const onTimeout = () => giveUp(`no answer within ${timeoutMs} ms`)
       const timer = timeoutMs === undefined ? undefined : clock.setTimer(timeoutMs, onTimeout)
-      if (call?.lateMs) timer?.keepAlive(false) // The client has timers of its own while it waits.
+      if (call?.lateMs) timer?.keepAlive(false) // The client's own timers keep the process alive if needed.
       signal?.addEventListener('abort', onAbort)
       const tidy = () => {
         timer?.cancel()

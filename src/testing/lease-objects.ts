@@ -1,5 +1,5 @@
-// Kubernetes Lease objects in memory, for the simulation. As on an API server, a write must name the current uid and
-// version, and creation times have whole seconds.
+// Kubernetes Lease objects in memory, for the simulation. As on an API server, an update must carry the object's
+// current uid and version, and creation times are rounded down to seconds.
 import type { KubernetesLease } from '../stores/kubernetes/driver/client.js'
 import { toMicroTime } from '../stores/kubernetes/leases/micro-time.js'
 

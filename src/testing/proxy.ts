@@ -39,7 +39,10 @@ export interface TcpProxy {
   readonly host: string
   readonly port: number
   readonly counts: ProxyCounts
-  /** Stops forwarding data and closes. Connections are still accepted, and their data arrives after `heal`. */
+  /**
+   * Forwards neither data nor the closing of a connection. New connections are still accepted, and their data arrives
+   * after `heal`.
+   */
   hang(direction?: ProxyDirection): void
   /**
    * Drops one side of every open connection without notifying the other side, as a power loss does. Data from the
@@ -52,7 +55,10 @@ export interface TcpProxy {
   refuse(): void
   /** Delays each chunk by `delayMs`, and keeps the order. */
   slow(delayMs: number, direction?: ProxyDirection): void
-  /** Forwards requests and discards replies. `heal` resets connections that lost a reply, as TCP cannot skip bytes. */
+  /**
+   * Forwards requests and discards replies. `heal` resets the connections that lost a reply, because a TCP stream
+   * cannot continue after missing bytes.
+   */
   swallowReplies(): void
   /** Ends all faults. */
   heal(): void
@@ -115,7 +121,8 @@ class RunningProxy implements TcpProxy {
   constructor(options: TcpProxyOptions) {
     this.#options = options
     this.clock = options.clock ?? systemClock
-    // With allowHalfOpen, the pipe forwards a close only after the data that was queued before it.
+    // Without allowHalfOpen, Node would close the socket as soon as the client ends its side. Replies that the proxy is
+    // still delaying would be lost.
     this.#server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client))
   }
 

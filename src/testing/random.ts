@@ -2,8 +2,8 @@
 import type { Random } from '../core/random.js'
 
 /**
- * A source of claims and jitter that repeats itself for the same seed (the generator sfc32). For tests only: its claims can
- * be guessed.
+ * Returns a source of claims and jitter that gives the same values for the same seed. It uses the generator sfc32. For
+ * tests only: its claims can be guessed.
  *
  * @example
  * ```ts

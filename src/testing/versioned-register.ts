@@ -1,8 +1,9 @@
-// An in-memory engine with versions and no clock, for testing observed expiry. A write must name the current version.
-// The token of a grant is the number of its write.
+// An in-memory database of versioned records, without a clock. It is for testing stores in which a lease expires when a
+// client has seen its record unchanged for a ttl. A write must name the record's current version. All writes are
+// numbered, and the number of the write that grants a lease is its token.
 import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
 
-/** The engine's data, which several handles share. */
+/** The database's records, which several handles share. */
 export class VersionedRegister {
   readonly #records = new Map<string, Versioned>()
   readonly #watchers = new Map<string, Set<() => void>>()

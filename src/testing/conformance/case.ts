@@ -4,7 +4,7 @@ import type { ConformanceWorld } from './world.js'
 /** The guarantees of the contract that cases cite (docs/guarantees.md). */
 export type Guarantee = 'G1' | 'G2' | 'G3' | 'G4' | 'G6' | 'G8' | 'G11' | 'G13'
 
-/** A feature of the store or its target that a case needs. */
+/** A feature that a case needs: a capability of the store, or an optional method of the `ConformanceTarget`. */
 export type ConformanceNeed =
   | 'fair'
   /** @deprecated No case needs it. */
@@ -19,12 +19,14 @@ export type ConformanceNeed =
 
 /** One requirement of the store contract. */
 export interface ConformanceCase {
-  /** Stable, unique; starts with the guarantee. */
+  /** A stable, unique id that starts with the guarantee's number, such as `G1`. */
   readonly id: string
   readonly guarantee: Guarantee
   /** The requirement in words. */
   readonly title: string
-  /** Whether the case targets a known kind of fault. Holdfast's tests check that a store with that fault fails it. */
+  /**
+   * Whether the case targets a known kind of fault. Holdfast's tests check that a store with that fault fails the case.
+   */
   readonly aboutFault: boolean
   /** The case is skipped if one of these features is missing. */
   readonly needs?: readonly ConformanceNeed[]

@@ -11,7 +11,7 @@ export function check(condition: unknown, message: string): asserts condition {
   if (!condition) throw new ConformanceFailure(message)
 }
 
-/** Throws unless both are the same plain value. */
+/** Throws unless `actual` and `expected` are deeply equal. */
 export function equal(actual: unknown, expected: unknown, what: string): void {
   check(sameValue(actual, expected), `${what} should be ${show(expected)}, but is ${show(actual)}`)
 }
@@ -48,7 +48,7 @@ function sameValue(a: unknown, b: unknown): boolean {
   return names.every((name) => name in right && sameValue(left[name], right[name]))
 }
 
-/** A value as a message shows it. */
+/** Formats a value for a message. */
 export function show(value: unknown): string {
   if (value instanceof Error) return `${value.name}: ${value.message}`
   if (typeof value === 'bigint') return `${value}n`

@@ -44,8 +44,8 @@ export const exclusion: readonly ConformanceCase[] = [
       await w.granted(a)
       await w.freed(a)
       await w.granted(b)
-      // A quorum ends a claim that it can neither grant nor refuse, when some of its nodes have not heard of the
-      // release yet.
+      // Some nodes of a quorum may not have received the release yet. The quorum may then find a majority neither for a
+      // grant nor for a refusal. In that case it ends the claim and answers `ended`.
       await w.refused(w.claims()[2], w.store.name === 'quorum' ? ['held', 'ended'] : 'held')
     },
   },

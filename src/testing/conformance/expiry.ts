@@ -1,4 +1,5 @@
-// G4: expiry is final. A claim past its expiry neither renews nor releases, and leaves every other claim alone.
+// G4: expiry is final. An expired lease can be neither renewed nor released, and an attempt to do so does not affect
+// other claims.
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 

@@ -1,4 +1,5 @@
-// `replaces`: the key passes from one claim to another in one atomic step.
+// Cases for an acquire with `replaces`, called a handover here: the key passes from one claim to another in one atomic
+// step.
 import type { ConformanceCase } from './case.js'
 import { check, equal, has } from './check.js'
 

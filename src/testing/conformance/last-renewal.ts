@@ -1,4 +1,5 @@
-// The last renewal of a claim keeps the key taken for exactly its ttl, even if that shortens the lease.
+// Cases for a "last renewal", which is a renewal with `last: true`. It keeps the key taken for exactly the requested
+// ttl, even if that shortens the lease.
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 import type { ConformanceWorld } from './world.js'

@@ -1,4 +1,6 @@
-// `limit` and the queue: a request never takes the room of an earlier one, and all waiters that have room are woken.
+// Cases for the queue of a key with `limit`, which several claims may hold at once. A request never takes the place
+// that an earlier waiter needs, and all waiters that could be granted are woken. A "reader" here is a request with a
+// high limit, and a "writer" is one with a limit of 1.
 import type { ConformanceCase } from './case.js'
 import { equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
@@ -6,7 +8,7 @@ import type { ConformanceWorld } from './world.js'
 /** A request that keeps its place in the queue for longer than any case takes. */
 const queued = (w: ConformanceWorld, limit: number) => ({ limit, queue: { pollMs: w.longMs } })
 
-/** Queues two readers, then checks that `change` wakes both and that they can enter in any order. */
+/** Queues two readers, then checks that `change` wakes both and that they can acquire the key in any order. */
 async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
   const readers = w.claims().slice(-2)
   for (const claim of readers) await w.refused(claim, 'held', queued(w, 9))

@@ -1,4 +1,4 @@
-// `limit`: several claims hold one key, each with its own token and expiry.
+// Cases for the option `limit`, which lets several claims hold one key, each with its own token and expiry.
 import type { ConformanceCase } from './case.js'
 import { check, equal, has } from './check.js'
 

@@ -1,4 +1,4 @@
-// G11: names are exact. Two different keys never share a lease, and a key comes back as it was asked.
+// G11: names are exact. Two different keys never share a lease, and a key is returned exactly as it was sent.
 import type { ConformanceCase } from './case.js'
 import { equal } from './check.js'
 import type { ConformanceWorld } from './world.js'

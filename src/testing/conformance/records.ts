@@ -64,10 +64,10 @@ export const records: readonly ConformanceCase[] = [
     async run(w) {
       const [a, b, c] = w.claims()
       const grant = await w.granted(a)
-      // A short ttl: in a store where claims expire together, this request could extend the lease of the holder.
       await w.passMs(w.ttlMs / 2)
       const held = await w.refused(b, 'held')
-      // In a quorum, the nodes that answer here may have received the acquire after the grant.
+      // A quorum grants as soon as a majority has answered. Its other nodes may have started the lease a little later,
+      // so the bound allows some slack.
       const most = grant.ttlMs - 0.4 * w.ttlMs + w.store.capabilities.ttlMsGrain
       check(held.remainingMs <= most, `remainingMs should be at most ${most}, but is ${held.remainingMs}`)
       await w.withdraw(a)

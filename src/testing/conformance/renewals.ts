@@ -1,4 +1,4 @@
-// Renewing many leases in one call: one outcome for each, in order, whatever becomes of the others.
+// Cases for renewing many leases in one call. Each lease gets its own outcome, in the order of the requests.
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 

@@ -1,5 +1,5 @@
-// G3: if the holder repeats its acquire, it gets the same token and the lease is never shortened. This makes retries
-// after a lost reply safe, and duplicated requests too.
+// G3: if the holder repeats its acquire, it gets the same token and the lease is never shortened. So it is safe to
+// retry after a lost reply, and a duplicated request does no harm.
 import type { ConformanceCase } from './case.js'
 import { check, equal } from './check.js'
 

@@ -1,4 +1,5 @@
-// `revoke` refuses renewals and lets the lease expire, so that the holder can stop in time. `force` frees it at once.
+// `revoke` refuses renewals and lets the lease expire, so that the holder can stop in time. `force` frees the key at
+// once.
 import type { ConformanceCase } from './case.js'
 import { check, equal, has } from './check.js'
 

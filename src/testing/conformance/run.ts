@@ -5,7 +5,7 @@ import { check } from './check.js'
 import type { ConformanceFactory, ConformanceTarget } from './target.js'
 import { ConformanceWorld } from './world.js'
 
-/** The parts of a test runner that are used: those of `node:test`, vitest, Jest and Mocha fit. */
+/** The two functions that the suite needs from a test runner, such as `node:test`, vitest, Jest or Mocha. */
 export interface ConformanceRunner {
   describe(name: string, fn: () => void): unknown
   it(name: string, fn: (context?: unknown) => Promise<void>): unknown
@@ -20,15 +20,15 @@ export interface RunConformanceOptions extends ConformanceRunner {
   /** Default: all. */
   readonly cases?: readonly ConformanceCase[]
   /**
-   * Fails the cases that do not apply, so that a missing capability is noticed. Default false. Cases for the optional
-   * capabilities `successors`, `lastRenewal` and `limit` are still skipped.
+   * Fails a case that needs a missing feature instead of skipping it, so that the gap is noticed. Default false. Cases
+   * for the optional capabilities `successors`, `lastRenewal` and `limit` are still skipped.
    */
   readonly complete?: boolean
 }
 
 /**
- * Registers one test for each case. A case that needs a feature which the store or `create` lacks is marked as skipped,
- * if the runner supports that.
+ * Registers one test for each case. If the result of `create` lacks a feature that a case needs, the case is marked as
+ * skipped. This requires a runner that supports skipping.
  *
  * @example
  * ```ts

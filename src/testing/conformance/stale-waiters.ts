@@ -19,7 +19,7 @@ export const staleWaiters: readonly ConformanceCase[] = [
         `the reservation should be over within one poll, but remainingMs is ${held.remainingMs}`,
       )
       await w.passMs(w.ttlMs / 2)
-      await w.acquire(c, patient(w)) // asking does not lengthen the reservation of another
+      await w.acquire(c, patient(w)) // this request must not extend the reservation of `b`
       await w.passMs(w.ttlMs / 2 + w.store.capabilities.ttlMsGrain)
       await w.granted(c, patient(w))
       equal(await w.waiters(), [], 'the queue')

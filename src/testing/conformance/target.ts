@@ -13,7 +13,7 @@ export interface ConformanceTarget {
   readonly ttlMs?: number
   /** Another handle on the same data, as another process would have it. Closed after the case. */
   open?(): LeaseStore | Promise<LeaseStore>
-  /** Prunes all free keys that the store may forget. */
+  /** Deletes the records of all free keys that the store is allowed to forget. */
   prune?(): unknown
   /** Runs after the case, after every handle has been closed. */
   close?(): unknown

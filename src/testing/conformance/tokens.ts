@@ -3,7 +3,7 @@ import type { ConformanceCase } from './case.js'
 import { check, equal, rejects } from './check.js'
 import type { ConformanceWorld } from './world.js'
 
-/** One way in which a key changes hands: `a` has it, something happens, `b` gets it with a bigger token. */
+/** Builds a case in which `a` holds the key, `between` ends that lease, and `b` must then get a higher token. */
 const rises = (
   how: string,
   title: string,

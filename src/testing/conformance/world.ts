@@ -17,10 +17,13 @@ import type { Turn } from '../../protocol/deprecated.js'
 import { check, equal, show } from './check.js'
 import type { ConformanceTarget } from './target.js'
 
-/** The fields of an acquire that differ from the defaults: the key of the case, a label from the claim, a long ttl. */
+/**
+ * Overrides the defaults of an acquire. The defaults are the case's key, a holder label made from the claim, and a long
+ * ttl.
+ */
 export type AcquireOverrides = Partial<Omit<AcquireRequest, 'claim'>>
 
-/** Sends an operation to another key or store handle than that of the case. */
+/** The key and the store handle for an operation. Default: those of the case. */
 export interface Where {
   readonly key?: string
   readonly on?: LeaseStore
@@ -38,9 +41,9 @@ export class ConformanceWorld {
   readonly store: LeaseStore
   /** The key of this case, which no other case uses. */
   readonly key: string
-  /** A ttl that can be waited out. */
+  /** A short ttl, for leases that a case lets expire. */
   readonly ttlMs: number
-  /** A ttl that no case outlives. */
+  /** A ttl that is longer than any case takes. */
   readonly longMs = LONG_MS
   readonly #target: ConformanceTarget
   readonly #opened: LeaseStore[] = []
@@ -60,7 +63,7 @@ export class ConformanceWorld {
     return [made('a'), made('b'), made('c'), made('d'), made('e'), made('f')]
   }
 
-  /** The label under which a claim acquires here. */
+  /** The holder label that these helpers send with a claim. */
   holder(claim: string): string {
     return `holder ${claim.slice(0, 4)}`
   }
@@ -181,7 +184,7 @@ export class ConformanceWorld {
 
   /** Lets a lease expire. */
   async expire(grant: Granted, where: Where = {}): Promise<void> {
-    await this.inspect(where) // a store that observes expiry counts from when it first saw the record
+    await this.inspect(where) // a store without a clock counts the ttl from its first read of the record
     await this.passMs(grant.ttlMs + this.store.capabilities.ttlMsGrain)
   }
 
@@ -210,7 +213,10 @@ export class ConformanceWorld {
     return watching
   }
 
-  /** Waits for the wake-up by which a store reports that it has subscribed. Stores that subscribe at once send none. */
+  /**
+   * Waits until the watches are ready. A store that needs time to subscribe sends a wake-up when it is ready. Other
+   * stores send none, so the wait ends after about 1.5 ttls at the latest.
+   */
   async subscribed(...watching: readonly Watching[]): Promise<void> {
     const stepMs = Math.max(1, Math.floor(this.ttlMs / 10))
     for (let step = 0; step < 15 && !watching.every(({ wakeUps }) => wakeUps > 0); step++) await this.passMs(stepMs)

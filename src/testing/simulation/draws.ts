@@ -1,6 +1,7 @@
-// Random numbers derived from a name instead of one shared stream. What happens to a message depends only on the seed,
-// its sender, its operation and its number. Removing one item from a plan therefore changes little else, which makes
-// shrinking work. Only integer arithmetic is used, so that every JavaScript engine gives the same numbers.
+// Random numbers for the simulation. Each user of them has its own stream, seeded by a name. So the faults of a message
+// depend only on the seed, the sender, the operation and the message's number. With one shared stream, removing a call
+// or a fault from a run would change everything after it, and a failing run could not be shortened. Only integer
+// arithmetic is used, so that every JavaScript engine gives the same numbers.
 
 /** A short stream of random numbers that belongs to one name. */
 export class Draws {

@@ -1,4 +1,5 @@
-// The history of a run, as plain data. It is the checkers' only input, and a failing run prints it.
+// The history of a simulation run: a list of facts, each of which records one thing that happened. The history is plain
+// data. It is the checkers' only input, and a failing run prints it.
 import type { LeaseEvent } from '../../core/events.js'
 import type { Granted, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../protocol/contract.js'
 import type { Program } from './kinds.js'
@@ -15,7 +16,7 @@ export interface Served {
   readonly claim: string
   /** The time on the store's clock. */
   readonly storeMs: number
-  /** A second arrival of a request that the network repeated. */
+  /** Whether this is the second copy of a request that the network has duplicated. */
   readonly copy: boolean
   /** The sequence number of the request, in sending order. */
   readonly sent: number
@@ -25,7 +26,7 @@ export interface Served {
   readonly limit?: number
   /** The poll interval of an acquire that joins the queue if it is refused. */
   readonly pollMs?: number
-  /** A renewal that sets the expiry, even to an earlier time. */
+  /** Whether this renewal sets the expiry even if that shortens the lease. */
   readonly last?: boolean
   readonly replaces?: string
   readonly force?: boolean
@@ -45,7 +46,9 @@ interface OfLease {
 /** How a call to the library ended for its caller. */
 export type Ending = 'done' | 'held' | 'lost' | 'store-error' | 'aborted' | 'closed' | 'threw' | 'strange'
 
-/** One fact of a history. `atMs` is true time. */
+/**
+ * One fact of a history. `atMs` is true time: the simulation's own time, from which all simulated clocks may differ.
+ */
 export type Fact =
   | Served
   | { readonly is: 'phase'; readonly atMs: number; readonly phase: 'safety' | 'liveness' | 'quiet' | 'closing' | 'end' }
@@ -87,7 +90,7 @@ export type Fact =
   | (OfLease & { readonly is: 'looked'; readonly held: boolean })
   /** The holder's signal has aborted. */
   | (OfLease & { readonly is: 'told'; readonly reason: string })
-  /** A renewal was sent although the lease, when read, had ended. */
+  /** A renewal was sent although `lease.held` was false. */
   | (OfLease & { readonly is: 'renewed-late' })
   /** The work under the lease has ended, so the claim should be released. */
   | (OfLease & { readonly is: 'worked'; readonly call: string; readonly threw: boolean; readonly lost: string })
@@ -103,7 +106,10 @@ export type Fact =
       /** For the ending `held`: how long the call waited, by the clock of its process. */
       readonly waitedMs?: number
     }
-  /** A write has arrived at a register whose previous write had the token `over`. */
+  /**
+   * A write has arrived at a register, which is the data that a lease protects. `over` is the token of the last write
+   * that the register accepted.
+   */
   | (OfLease & {
       readonly is: 'wrote'
       readonly register: 'plain' | 'fenced'
@@ -138,13 +144,13 @@ export interface History {
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
-  /** The authority on expiry: the store's clock, a majority of nodes, or each waiting client's clock. */
+  /** What decides when a lease expires: the store's clock, a majority of nodes, or each waiting client's clock. */
   readonly decides: 'store' | 'majority' | 'observers'
   /** With a quorum: how fast the clock of each node runs, relative to true time. */
   readonly nodeRates?: readonly number[]
   /** Whether callers use `limit` or lists of keys. */
   readonly shared?: boolean
-  /** Whether `gapMsMax` applies during the faults too, because they affect only a minority of a quorum. */
+  /** Whether the faults affect only a minority of a quorum's nodes. `gapMsMax` then applies during the faults too. */
   readonly minorityDown?: boolean
 }
 
@@ -157,7 +163,9 @@ export interface Allowances {
   readonly twoBelieve?: boolean
   /** An orphaned lease may stay for a ttl: the store loses its data, or its clock jumps back. */
   readonly ghostsStay?: boolean
-  /** Nodes of a quorum lose their data: a claim may hold without a majority, as long as it is the only holder. */
+  /**
+   * Nodes of a quorum lose their data: a claim may hold the key without a majority, as long as it is the only holder.
+   */
   readonly forgets?: boolean
 }
 

@@ -1,5 +1,6 @@
 // The simulation: several processes run the unmodified library in virtual time over an unreliable network, and checkers
-// judge the history. docs/internals/simulation.md shows how to run it, and how to add a scenario or a checker.
+// search the recorded history for broken guarantees. docs/internals/simulation.md shows how to run it, and how to add a
+// scenario or a checker.
 import { checkOptions } from '../../core/options.js'
 import { check } from './checkers/index.js'
 import type { History, Violation } from './history.js'
@@ -18,12 +19,12 @@ export type { Histogram } from './report.js'
 export { type Scenario, type ScenarioName, scenarioNames, scenarios } from './scenarios.js'
 export { type Shrunk, shrink } from './shrink.js'
 
-/** One run: its plan, its history and its violations. */
+/** One simulation run: the planned calls and faults, the history of what happened, and the violations found in it. */
 export interface Simulated {
   readonly plan: Plan
   readonly history: History
   readonly violations: readonly Violation[]
-  /** How often each kind of fact occurred. */
+  /** How often each kind of entry occurs in the history. */
   readonly counts: Histogram
 }
 
@@ -31,14 +32,14 @@ export interface Simulated {
 export interface SimulationOptions {
   /** A whole number: the same seed gives the same history on every machine. */
   readonly seed: number
-  /** Default: the scenarios take turns, by the seed. */
+  /** Default: chosen by the seed, so that consecutive seeds go through all scenarios. */
   readonly scenario?: ScenarioName
   /** The names of the plan's parts to run, as `shrink` reports them. Default: all. */
   readonly keep?: readonly string[]
 }
 
 /**
- * Runs the library in a simulated world and judges its history by the checkers of G1 to G10.
+ * Runs the library in a simulated world and checks the history against the guarantees G1 to G10.
  *
  * @example
  * ```ts

@@ -1,4 +1,4 @@
-// The kinds of callers and faults, which scenarios, plans and histories name.
+// The kinds of callers and the kinds of faults in the simulation.
 
 /** The method that a simulated caller uses. */
 export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'

@@ -1,5 +1,5 @@
-// The network between the processes and the store. Requests and replies are delayed by up to many ttls, lost or
-// duplicated, or end in an error with an unknown outcome. A request still arrives after its caller has given up.
+// The network between the processes and the store. A request or a reply can be lost, duplicated, or delayed by many
+// ttls. A call can also fail with an unknown outcome. A request still arrives after its caller has given up.
 import { StoreError } from '../../core/errors.js'
 import type { Grant, LeaseStore, WatchOptions } from '../../protocol/contract.js'
 import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/driver/client.js'
@@ -35,7 +35,10 @@ interface Fate {
 
 export class Network {
   weather: NetworkFaults = CALM
-  /** Until when the replies to a slot are dropped. Its requests still arrive. */
+  /**
+   * Until when the replies to a process are dropped, while its requests still arrive. The key is the slot: the index of
+   * the process, which stays the same after a restart.
+   */
   readonly mutes = new Map<number, number>()
   /** Until when a slot is cut off from the store. Its messages are held back until then, or dropped. */
   readonly cuts = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
@@ -94,7 +97,7 @@ export class Network {
     }
   }
 
-  /** Records with versions, as one process sees them. */
+  /** The versioned records of a store without a clock, as one process sees them. */
   recordsFor(process: SimulatedProcess): VersionedRecords {
     const { register } = this.#server
     const subscribe = (key: string, { signal }: { signal: AbortSignal }) =>
@@ -109,7 +112,7 @@ export class Network {
     }
   }
 
-  /** The API of Leases, as one process sees it. */
+  /** The Kubernetes API for Lease objects, as one process sees it. */
   leasesFor(process: SimulatedProcess): KubernetesLeases {
     const { leases } = this.#server
     const call = (operation: string, key: string, serve: () => KubernetesLease) =>
@@ -122,7 +125,10 @@ export class Network {
     }
   }
 
-  /** Sends a write to a register. The write has no reply, and may be late, lost or duplicated. */
+  /**
+   * Sends a write to a register, which is the data that a lease protects. The write has no reply, and may be late, lost
+   * or duplicated.
+   */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
     const fate = this.#fate(process, `write-${register}`, grant.key)
     const arrive = (copy: boolean) => () =>
@@ -271,7 +277,10 @@ export class Network {
     return share < 0.9 ? 0.2 + 2 * draws.unit() : 2 + 40 * draws.unit()
   }
 
-  /** A message of a slot that is cut off waits for the end of the cut, or vanishes. */
+  /**
+   * Returns the delay of a message. If its process is cut off from the store, the message waits until the cut ends, or
+   * is lost.
+   */
   #throughCut(process: SimulatedProcess, ms: number | undefined): number | undefined {
     const cut = this.cuts.get(process.slot)
     if (cut === undefined || ms === undefined || cut.untilMs <= this.#schedule.nowMs) return ms

@@ -1,5 +1,5 @@
-// One start of one process: its client, its leases, and the callers that use them. The history records what the callers
-// see.
+// A simulated process from its start until it crashes or closes: its client, its leases, and the callers that use them.
+// A `Node` here is not a node of a quorum. The history records what the callers see.
 
 import { createLeases, type LockClient } from '../../client/create-leases.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
@@ -12,18 +12,18 @@ import type { Ending, Fact } from './history.js'
 import type { Moment, Task } from './plan.js'
 import type { SimulatedProcess } from './process.js'
 
-/** The parts of the world that a node uses. */
+/** The parts of the simulation that a `Node` uses. */
 export interface Surroundings {
   readonly seed: string
   /** The store as this process sees it. */
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore
-  /** Sends a write to a register of the resource. */
+  /** Sends a write to the data that the lease protects: to the register with a fence, or to the one without. */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void
   record(fact: Fact): void
   now(): number
-  /** A moment at which a fault may strike. */
+  /** Reports that the process has reached a moment at which a planned fault may be injected. */
   reached(node: Node, moment: Moment): void
-  /** A process that runs now, to adopt a lease. */
+  /** Returns another running process, which can adopt a lease. */
   neighbour(node: Node): Node | undefined
   /** The keys that this process passes to `hold`, in a scenario with lists of keys. */
   keyList(node: Node): readonly string[] | undefined
@@ -68,8 +68,8 @@ export class Node {
   /** Starts the callers of a task. */
   start(task: Task): void {
     for (let i = 0; i < task.callers; i++) {
-      // Only the first caller tries once. The others wait, so that one of them may be the first to notice an expired
-      // lease.
+      // In a `tryHold` task, only the first caller uses `tryHold`. The others wait with `hold`, so that one of them may
+      // be the first to notice an expired lease.
       const program = task.program === 'tryHold' && i > 0 ? 'hold' : task.program
       void this.#call({ ...task, program }, `${task.name}.${this.process.name}.${++this.#calls}`)
     }
@@ -165,8 +165,8 @@ export class Node {
   }
 
   /**
-   * The work under a lease: check `held`, wait, write. A process that freezes between the check and the write writes
-   * late.
+   * The work under a lease: check `held`, wait, write. If the process freezes between the check and the write, the
+   * write may come after the lease has ended.
    */
   async #work(task: Task, call: string, lease: Lease): Promise<string> {
     const { process } = this

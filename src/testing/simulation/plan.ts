@@ -1,5 +1,5 @@
-// The plan of one run, drawn from the seed before it starts: a list of calls and faults, each with its time. A plan is
-// plain data, so that a failing one can be shortened by removing items.
+// The plan of one simulation run, generated from the seed before the run starts. It is a list of calls and faults, each
+// with its time. A plan is plain data, so that a failing plan can be shortened by removing items.
 
 import { Draws } from './draws.js'
 import type { FaultKind, Program } from './kinds.js'
@@ -35,7 +35,7 @@ export interface Task {
   readonly obedient: boolean
   readonly throws: boolean
   readonly renew: boolean
-  /** Renews by hand at each step. */
+  /** The work calls `lease.renew()` at each step. */
   readonly renewsByHand: boolean
   readonly minHoldMs: number
   readonly maxHoldMs: number
@@ -49,11 +49,14 @@ export interface PlannedFault {
   readonly is: FaultKind
   readonly name: string
   readonly atMs: number
-  /** If set, the fault happens right after the slot has reached this moment for the nth time, instead of at `atMs`. */
+  /**
+   * If set, `atMs` is ignored. The fault happens when the process with the index `slot` reaches `moment` for the nth
+   * time.
+   */
   readonly after: { readonly moment: Moment; readonly nth: number } | undefined
   readonly slot: number
   readonly key: string
-  /** How long it lasts, or by how much the clock is stepped. */
+  /** How long the fault lasts, or by how much it sets a clock forward or back. */
   readonly ms: number
   readonly variant: boolean
 }
@@ -69,7 +72,7 @@ export interface Plan {
   readonly keys: readonly string[]
   readonly weather: NetworkFaults
   readonly safetyMs: number
-  /** For how long callers come after the faults have stopped. */
+  /** For how long new calls still start after the faults have stopped. */
   readonly lateMs: number
   /** How many callers of each process ask for each key once the faults have stopped. */
   readonly lastCallers: number
@@ -118,7 +121,10 @@ export function drawPlan(seed: number, name: ScenarioName): Plan {
   }
 }
 
-/** How fast the clocks of a machine run. A holder may be slow by as much as the margin allows, or by more. */
+/**
+ * How fast the clocks of a machine run. Depending on the scenario, the drift stays within the lease's margin or exceeds
+ * it.
+ */
 function drawRates(draws: Draws, { drift, wallsDiffer }: Scenario): Rates {
   const mono = 1 + draws.between(-drift, drift)
   const wall = draws.chance(0.7) ? mono : 1 + draws.between(-drift, drift)

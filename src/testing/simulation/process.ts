@@ -1,5 +1,5 @@
-// A simulated process: the clocks of its machine, and whether it runs at all. The library runs in it unmodified, since all
-// that it sees of the world are its clock, its timers and the store behind the network.
+// A simulated process: the clocks of its machine, and whether it runs at all. The library runs in it unmodified. That
+// is possible because the library depends only on a clock, timers and a store, which are all simulated.
 //
 //   running ──pause──▶ paused: both clocks go on, nothing is delivered; afterwards all of it comes in a burst
 //           ──sleep──▶ asleep: the same, and the monotonic clock stands still (the whole machine sleeps)
@@ -8,7 +8,7 @@ import type { Clock, Timer } from '../../core/clock.js'
 import type { Draws } from './draws.js'
 import type { Schedule } from './schedule.js'
 
-/** The clocks of a machine: how fast they run, relative to true time. */
+/** The clocks of a machine: how fast they run, relative to the simulation's own time. */
 export interface Rates {
   readonly mono: number
   readonly wall: number
@@ -24,7 +24,7 @@ interface Due {
 export class SimulatedProcess {
   /** The index of the process, which stays the same after a restart. */
   readonly slot: number
-  /** Unique: letter of the slot, number of the start. */
+  /** A unique name such as `B2`: a letter for the slot, and how often a process has been started in that slot. */
   readonly name: string
   readonly clock: Clock
   state: 'running' | 'paused' | 'asleep' | 'dead' = 'running'
@@ -59,7 +59,10 @@ export class SimulatedProcess {
     return [...this.#timers].some(({ alive }) => alive)
   }
 
-  /** Runs a timer or message: at once, when the process resumes, or never if it has crashed. */
+  /**
+   * Runs the callback of a timer or a message. A paused or sleeping process runs it on resuming, and a crashed process
+   * never does.
+   */
   deliver(kind: Due['kind'], run: () => void): void {
     if (this.state === 'running') run()
     else if (this.state !== 'dead') this.#backlog.push({ kind, run })
@@ -134,7 +137,8 @@ export class SimulatedProcess {
     const handle = { alive: true }
     this.#timers.add(handle)
     const dueMs = this.#read()[0] + Math.max(0, delayMs)
-    // The monotonic clock stops while the machine sleeps, so a timer that fires early is set again.
+    // The monotonic clock stops while the machine sleeps, so after a sleep the timer may not be due yet. It is then set
+    // again.
     const fire = () => {
       if (!this.#timers.has(handle)) return
       const leftMs = dueMs - this.#read()[0]

@@ -1,4 +1,5 @@
-// Reports on runs: counts of facts, and facts as readable lines.
+// Reports on a simulation run. Counts the entries of its history, which are called facts, and formats them as readable
+// lines.
 import type { Fact, History } from './history.js'
 
 /** How often each kind of fact occurred. */
@@ -64,7 +65,7 @@ function short(value: unknown): string {
   return text.length > 28 && !text.includes(' ') ? `${text.slice(0, 4)}…${text.slice(-6)}` : text
 }
 
-/** A fingerprint of a history: the same seed gives the same one, on every machine and every version of Node. */
+/** A hash of a history. The same seed gives the same hash, on every machine and every version of Node. */
 export function fingerprint({ facts }: History): string {
   let low = 0x811c9dc5
   let high = 0x2545f491

@@ -1,14 +1,14 @@
-// The scenarios, as data: what callers do, how bad the network is, which faults strike and how often, and which of the
-// assumptions behind the guarantees a scenario breaks on purpose.
+// The scenarios of the simulation, as data. A scenario says what callers do, how bad the network is, and which faults
+// occur how often. It also lists the assumptions of the guarantees that it breaks on purpose.
 import type { Allowances } from './history.js'
 import type { FaultKind, Program } from './kinds.js'
 import { CALM, type NetworkFaults } from './network.js'
 
-/** The parameters from which runs are drawn. */
+/** The parameters from which random simulation runs are generated. */
 export interface Scenario {
   readonly about: string
   readonly tasks: number
-  /** How often each program is drawn, relative to the others. */
+  /** How often callers use each method of the client, relative to the other methods. */
   readonly programs: Partial<Record<Program, number>>
   /** The probabilities that a task has several callers at once, and that it is aborted. */
   readonly crowds: number
@@ -18,43 +18,46 @@ export interface Scenario {
   /** Long work lasts up to three times this value or three ttls, whichever is less. */
   readonly longMs: number
   /**
-   * The probability that a manually renewed lease has a timeout near its ttl, so that a grant can arrive after its
-   * deadline.
+   * The probability that a task without automatic renewal has a call timeout near its ttl. A grant can then arrive
+   * after the lease's deadline.
    */
   readonly patience: number
   readonly weather: NetworkFaults
   /** The network after the faults have stopped. Replies may still be late, but every request arrives. */
   readonly healed: NetworkFaults
   readonly ttls: readonly number[]
-  /** How long the safety phase lasts, and for how long callers come after it, in ms. */
+  /** `safetyMs` is how long faults occur. `lateMs` is for how long new calls still start after that. */
   readonly safetyMs: readonly [least: number, most: number]
   readonly lateMs: number
   /** The largest number of faults of each kind. A run has at least half as many. */
   readonly blows: Partial<Record<FaultKind, number>>
-  /** By how much the clocks of processes may run fast or slow; the margin is a tenth. */
+  /** By what share the clocks of processes may run fast or slow. The margin of a lease covers up to 0.1. */
   readonly drift: number
-  /** Whether the times of day of processes differ, and run as fast or slow as their clocks. */
+  /** Whether the wall clocks of processes start at different times and drift too. Otherwise they are all exact. */
   readonly wallsDiffer: boolean
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
   /** The number of independent stores. With several stores, each process uses a quorum. */
   readonly nodes: number
-  /** By how much the clocks of the nodes may run fast or slow; they are hours apart. */
+  /** By what share the clocks of a quorum's nodes may run fast or slow. These clocks also start hours apart. */
   readonly nodeDrift: number
   /** The quorum's option of this name. */
   readonly waitAfterLossMs: number
   /** Whether the store supports local handovers. */
   readonly successors: boolean
-  /** The store has versions and no clock: expiry is observed. */
+  /**
+   * Whether the store has versioned records and no clock. A lease then expires when a client has seen its record
+   * unchanged for a ttl.
+   */
   readonly observed: boolean
   /** Whether the real Kubernetes store runs against a simulated API server. */
   readonly kubernetes: boolean
   /** The values from which each task draws its `limit`. */
   readonly limits?: readonly number[]
-  /** Whether `hold` takes all keys at once, which every other process lists in reverse. */
+  /** Whether `hold` takes all keys at once. Every second process lists the keys in reverse order. */
   readonly keyLists?: boolean
-  /** Whether a minority of the nodes is hung or dead for the whole safety phase. */
+  /** Whether a minority of the nodes is hung or dead for all of `safetyMs`. */
   readonly minorityDown?: boolean
   /** The number of processes. Default: 3 or 4. */
   readonly processes?: number
@@ -105,7 +108,7 @@ const QUORUM: Partial<Scenario> = {
   gapMsMax: 60_000,
 }
 
-/** Callers compete all the time while a minority of the nodes is down, so that votes are often split. */
+/** Callers compete all the time while a minority of the nodes is down, so that often no claim gets a majority. */
 const MINORITY_DOWN: Partial<Scenario> = {
   ...QUORUM,
   minorityDown: true,

@@ -1,5 +1,5 @@
-// True time. One queue of events drives the whole simulated world; between two events all promise reactions run, so the code
-// under test sees the same order as in real life, and the same order in every run.
+// The simulation's own time, called true time. One queue of events drives the whole simulation. Between two events all
+// promise reactions run. So the code under test sees the same order as in real life, and the same order in every run.
 
 /** A scheduled event. */
 export interface Happening {
@@ -7,11 +7,11 @@ export interface Happening {
   readonly order: number
   /** Undefined once the event is cancelled. */
   run: (() => void) | undefined
-  /** Runs no code of the library, so that no promise reactions have to be waited for. */
+  /** Whether the event runs no code of the library. The schedule then need not wait for promise reactions after it. */
   readonly isQuiet: boolean
 }
 
-/** More events than this at one instant count as an endless loop. */
+/** If more events than this happen at one instant, the schedule assumes an endless loop and throws. */
 const AT_ONCE_MAX = 20_000
 
 export class Schedule {
@@ -32,7 +32,7 @@ export class Schedule {
     return this.at(this.nowMs + ms, run, isQuiet)
   }
 
-  /** Lets time pass until `endMs`, or until the condition holds after an event. Returns the condition. */
+  /** Lets time pass until `endMs`, or until the condition holds after an event. Returns whether the condition holds. */
   async runUntil(endMs: number, isDone: () => boolean = () => false): Promise<boolean> {
     const turns = new Turns()
     await turns.next()

@@ -18,7 +18,7 @@ export interface Sender {
 
 /** How the clock of a store runs. */
 export interface StoreClock {
-  /** The offset from true time, in ms. */
+  /** The offset from true time (the simulation's own time), in ms. */
   readonly aheadMs: number
   /** The speed relative to true time. */
   readonly rate: number
@@ -32,7 +32,7 @@ interface Register {
 }
 
 export class Server {
-  /** The sum of the clock steps that faults have caused. */
+  /** By how much faults have set the server's clock forward or back in total. */
   clockOffsetMs = 0
   /** False while the store is down: requests that arrive are refused or vanish. */
   isUp = true
@@ -43,7 +43,7 @@ export class Server {
   /** The server's index in a quorum. */
   readonly #node: number | undefined
   #store: MemoryStore
-  /** The data in scenarios whose store has versions and no clock. */
+  /** The data in scenarios whose store has versioned records and no clock. */
   readonly register = new VersionedRegister()
   /** The data in the Kubernetes scenario. */
   readonly leases: LeaseObjects

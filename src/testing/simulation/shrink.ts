@@ -1,5 +1,6 @@
-// Shortens a failing plan by delta debugging: removes ever smaller pieces while the same guarantee stays broken.
-// Removing a piece changes little else, because each message has its own random numbers (draws.ts).
+// Shortens a failing plan by delta debugging: removes ever smaller groups of its calls and faults, as long as the same
+// guarantee stays broken. Removing a group changes little else, because each message has its own random numbers
+// (draws.ts).
 import { check } from './checkers/index.js'
 import type { Violation } from './history.js'
 import type { Plan } from './plan.js'

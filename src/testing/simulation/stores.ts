@@ -1,5 +1,5 @@
-// The store of a scenario: one server with a clock, one with versions and no clock, or a quorum of servers whose clocks
-// are far apart. Each server is behind its own network.
+// The store of a simulation run. It is a server with a clock, a server with versioned records and no clock, or a quorum
+// of servers whose clocks are far apart. Each server is behind its own network.
 import type { Grant, LeaseRecord, LeaseStore } from '../../protocol/contract.js'
 import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
 import { memoryCapabilities } from '../../stores/memory/leases/store.js'
@@ -26,7 +26,7 @@ export interface Reached {
 /** The largest difference between the clocks of two nodes. */
 const APART_MS = 12 * 3_600_000
 
-/** The default node timeout. Only the late messages of a bad network exceed it. */
+/** The default for the quorum's `nodeTimeoutMs`. A message takes longer only if a network fault delays it. */
 const NODE_TIMEOUT_MS = 150
 
 export class Stores {
@@ -113,7 +113,8 @@ export class Stores {
   takeDownMinority(slots: number, untilMs: number): void {
     if (this.#scenario.minorityDown !== true) return
     const draws = new Draws(this.#seed, 'minority')
-    // The last nodes are taken, since the registers are behind the network of the first node.
+    // The first node must stay up, because writes to the protected resource use its network. So the last nodes are
+    // taken down.
     for (const { server, network } of this.all.slice(-draws.whole(1, this.all.length - majorityOf(this.all.length)))) {
       if (draws.chance(0.3)) server.isUp = false
       else for (let slot = 0; slot < slots; slot++) network.cuts.set(slot, { untilMs, vanish: false })

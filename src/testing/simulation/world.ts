@@ -1,5 +1,6 @@
-// Carries out the plan of one run, with its processes, network and store. In the safety phase faults strike, and every
-// guarantee must hold. Then the faults stop, and every call must end within a bounded time.
+// Carries out the plan of one run, with its processes, network and store. In the first phase, `safety`, faults are
+// injected, and every guarantee must hold. Then the faults stop, and every call must end within a bounded time. A slot
+// is the index of a process, which stays the same after a restart.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { Draws } from './draws.js'
 import type { Fact, History } from './history.js'
@@ -10,7 +11,10 @@ import { type Scenario, scenarios } from './scenarios.js'
 import { Schedule } from './schedule.js'
 import { type Reached, Stores } from './stores.js'
 
-/** How long background withdrawals may go on after the world has healed: their longest delay, a call, and a little. */
+/**
+ * How long background withdrawals may go on after the faults have stopped: the longest pause between two attempts, plus
+ * one call, plus some slack.
+ */
 export const SETTLE_MS = 8_000
 
 /** The part of `process` that reports unhandled rejections. */
@@ -50,7 +54,8 @@ class World implements Surroundings {
   #isHealed = false
   #grants = 0
   /**
-   * Until when a slot's time of day is left alone. A sleep and a step back between two clock readings would cancel out.
+   * Until when no further fault may change a slot's clocks. Otherwise the machine could sleep and have its wall clock
+   * set back between two readings of the client. The two would cancel out, so no client could notice them.
    */
   readonly #clockQuietUntilMs = new Map<number, number>()
 
@@ -151,7 +156,10 @@ class World implements Surroundings {
       if (process.keepsAlive) this.#left('G9', '', `a timer keeps ${process.name} alive`)
   }
 
-  /** The time within which all open calls must end: a few of the longest ttl, then the work of all callers in a row. */
+  /**
+   * The time within which all open calls must end: a few times the longest ttl, plus the time for all callers to work
+   * one after another.
+   */
   #boundMs(tasks: readonly Task[]): number {
     const longestMs = Math.max(0, ...this.#plan.parts.map((part) => (part.is === 'task' ? part.ttlMs : 0)))
     return tasks.reduce(
@@ -337,7 +345,10 @@ class World implements Surroundings {
     return (this.#clockQuietUntilMs.get(slot) ?? 0) > this.now()
   }
 
-  /** After half of all grants the other processes read `held`, since an overlap would show at this moment. */
+  /**
+   * After a random half of the grants, the other processes read `lease.held`. If two holders overlap, this is the
+   * moment when it shows.
+   */
   #onGrant(key: string, claim: string): void {
     this.#grants++
     if (new Draws(this.seed, 'looks', this.#grants).chance(0.5)) return

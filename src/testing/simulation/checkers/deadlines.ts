@@ -1,5 +1,6 @@
 // G5: the holder stops in time. Whenever `lease.held` is true, the store still refuses other claims, so there are never
-// two holders at once. This holds through freezes and sleep, as long as clocks drift within the margin.
+// two holders at once. This is also true if the process freezes or its machine sleeps, as long as the margin covers the
+// drift of the clocks.
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf } from './store-view.js'
 

@@ -1,4 +1,4 @@
-// G1: by the clock that decides, at most one claim holds a key.
+// G1: by the store's clock, at most one claim holds a key.
 import type { History, Violation } from '../history.js'
 import { firstOf, isAnswer } from './store-view.js'
 

@@ -1,5 +1,5 @@
-// G4: expiry is final. Only a claim that holds, unexpired and not revoked, is renewed or released; and no renewal is sent for
-// a lease that has ended for its holder.
+// G4: expiry is final. The store renews or releases only an unexpired lease, and never renews a revoked one. The client
+// sends no renewal for a lease that it already considers ended.
 import type { History, Violation } from '../history.js'
 import { firstOf, isAnswer } from './store-view.js'
 

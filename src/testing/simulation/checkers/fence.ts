@@ -1,5 +1,6 @@
-// G7: a fence refuses a token below the last admitted token, and the same token from another claim. The plain register
-// is the negative control: a batch of runs proves something only if an old holder overwrites that register.
+// G7: a fence refuses a token below the last admitted token, and the same token from another claim. Each write also
+// goes to a plain register, which has no fence and is the negative control. A batch of simulation runs has tested the
+// fence only if a former holder has overwritten newer data in the plain register.
 import type { Fact, History, Violation } from '../history.js'
 
 type Wrote = Extract<Fact, { is: 'wrote' }>

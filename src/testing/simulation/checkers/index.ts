@@ -50,7 +50,7 @@ export const checkers = {
   contenders: oneRequester,
 } as const
 
-/** The checkers that need neither the clock of a single store nor a single holder. */
+/** The checkers that also work for a quorum, for a store without a clock, and for keys with several holders. */
 const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'fence',
   'order',

@@ -1,5 +1,5 @@
-// The guarantees in runs with `limit` or lists of keys. The other checkers assume one holder for a key and one key for
-// a call, so this one follows each claim by itself.
+// Checks the guarantees in simulation runs where callers share a key (`limit`) or lock several keys in one call. The
+// other checkers assume one holder per key and one key per call. This checker tracks each claim separately.
 import type { Fact, History, Served, Violation } from '../history.js'
 import { ENDED_RETENTION_MS, isAnswer } from './store-view.js'
 
@@ -27,7 +27,10 @@ export function limits({ facts, shared }: History): Violation | undefined {
   return undefined
 }
 
-/** The holders and waiters of one key, derived from the store's answers. The store's clock is true time here. */
+/**
+ * The holders and waiters of one key, derived from the store's answers. In these runs the store's clock equals the
+ * simulation's time, `atMs`.
+ */
 class KeyView {
   lastGrant: Served | undefined
   #highestToken = 0
@@ -77,7 +80,7 @@ class KeyView {
     const holders = [...this.#holders.values()].map(({ since }) => since)
     if (!fitTogether(holders)) return ['G1', `${key} has ${holders.length} holders, more than their limits allow`]
 
-    // A claim that was never queued comes after every waiter.
+    // Only a claim that was never queued is checked, because it is known to come after every waiter.
     if (this.#waiters.delete(claim)) return undefined
     const ahead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
     return fitTogether([...holders, ...ahead]) ? undefined : ['G8', `a new request takes a waiter's place in ${key}`]

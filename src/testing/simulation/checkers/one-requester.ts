@@ -1,9 +1,9 @@
-// Two-stage locking: only the first caller in a process's local queue asks the store, so the requests of one claim end
-// before those of the next begin.
+// Checks that a process asks the store for a key with one claim at a time. Callers of a process wait in a local queue,
+// and only the first of them sends requests. So all acquires of one claim are sent before any of the next claim.
 import type { History, Served, Violation } from '../history.js'
 
 export function oneRequester({ facts }: History): Violation | undefined {
-  /** For each process and key the claims in the order in which they were first sent, with their last request so far. */
+  /** The first and the last acquire that each claim has sent, by process, key and claim. */
   const first = new Map<string, Served>()
   const last = new Map<string, Served>()
   for (const fact of facts) {

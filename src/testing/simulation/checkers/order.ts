@@ -3,7 +3,10 @@ import type { Fact, History, Violation } from '../history.js'
 
 type Asked = Extract<Fact, { is: 'asked' }>
 
-/** A caller leaves the queue when its wait is over. Its LeaseHeldError comes later, after an inspect of this length. */
+/**
+ * A caller leaves the queue as soon as its wait is over. It gets its LeaseHeldError up to this much later, because the
+ * client first inspects the key.
+ */
 const INSPECT_MS = 250
 
 function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean {
@@ -14,7 +17,8 @@ function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean
   )
   const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
   if (end?.is !== 'settled') return endsSoon
-  // The first measure fails if the clock of the process has jumped, and the second if the process was frozen.
+  // Either of two signs is enough. `waitedMs` is wrong if the clock of the process has jumped. `endsSoon` is wrong if
+  // the process was frozen.
   return end.waitedMs !== undefined && (asked.atMs + end.waitedMs <= atMs || endsSoon)
 }
 
@@ -25,7 +29,7 @@ export function order({ facts }: History): Violation | undefined {
     const name = `${fact.process} ${fact.key}`
     const queue = queues.get(name) ?? []
     if (fact.is === 'asked') {
-      // A shared run asks on behalf of all its callers.
+      // Callers of `coalesce` share one request for the key, so they have no place of their own in the queue.
       if (fact.waits && fact.program !== 'coalesce') queues.set(name, [...queue, fact])
       continue
     }

@@ -1,10 +1,13 @@
 // G6: no orphaned leases. An ended claim is never granted again. After the faults have stopped, an abandoned claim
-// holds its key only for as long as its withdrawal takes. Exempt are grants caused by duplicated requests, and claims
-// of processes that crashed or ran out of drain time: only the ttl ends those.
+// holds its key only for as long as its withdrawal takes. There are two exceptions, which only the ttl ends: grants
+// caused by a duplicated request, and claims of a process that crashed or whose `close()` timed out.
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf, type Hold, isAnswer, type StoreView } from './store-view.js'
 
-/** How long background withdrawals may go on after the world has healed: their longest delay, a call, and a little. */
+/**
+ * How long background withdrawals may go on after the faults have stopped: the longest pause between two attempts, plus
+ * one call, plus some slack.
+ */
 const SETTLE_MS = 8_000
 
 export function orphans({ facts, allows }: History): Violation | undefined {
@@ -13,8 +16,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const healedMs = facts.find((fact) => fact.is === 'phase' && fact.phase === 'liveness')?.atMs ?? 0
 
   /**
-   * The open calls and the newest claim of each process and key. Together they identify the claim that is still
-   * acquiring.
+   * The open calls and the newest claim of each process and key. If a process has an open call for a key, its newest
+   * claim may still be acquiring that key.
    */
   const open = new Map<string, Set<string>>()
   const newest = new Map<string, string>()
@@ -51,7 +54,7 @@ export function orphans({ facts, allows }: History): Violation | undefined {
       open.get(name)?.delete(fact.call)
       if (open.get(name)?.size === 0) acquiringUntil.set(newest.get(name) ?? '', fact.atMs)
     }
-    // A delayed request does not make its claim the newest.
+    // Only a claim's first acquire counts. Otherwise a delayed repeat would make an old claim the newest again.
     if (fact.is === 'served' && fact.verb === 'acquire' && !known.has(fact.claim)) {
       known.add(fact.claim)
       const name = `${fact.process} ${fact.key}`
@@ -69,7 +72,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     const hold = view.hold(fact.key)
     if (hold === undefined) return undefined
     ends.set(fact.key, hold)
-    // After the world has healed, the store's clock is true time.
+    // After the faults have stopped, the store's clock equals the simulation's time, so `untilMs` and `atMs` can be
+    // compared.
     return hold.ended === undefined ? judge(hold, Math.min(hold.untilMs, fact.atMs), fact) : undefined
   })
   return found
@@ -97,7 +101,7 @@ function wantedUntil(facts: readonly Fact[]): Map<string, number> {
   for (const fact of facts) {
     // A detached lease is not withdrawn by the process that acquired it.
     if (fact.is === 'passed') least.set(fact.claim, Number.POSITIVE_INFINITY)
-    // Clocks of processes may be slow by a tenth and more.
+    // The factor 1.5 allows for a process whose clock runs slow.
     if (fact.is === 'holds')
       least.set(fact.claim, Math.max(least.get(fact.claim) ?? 0, fact.atMs + fact.minHoldMs * 1.5))
     if (fact.is === 'holds') {
@@ -116,7 +120,8 @@ function wantedUntil(facts: readonly Fact[]): Map<string, number> {
 function excusedProcesses(facts: readonly Fact[]): Set<string> {
   const excused = new Set<string>()
   for (const fact of facts) {
-    // A clock that is set forward ends leases early in the process, while they last at the store.
+    // A `step` sets the clock of a process. If it is set forward, the process considers its leases expired while the
+    // store still keeps them.
     const isGone = fact.is === 'fault' && (fact.fault === 'crash' || fact.fault === 'step')
     const hasGivenUp = fact.is === 'event' && fact.type === 'withdrawal-failed'
     const ranOut = fact.is === 'closed' && fact.about !== 'drained'

@@ -1,6 +1,6 @@
 // G10: outcomes reach the caller. A call ends with the result or error of its work, or with a LeaseLostError that
-// carries it. A loss noticed before the release is always reported. A result of `coalesce` comes from a run that began
-// after the call.
+// carries that result or error. A loss noticed before the release is always reported. A result of `coalesce` comes from
+// work that began after the call.
 import type { Fact, History, Violation } from '../history.js'
 
 type Worked = Extract<Fact, { is: 'worked' }>

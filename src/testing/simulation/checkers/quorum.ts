@@ -1,9 +1,13 @@
-// Exclusion, rising tokens, deadlines and progress (G1, G2, G5, G8) for quorums and for stores without a clock, where no
-// single clock decides when a lease expires.
+// Checks exclusion, rising tokens, deadlines and progress (G1, G2, G5, G8) for quorums and for stores without a clock.
+// In both, no single clock decides when a lease expires. "True time" is the simulation's own time, from which the
+// clocks of the nodes drift.
 import type { Fact, History, Violation } from '../history.js'
 import { type Hold, StoreView } from './store-view.js'
 
-/** While `lease.held` is true, a majority of the nodes has the lease. If nodes lose data, only `turns` applies. */
+/**
+ * While `lease.held` is true, a majority of the nodes has the lease. This is not checked if nodes lose data. The
+ * checker `turns` below covers that case.
+ */
 export function majority({ facts, allows, nodeRates }: History): Violation | undefined {
   if (nodeRates === undefined || allows.twoBelieve === true || allows.forgets === true) return undefined
   const views = nodeRates.map(() => new StoreView())
@@ -31,8 +35,9 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
 const trueEndMs = ({ untilMs, extended }: Hold, rate: number) => extended.atMs + (untilMs - extended.storeMs) / rate
 
 /**
- * While callers wait for a key, it is without a holder for at most `gapMsMax`. Votes that are split among claims make no
- * holder. The limit applies after the faults have stopped, or all the time if only a minority of the nodes is down.
+ * While callers wait for a key, the key has no holder for at most `gapMsMax`. If the nodes have granted the key to
+ * different claims and none has a majority, that counts as no holder. The bound applies after the faults have stopped.
+ * If only a minority of the nodes is down, it applies all the time.
  */
 export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History): Violation | undefined {
   if (nodeRates === undefined) return undefined
@@ -54,7 +59,7 @@ export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History):
       return { guarantee: 'G8', what, first: demand.since, second: fact }
     }
     if (demand.waiting.size === 0) demand.since = fact
-    // A caller of `coalesce` waits for a run to end, not for the key.
+    // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') demand.waiting.set(fact.call, fact.process)
     if (fact.is === 'holds' || fact.is === 'settled') demand.waiting.delete(fact.call)
     if (fact.is === 'served')
@@ -73,7 +78,10 @@ interface Demand {
   heldUntilMs: number
 }
 
-/** When the claim that has a majority of the nodes loses it, in true time. Undefined if no claim has a majority. */
+/**
+ * The true time at which the claim that has a majority of the nodes will lose that majority. Undefined if no claim has
+ * a majority.
+ */
 function majorityEndMs(views: readonly StoreView[], rates: readonly number[], key: string): number | undefined {
   const endsByClaim = new Map<string, number[]>()
   for (const [node, view] of views.entries()) {
@@ -109,7 +117,7 @@ export function turns({ facts, allows, decides }: History): Violation | undefine
   return undefined
 }
 
-/** A caller that asked after another one had acquired the key gets a higher token. */
+/** If a caller asks for a key after another caller has acquired it, the later caller gets a higher token. */
 export function rising({ facts, decides }: History): Violation | undefined {
   if (decides === 'store') return undefined
   const askedAt = new Map<string, number>()

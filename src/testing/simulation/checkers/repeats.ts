@@ -1,4 +1,4 @@
-// G3: an acquire repeated by the claim that holds succeeds, so that a retry after a lost reply is safe.
+// G3: if the holder repeats its acquire, the acquire succeeds. So a retry after a lost reply is safe.
 import type { History, Violation } from '../history.js'
 import { firstOf, isAnswer } from './store-view.js'
 

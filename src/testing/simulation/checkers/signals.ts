@@ -1,5 +1,5 @@
-// G5: the signal aborts in time. In a running process it aborts before the lease can expire at the store. After a
-// freeze or a sleep it aborts at the client's next clock reading.
+// G5: `lease.signal` aborts in time. In a running process the signal aborts before the lease can expire at the store.
+// After the process was frozen or its machine slept, the signal aborts when the client next reads the clock.
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf } from './store-view.js'
 

@@ -1,5 +1,5 @@
-// The holder of each key, derived only from the store's answers. The checkers compare later answers and `lease.held`
-// with it.
+// Tracks the holder of each key, using only the store's answers. The checkers compare later answers and `lease.held`
+// with this view.
 import type { Fact, Served } from '../history.js'
 
 /** The lease of one claim. */
@@ -19,7 +19,8 @@ export interface Hold {
   /** How it ended before its expiry, if it did. */
   readonly ended: Served | undefined
   /**
-   * The store has served a request for the key after the expiry. The lease stays expired if the clock is set back (G4).
+   * Whether the store has served a request for the key after the expiry. From then on the lease must stay expired, even
+   * if the store's clock is set back (G4).
    */
   readonly expired: boolean
 }
@@ -47,7 +48,8 @@ export class StoreView {
   }
 
   /**
-   * The key's latest lease. It counts as this claim's own after a local handover that the store has not recorded yet.
+   * The key's latest lease. If that lease was handed over locally to `claim` and the store has not recorded the
+   * handover yet, the lease is returned as the lease of `claim`.
    */
   holdFor(key: string, claim: string): Hold | undefined {
     const hold = this.#holds.get(key)
@@ -150,7 +152,10 @@ export class StoreView {
 export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'lost' | 'released'): boolean =>
   typeof fact.answer === 'object' && fact.answer !== null && 'is' in fact.answer && fact.answer.is === is
 
-/** Passes each fact to `judge`, with the store's state before it, and returns the first finding. */
+/**
+ * Passes each entry of the history to `judge`, with the store's state before that entry. Returns the first result that
+ * is not undefined.
+ */
 export function firstOf<Found>(
   facts: readonly Fact[],
   judge: (fact: Fact, view: StoreView) => Found | undefined,

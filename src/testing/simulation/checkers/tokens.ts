@@ -1,4 +1,5 @@
-// G2: each change of hands yields a bigger token. A renewal, or an acquire repeated by the holder, never changes it (G3).
+// G2: each new holder gets a higher token. A renewal, or an acquire repeated by the holder, never changes the token
+// (G3).
 import type { History, Violation } from '../history.js'
 import { firstOf, isAnswer } from './store-view.js'
 
@@ -17,7 +18,8 @@ export function tokens({ facts }: History): Violation | undefined {
       }
     const biggest = view.biggest(fact.key)
     if (isRepeat || biggest === undefined || token > biggest.token) return undefined
-    // The store has recorded a local handover, whose token the process had already used.
+    // This grant only records a local handover. The process has already used the token, so it is expected to equal the
+    // highest token.
     if (biggest.fact.is === 'succeeds' && biggest.fact.claim === fact.claim && token === biggest.token) return undefined
     return {
       guarantee: 'G2',

@@ -1,5 +1,5 @@
 // G8: waiting is bounded. After the faults have stopped, a key with waiters stays free for at most the scenario's
-// limit. A lost wake-up, or a dead waiter at the head of the queue, costs a poll or two.
+// `gapMsMax`. A lost wake-up or a crashed first waiter delays the grant by one or two poll intervals.
 import type { History, Violation } from '../history.js'
 import { firstOf, isAnswer } from './store-view.js'
 
@@ -13,7 +13,7 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
 
   return firstOf(facts, (fact, view) => {
     if (fact.is === 'phase' && fact.phase === 'liveness') healedMs = fact.atMs
-    // A caller of `coalesce` waits for a run to end, not for the key.
+    // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') {
       const queue = queues.get(fact.key) ?? new Map()
       queues.set(fact.key, queue.set(fact.call, { process: fact.process, sinceMs: fact.atMs }))
