@@ -21,7 +21,7 @@ everydayOf(
   'lock',
   'slow-server',
   'a lease with the default ttl is kept, and a new process gets one in a single attempt',
-  storesOf(['postgres', 'etcd', 'nats', 'kubernetes'], ['redis']),
+  storesOf(['postgres', 'mysql', 'etcd', 'nats', 'kubernetes'], ['redis']),
   async (stage) => {
     const ttlMs = 30_000
     const disturb = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')

@@ -4,7 +4,7 @@
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
-import { statementMsOf } from './call-options.js'
+import { spareMsOf, statementMsOf } from './call-options.js'
 
 const BATCH_MAX = 500
 
@@ -17,9 +17,9 @@ const END_OF_TURN = Promise.resolve()
 export interface BatcherOptions<Op, Answer> {
   /**
    * Sends one statement and returns an answer for each operation, in order. `timeoutMs` is the longest remaining
-   * timeout of the callers, or undefined if a caller has none.
+   * timeout of the callers, or undefined if a caller has none. `spareMs` is the longest `spareMsOf` their calls.
    */
-  send(ops: readonly Op[], timeoutMs: number | undefined): Promise<readonly Answer[]>
+  send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<readonly Answer[]>
   /**
    * Operations with the same key go into different statements, in the order of the calls. So every statement can lock
    * its rows in the same order.
@@ -168,11 +168,15 @@ export class Batcher<Op, Answer> {
       done()
     }
     let latestMonoMs = 0
-    for (const { giveUpMonoMs } of batch) latestMonoMs = Math.max(latestMonoMs, giveUpMonoMs)
+    let spareMs = 0
+    for (const { giveUpMonoMs, call } of batch) {
+      latestMonoMs = Math.max(latestMonoMs, giveUpMonoMs)
+      spareMs = Math.max(spareMs, spareMsOf(call))
+    }
     const ops = batch.map(({ op }) => op)
     const timeoutMs = latestMonoMs === Infinity ? undefined : latestMonoMs - nowMonoMs
     try {
-      this.#options.send(ops, timeoutMs).then((answers) => {
+      this.#options.send(ops, timeoutMs, spareMs).then((answers) => {
         for (let i = 0; i < batch.length; i++) settle(batch[i] as Pending<Op, Answer>, answers[i] as Answer)
         done()
       }, failed)

@@ -9,6 +9,18 @@ import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
 export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
+/**
+ * How much longer than that the call may wait for a connection, since a login takes several round trips. The wait ends
+ * before the client gives up, so that the client learns of a full pool.
+ */
+export const spareMsOf = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
+
+/** Both limits, for a call that sends its own statement. */
+export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | undefined; spareMs: number } => ({
+  timeoutMs: statementMsOf(call),
+  spareMs: spareMsOf(call),
+})
+
 interface Prunable {
   prune?(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
 }

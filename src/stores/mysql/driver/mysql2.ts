@@ -10,6 +10,7 @@ import {
   INSTALL_TIMEOUT_MS,
   type Statement,
 } from '../../shared/sql/driver.js'
+import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { join } from './application.js'
 import {
   type Answer,
@@ -34,6 +35,8 @@ type Done<T> = (error: unknown, value?: T) => void
 /** An index, a procedure or a trigger exists already. */
 const EXISTS = [1061, 1304, 1359]
 const DATABASE_DENIED = 1044
+/** Each statement of an installation takes a round trip, which may last this long. */
+const SLOW_ANSWER_MS = 3_000
 
 export class MysqlDriver implements Driver<Answer> {
   readonly classify = classify
@@ -80,7 +83,8 @@ export class MysqlDriver implements Driver<Answer> {
     const use = (connection: MysqlConnection, done: Done<void>): void => {
       defineAll(executorOf(connection)).then(() => done(undefined), done)
     }
-    await this.#lend({ label, timeoutMs: INSTALL_TIMEOUT_MS }, use, { changesSession: true })
+    const timeoutMs = INSTALL_TIMEOUT_MS + statements.length * SLOW_ANSWER_MS
+    await this.#lend({ label, timeoutMs }, use, { changesSession: true })
   }
 
   /** Returns the server's version, which is remembered. */
@@ -98,7 +102,7 @@ export class MysqlDriver implements Driver<Answer> {
    * back and repeated in the same way.
    */
   #lend<T>(
-    { label, timeoutMs = DEFAULT_TIMEOUT_MS }: Call,
+    { label, timeoutMs = DEFAULT_TIMEOUT_MS, spareMs = 0 }: Call,
     use: (connection: MysqlConnection, done: Done<T>) => void,
     options?: { changesSession: true },
   ): Promise<T> {
@@ -106,10 +110,10 @@ export class MysqlDriver implements Driver<Answer> {
       const isNew = openedFromNow()
       let connection: MysqlConnection | undefined
       let isSettled = false
-      const timer = this.#clock.setTimer(timeoutMs, () => {
+      const timer = new StatementTimer(this.#clock, timeoutMs, spareMs, (limitMs) => {
         isSettled = true
         connection?.destroy()
-        reject(timedOut(label, timeoutMs, connection !== undefined))
+        reject(timedOut(label, limitMs, connection !== undefined))
       })
       const taken = (error: unknown, given: MysqlConnection): void => {
         if (isSettled) {
@@ -122,6 +126,7 @@ export class MysqlDriver implements Driver<Answer> {
           return
         }
         connection = given
+        timer.connected()
         const done: Done<T> = (failed, value) => {
           if (isSettled || connection !== given) return
           if (options === undefined && (!failed || isHarmless(failed))) given.release()

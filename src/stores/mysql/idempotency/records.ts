@@ -17,7 +17,7 @@ import type {
 } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { statementMsOf } from '../../shared/call-options.js'
+import { limitsOf } from '../../shared/call-options.js'
 import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
@@ -107,9 +107,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
   const through =
     (call?: CallOptions): Run =>
     (label, text, values) =>
-      closed
-        ? Promise.reject(recordsClosedError())
-        : database.run({ text, values }, { label, timeoutMs: statementMsOf(call) })
+      closed ? Promise.reject(recordsClosedError()) : database.run({ text, values }, { label, ...limitsOf(call) })
 
   /** Runs statements in the application's transaction. A missing table is created through the pool, since DDL commits. */
   async function within(tx: unknown): Promise<Run> {

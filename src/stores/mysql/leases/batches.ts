@@ -31,7 +31,7 @@ export function batchesOf<Op extends Claimed>(locks: RowLocks<Reply>, operation:
     clock: locks.clock,
     statements: BATCHES_IN_FLIGHT,
     batchMax,
-    send: (ops, timeoutMs) => inKeyOrder(ops, (sorted) => send(sorted, { label, timeoutMs })),
+    send: (ops, timeoutMs, spareMs) => inKeyOrder(ops, (sorted) => send(sorted, { label, timeoutMs, spareMs })),
   })
   const resend = async (op: Op, timeoutMs: number): Promise<Reply> =>
     inserts ? ((await send([op], { label, timeoutMs }))[0] as Reply) : batcher.run(op, { timeoutMs })

@@ -7,7 +7,7 @@
 import type { Clock } from '../../../core/clock.js'
 import type { AcquireRequest, CallOptions } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'
-import type { Value } from '../../shared/sql/driver.js'
+import type { Call, Value } from '../../shared/sql/driver.js'
 import { type Answer, bytesOf } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { isMariaDB, type MysqlDriver } from '../driver/mysql2.js'
@@ -54,15 +54,17 @@ export class FastPath {
     }
     this.#acquires = new Batcher<AcquireRequest, Applied>({
       ...common,
-      send: (requests, timeoutMs) => this.#acquire(requests, texts.acquires, timeoutMs),
+      send: (requests, timeoutMs, spareMs) =>
+        this.#acquire(requests, texts.acquires, { label: 'an acquire', timeoutMs, spareMs }),
     })
     this.#releases = new Batcher<Claimed, Applied>({
       ...common,
-      send: (claims, timeoutMs) => {
+      send: (claims, timeoutMs, spareMs) => {
         const { text, filled } = statementFor(texts.releases, claims)
         const values: Value[] = []
         for (const { key, claim } of filled) values.push(bytesOf(key), bytesOf(claim))
-        return this.#run('a release', text, values, timeoutMs, (answer) => this.#applied(claims, answer, 1))
+        const call = { label: 'a release', timeoutMs, spareMs }
+        return this.#run(text, values, call, (answer) => this.#applied(claims, answer, 1))
       },
     })
   }
@@ -92,11 +94,7 @@ export class FastPath {
   }
 
   /** A statement sets one ttl and one holder. Requests that differ from the first in these go to the procedure. */
-  #acquire(
-    requests: readonly AcquireRequest[],
-    texts: readonly string[],
-    timeoutMs: number | undefined,
-  ): Promise<Applied[]> {
+  #acquire(requests: readonly AcquireRequest[], texts: readonly string[], call: Call): Promise<Applied[]> {
     const { ttlMs = 0, holder = '' } = requests[0] ?? {}
     const same =
       requests.length === 1
@@ -111,7 +109,7 @@ export class FastPath {
     }
     const values: Value[] = filled.length === 1 ? [] : [...keys]
     values.push(...claims, bytesOf(holder), ttlMs, ttlMs, ...keys, ...claims)
-    return this.#run('an acquire', text, values, timeoutMs, (answer) => {
+    return this.#run(text, values, call, (answer) => {
       const applied = this.#applied(same, answer, answer?.insertId ?? 0)
       if (same.length === requests.length) return applied
       let next = 0
@@ -144,14 +142,8 @@ export class FastPath {
   }
 
   /** `read` gets no answer if nothing was applied and the procedure has to be called. */
-  #run(
-    label: string,
-    text: string,
-    values: Value[],
-    timeoutMs: number | undefined,
-    read: (answer: Answer | undefined) => Applied[],
-  ): Promise<Applied[]> {
-    return this.#driver.run({ text, values }, { label, timeoutMs }).then(read, (error: unknown) => {
+  #run(text: string, values: Value[], call: Call, read: (answer: Answer | undefined) => Applied[]): Promise<Applied[]> {
+    return this.#driver.run({ text, values }, call).then(read, (error: unknown) => {
       const errno = errnoOf(error)
       if (errno !== undefined && FOR_PROCEDURE.has(errno)) return read(undefined)
       throw error

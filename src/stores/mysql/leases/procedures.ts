@@ -37,14 +37,14 @@ export class Procedures {
     this.schemaVersion = new SchemaVersion({
       ...options,
       storeName: 'mysql',
-      read: (timeoutMs) => this.#storedVersion(timeoutMs),
+      read: (timeoutMs, spareMs) => this.#storedVersion(timeoutMs, spareMs),
       upgrade: this.database.install,
     })
   }
 
   /** Calls a procedure and returns its result sets. */
   call(name: string, values: readonly Value[], call: Call): Promise<Answer> {
-    return this.database.attempt(call, (timeoutMs) => this.#send(name, values, { label: call.label, timeoutMs }))
+    return this.database.attempt(call, (timeoutMs) => this.#send(name, values, { ...call, timeoutMs }))
   }
 
   /** Calls a procedure that only reads. Before the first installation it returns no rows, and creates nothing. */
@@ -79,8 +79,8 @@ export class Procedures {
     )
   }
 
-  #storedVersion(timeoutMs: number | undefined): Promise<number | undefined> {
-    const call = { label: 'a check of the tables', timeoutMs }
+  #storedVersion(timeoutMs: number | undefined, spareMs?: number): Promise<number | undefined> {
+    const call = { label: 'a check of the tables', timeoutMs, spareMs }
     return storedVersion({ query: (text, values = []) => this.#driver.run({ text, values }, call) }, this.names)
   }
 }

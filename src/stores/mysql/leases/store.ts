@@ -18,7 +18,7 @@ import type {
   WatchOptions,
 } from '../../../protocol/contract.js'
 import { exactToken } from '../../shared/answer-codes.js'
-import { checkingOptions, statementMsOf } from '../../shared/call-options.js'
+import { checkingOptions, limitsOf } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs, type RowLocks, runSingle } from '../../shared/sql/batches.js'
@@ -183,8 +183,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   })
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
-    if (lease.last === true && (await renewLast(lease, statementMsOf(call))))
-      return { is: 'renewed', ttlMs: lease.ttlMs }
+    if (lease.last === true && (await renewLast(lease, call))) return { is: 'renewed', ttlMs: lease.ttlMs }
     return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
   }
 
@@ -192,11 +191,11 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
    * Sends a last renewal, which may shorten the lease. The procedures of version 1 cannot do that. Returns false if the
    * lease is lost or has a limit; the procedure handles both cases.
    */
-  async function renewLast({ key, claim, ttlMs }: RenewRequest, timeoutMs: number | undefined): Promise<boolean> {
+  async function renewLast({ key, claim, ttlMs }: RenewRequest, call: CallOptions | undefined): Promise<boolean> {
     const text = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
       WHERE lease_key = ? AND claim = ? AND expires_us > ${NOW} AND revoked = 0`
     const values = [ttlMs, ttlMs, bytesOf(key), bytesOf(claim)]
-    return (await database.run({ text, values }, { label: 'a renewal', timeoutMs })).changed > 0
+    return (await database.run({ text, values }, { label: 'a renewal', ...limitsOf(call) })).changed > 0
   }
 
   /**
@@ -286,9 +285,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     async withdraw(key, claim, call) {
       check()
       checkClaim(claim)
-      const reply = await runSingle(locks, 'a withdrawal', call, async (timeoutMs) => {
+      const reply = await runSingle(locks, 'a withdrawal', call, async (timeoutMs, spareMs) => {
         const values = [bytesOf(key), bytesOf(claim), endedRetentionMs]
-        const { sets } = await procedures.call('withdraw', values, { label: 'a withdrawal', timeoutMs })
+        const { sets } = await procedures.call('withdraw', values, { label: 'a withdrawal', timeoutMs, spareMs })
         return singleReply(sets[0]?.[0])
       })
       if (reply.wake !== undefined) watches.wake(key, reply.wake)
@@ -297,10 +296,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     async inspect(key, call) {
       check()
       await schemaVersion.refresh(call)
-      const rows = await procedures.read('inspect', [bytesOf(key)], {
-        label: 'an inspection',
-        timeoutMs: call?.timeoutMs,
-      })
+      const rows = await procedures.read('inspect', [bytesOf(key)], { label: 'an inspection', ...limitsOf(call) })
       return readRecords(rows)[0]?.record ?? null
     },
 
@@ -325,9 +321,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
       check()
       await schemaVersion.refresh(call)
       let before = readRecords([])[0]
-      const reply = await runSingle(locks, 'a revocation', call, async (timeoutMs) => {
+      const reply = await runSingle(locks, 'a revocation', call, async (timeoutMs, spareMs) => {
         const values = [bytesOf(key), force ? 1 : 0, endedRetentionMs]
-        const { sets } = await procedures.call('revoke', values, { label: 'a revocation', timeoutMs })
+        const { sets } = await procedures.call('revoke', values, { label: 'a revocation', timeoutMs, spareMs })
         before = readRecords(sets[0] ?? [])[0]
         return singleReply(sets[1]?.[0])
       })

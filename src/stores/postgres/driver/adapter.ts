@@ -9,8 +9,9 @@ export const cellsOf = (row: object): Cells => Object.values(row).map((cell: unk
 export interface RunOptions {
   /** Names the statement in error messages: "an acquire". */
   readonly label: string
-  /** The promise rejects after this time at the latest. */
+  /** The limits of `Call`. */
   readonly timeoutMs: number
+  readonly spareMs?: number | undefined
   /** Wraps the statement in a READ COMMITTED, READ WRITE transaction, whatever the session's defaults are. */
   readonly isolated: boolean
   /** Uses a named prepared statement, which the server parses once for each connection. */

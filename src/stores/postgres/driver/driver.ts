@@ -66,7 +66,7 @@ export class PostgresDriver implements Driver {
       const isolated = this.isolates
       const prepared = isFrequent && this.#prepares
       try {
-        return await send({ label: call.label, timeoutMs, isolated, prepared })
+        return await send({ label: call.label, timeoutMs, spareMs: call.spareMs, isolated, prepared })
       } catch (error) {
         if (!(error instanceof StoreError) || error.outcome !== 'none' || clock.monoMs() >= untilMonoMs) throw error
         const code = codeOf(error) ?? ''

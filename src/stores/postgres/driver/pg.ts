@@ -2,7 +2,8 @@
 // failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { type Adapter, cellsOf, type Row } from './adapter.js'
+import { StatementTimer } from '../../shared/sql/statement-timer.js'
+import { type Adapter, cellsOf, type Row, type RunOptions } from './adapter.js'
 import { failure, keepsSession } from './failure.js'
 import { hashed } from './names.js'
 import { listenBesidePool } from './pg-listener.js'
@@ -15,21 +16,24 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
   // A pool emits an error when an idle connection breaks, which would end the process if there were no listener.
   if (typeof on === 'function' && listenerCount?.call(pool, 'error') === 0) on.call(pool, 'error', () => {})
 
-  /** Runs `use` on one connection. After `timeoutMs` the promise rejects and the connection is destroyed. */
-  function run<T>(label: string, timeoutMs: number, use: (connection: PooledConnection) => Promise<T>): Promise<T> {
+  /** Runs `use` on one connection. At the timeout the promise rejects and the connection is destroyed. */
+  function run<T>(
+    { label, timeoutMs, spareMs = 0 }: RunOptions,
+    use: (connection: PooledConnection) => Promise<T>,
+  ): Promise<T> {
     return new Promise((resolve, reject) => {
       let connection: PooledConnection | undefined
       let timedOut = false
-      const timer = clock.setTimer(timeoutMs, () => {
+      const timer = new StatementTimer(clock, timeoutMs, spareMs, (limitMs) => {
         timedOut = true
         connection?.release(true)
         reject(
           connection === undefined
             ? new StoreError(
-                `${label} was not sent: the pool had no free connection within ${Math.round(timeoutMs)} ms: make it bigger, or hold connections for less time`,
+                `${label} was not sent: the pool had no free connection within ${Math.round(limitMs)} ms: make it bigger, or hold connections for less time`,
                 { outcome: 'none' },
               )
-            : new StoreError(`Postgres did not answer ${label} within ${Math.round(timeoutMs)} ms`, {
+            : new StoreError(`Postgres did not answer ${label} within ${Math.round(limitMs)} ms`, {
                 outcome: 'unknown',
               }),
         )
@@ -42,6 +46,7 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
       connected(pool).then((taken) => {
         if (timedOut) return taken.release()
         connection = taken
+        timer.connected()
         use(taken).then(
           (value) => {
             if (timedOut) return
@@ -85,8 +90,9 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
   return {
     connections: options?.max ?? 10,
 
-    async run({ text, values }, { label, timeoutMs, isolated, prepared }) {
-      const rows = await run(label, timeoutMs, async (connection) => {
+    async run({ text, values }, runOptions) {
+      const { isolated, prepared } = runOptions
+      const rows = await run(runOptions, async (connection) => {
         const query: Query = { text, values: values as unknown[] }
         if (prepared) query.name = statementName(text)
         if (isolated) return inTransaction(connection, query)
@@ -95,8 +101,8 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
       return rows.map(cellsOf)
     },
 
-    async script(text, { label, timeoutMs }) {
-      await run(label, timeoutMs, (connection) => connection.query(text))
+    async script(text, runOptions) {
+      await run(runOptions, (connection) => connection.query(text))
     },
 
     listen: (channel, events) => listenBesidePool(pool, clock, channel, events),

@@ -46,7 +46,7 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
   return {
     connections: max,
 
-    async run({ text, values }, { label, timeoutMs, isolated, prepared = false }) {
+    async run({ text, values }, { label, timeoutMs, spareMs = 0, isolated, prepared = false }) {
       // Without a prepared statement, postgres.js spends a second round trip on the parameters' types.
       // `prepare: false` in the application's own options takes precedence.
       const options = { prepare: prepared }
@@ -56,7 +56,9 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
               tx.unsafe(text, values as never[], options),
             ) as Promise<readonly Row[]>
         : () => sql.unsafe(text, values as never[], options)
-      return (await run(label, timeoutMs, send)).map(cellsOf)
+      // postgres.js does not say when a statement gets its connection, so the wait and the statement share one limit.
+      const limitMs = spareMs > 0 ? 2 * timeoutMs + spareMs : timeoutMs
+      return (await run(label, limitMs, send)).map(cellsOf)
     },
 
     async script(text, { label, timeoutMs }) {

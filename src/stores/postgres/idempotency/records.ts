@@ -16,7 +16,7 @@ import type {
 } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { statementMsOf } from '../../shared/call-options.js'
+import { limitsOf } from '../../shared/call-options.js'
 import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
@@ -87,7 +87,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
 
   async function run(label: string, statement: Statement, call?: CallOptions): Promise<readonly Cells[]> {
     if (closed) throw recordsClosedError()
-    return (await database.run({ ...statement, prepared: true }, { label, timeoutMs: statementMsOf(call) })).rows
+    return (await database.run({ ...statement, prepared: true }, { label, ...limitsOf(call) })).rows
   }
 
   /** Starts the background work that follows a claim. */

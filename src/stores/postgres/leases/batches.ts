@@ -32,10 +32,10 @@ export function batchesOf<Op extends { readonly key: string; readonly claim: str
   { database, clock, fn, label }: Operation,
   encode: (ops: readonly Op[]) => Readonly<Record<string, readonly unknown[]>>,
 ): Batches<Op, Reply> {
-  const sender = (lockWaitMs: number) => async (ops: readonly Op[], timeoutMs: number | undefined) => {
+  const sender = (lockWaitMs: number) => async (ops: readonly Op[], timeoutMs: number | undefined, spareMs: number) => {
     const values = [JSON.stringify(encode(ops)), lockTimeout(lockWaitMs, timeoutMs)]
     try {
-      return repliesOf(await database.call(fn, values, { label, timeoutMs })) ?? ops.map(() => LOCKED)
+      return repliesOf(await database.call(fn, values, { label, timeoutMs, spareMs })) ?? ops.map(() => LOCKED)
     } catch (error) {
       if (isLockTimeout(error) && ops.every(({ key }) => key === ops[0]?.key)) return ops.map(() => LOCKED)
       throw error
@@ -62,11 +62,13 @@ export function callSingle(
   call: CallOptions | undefined,
 ): Promise<Cells | undefined> {
   const locks = { clock, seeLocks: SEE_LOCKS, isLocked: (row: Cells | undefined) => row?.[0] === LOCKED }
-  return runSingle(locks, label, call, (timeoutMs) =>
-    database.call(fn, [...values, lockTimeout(LOCK_WAIT_AGAIN_MS, timeoutMs)], { label, timeoutMs }).catch((error) => {
-      if (isLockTimeout(error)) return [LOCKED]
-      throw error
-    }),
+  return runSingle(locks, label, call, (timeoutMs, spareMs) =>
+    database
+      .call(fn, [...values, lockTimeout(LOCK_WAIT_AGAIN_MS, timeoutMs)], { label, timeoutMs, spareMs })
+      .catch((error) => {
+        if (isLockTimeout(error)) return [LOCKED]
+        throw error
+      }),
   )
 }
 

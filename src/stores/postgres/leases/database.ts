@@ -30,7 +30,7 @@ export class LeaseDatabase extends Database {
       storeName: 'postgres',
       clock,
       migrate,
-      read: (timeoutMs) => storedVersion(driver, names, timeoutMs),
+      read: (timeoutMs, spareMs) => storedVersion(driver, names, { timeoutMs, spareMs }),
       upgrade: () => this.install(),
     })
     super(driver, leasesSchema(driver, names, version), options)
@@ -59,11 +59,11 @@ export class LeaseDatabase extends Database {
     return (await this.read(call, this.#sender(statement, call))) ?? []
   }
 
-  #sender(statement: Versioned, { label }: Call): (timeoutMs: number) => Promise<readonly Cells[]> {
+  #sender(statement: Versioned, { label, spareMs }: Call): (timeoutMs: number) => Promise<readonly Cells[]> {
     const { driver } = this
     const isMissing = (error: unknown) => driver.classify(error) === 'missing'
     return async (timeoutMs) => {
-      const send = (version: number) => driver.run(statement(version), { label, timeoutMs })
+      const send = (version: number) => driver.run(statement(version), { label, timeoutMs, spareMs })
       return (await this.version.send(timeoutMs, isMissing, send)).rows
     }
   }
@@ -83,10 +83,14 @@ export class LeaseDatabase extends Database {
   }
 }
 
-async function storedVersion(driver: PostgresDriver, names: Names, timeoutMs?: number): Promise<number | undefined> {
+async function storedVersion(
+  driver: PostgresDriver,
+  names: Names,
+  limits: Omit<Call, 'label'>,
+): Promise<number | undefined> {
   try {
     const statement = { text: `select version::text from ${names.meta}`, values: [] }
-    return Number((await driver.run(statement, { label: 'a check of the tables', timeoutMs })).rows[0]?.[0])
+    return Number((await driver.run(statement, { label: 'a check of the tables', ...limits })).rows[0]?.[0])
   } catch (error) {
     if (driver.classify(error) === 'missing') return undefined
     throw error

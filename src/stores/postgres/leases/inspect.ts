@@ -16,12 +16,12 @@ export function batchedInspect(database: LeaseDatabase, clock: Clock): Inspect {
     // Reads lock nothing, so calls for the same key may share a statement.
     keyOf: ({ id }) => id,
     isPerKeyError: () => false,
-    async send(ops, timeoutMs) {
+    async send(ops, timeoutMs, spareMs) {
       const values = [JSON.stringify(ops.map(({ key }) => key))]
       const text = (version: number) => `select (select ${fn('record', version)}(l, ${NOW}) from ${leases} l
         where l.key = wanted.key) as record
         from json_array_elements_text($1::text::json) with ordinality wanted (key, place) order by place`
-      const call = { label: 'an inspection', timeoutMs }
+      const call = { label: 'an inspection', timeoutMs, spareMs }
       const rows = await database.select((version) => ({ text: text(version), values }), call)
       return ops.map((_, i) => readRecord(rows[i]?.[0]))
     },

@@ -15,7 +15,7 @@ import type {
   StoreCapabilities,
   WatchOptions,
 } from '../../../protocol/contract.js'
-import { checkingOptions, statementMsOf } from '../../shared/call-options.js'
+import { checkingOptions, limitsOf } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs } from '../../shared/sql/batches.js'
@@ -156,10 +156,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
     if (lease.last === true) {
-      const { rows } = await database.run(lastRenewal(names, lease), {
-        label: 'a renewal',
-        timeoutMs: statementMsOf(call),
-      })
+      const { rows } = await database.run(lastRenewal(names, lease), { label: 'a renewal', ...limitsOf(call) })
       if (rows.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
       // The lease is lost or has a limit. The function handles both.
     }

@@ -4,7 +4,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Batcher } from '../batcher.js'
-import { statementMsOf } from '../call-options.js'
+import { spareMsOf, statementMsOf } from '../call-options.js'
 import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
@@ -72,11 +72,11 @@ export async function runSingle<Reply>(
   locks: RowLocks<Reply>,
   label: string,
   call: CallOptions | undefined,
-  send: (timeoutMs: number) => Promise<Reply>,
+  send: (timeoutMs: number, spareMs?: number) => Promise<Reply>,
 ): Promise<Reply> {
   const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
   const endMonoMs = locks.clock.monoMs() + timeoutMs
-  const reply = await send(statementMsOf(call) ?? timeoutMs)
+  const reply = await send(statementMsOf(call) ?? timeoutMs, spareMsOf(call))
   return locks.isLocked(reply) ? retryLocked(locks, label, endMonoMs, send) : reply
 }
 

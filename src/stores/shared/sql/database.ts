@@ -41,7 +41,7 @@ export class Database<Answer extends Result = Result> {
 
   /** Runs one statement and commits it. */
   run(statement: Statement, call: Call): Promise<Answer> {
-    return this.attempt(call, (timeoutMs) => this.#driver.run(statement, { label: call.label, timeoutMs }))
+    return this.attempt(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
   }
 
   /** Returns an executor that runs each statement with `run`. */

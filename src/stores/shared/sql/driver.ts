@@ -25,8 +25,10 @@ export interface Executor<Answer extends Result = Result> {
 export interface Call {
   /** Names the call in error messages: "an acquire". */
   readonly label: string
-  /** The call rejects after this time at the latest. Default: `DEFAULT_TIMEOUT_MS`. */
+  /** Without `spareMs`, the call rejects after this time at the latest. Default: `DEFAULT_TIMEOUT_MS`. */
   readonly timeoutMs?: number | undefined
+  /** If above 0, the wait for a connection may take this much longer, and `timeoutMs` starts anew after it. */
+  readonly spareMs?: number | undefined
 }
 
 export const DEFAULT_TIMEOUT_MS = 10_000

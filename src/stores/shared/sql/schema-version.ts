@@ -4,7 +4,7 @@
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { statementMsOf } from '../call-options.js'
+import { spareMsOf, statementMsOf } from '../call-options.js'
 
 /** The version that this library creates. It is part of the names of functions and procedures. */
 export const VERSION = 2
@@ -15,7 +15,7 @@ export interface SchemaVersionOptions {
   /** Whether the store may upgrade the database. */
   readonly migrate: boolean
   /** Reads the version of the database; undefined if it has no tables. */
-  read(timeoutMs: number | undefined): Promise<number | undefined>
+  read(timeoutMs: number | undefined, spareMs?: number): Promise<number | undefined>
   upgrade(): Promise<void>
 }
 
@@ -65,7 +65,7 @@ export class SchemaVersion {
     if (this.#isPinned) return send(call)
     const { storeName, clock, migrate, read, upgrade } = this.#options
     const startMonoMs = clock.monoMs()
-    if ((await read(statementMsOf(call))) === 1) {
+    if ((await read(statementMsOf(call), spareMsOf(call))) === 1) {
       const advice = `limit needs version ${VERSION} of the tables: run the SQL of ${storeName}Schema() as their owner`
       if (!migrate) throw new StoreError(advice, { outcome: 'none', permanent: true })
       await upgrade().catch((cause: StoreError) => {
@@ -73,8 +73,10 @@ export class SchemaVersion {
       })
     }
     this.pin()
-    if (call?.timeoutMs === undefined) return send(call)
-    return send({ ...call, timeoutMs: call.timeoutMs - (clock.monoMs() - startMonoMs) })
+    const spentMs = clock.monoMs() - startMonoMs
+    // While the client waits for a late answer, the request gets its whole time.
+    if (call?.timeoutMs === undefined || spentMs < (call.lateMs ?? 0)) return send(call)
+    return send({ ...call, timeoutMs: call.timeoutMs - spentMs })
   }
 
   /** Sends a renewal or release. Version 1 answers `taken` for a lease with a limit: then version 2 is tried. */
