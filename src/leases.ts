@@ -82,7 +82,7 @@ class ClientWithTasks extends Client implements LeaseClient {
     const { context, checkKey, settings } = this.#host
     checkKey(key)
     if (context.closed) throw new ClosedError()
-    return inspectWithSchedule(context, key, settings(undefined).callTimeoutMs)
+    return inspectWithSchedule(context, key, settings(undefined))
   }
 
   override async *list(options: ListLeasesOptions = {}): AsyncIterable<LeaseInfo> {

@@ -161,7 +161,7 @@ export class Client implements LockClient {
   async inspect(key: string): Promise<LeaseInfo> {
     this.#checkKey(key)
     if (this.#context.closed) throw new ClosedError()
-    return inspect(this.#context, key, this.#defaults.callTimeoutMs)
+    return inspect(this.#context, key, this.#defaults)
   }
 
   async *list(options: ListLeasesOptions = {}): AsyncIterable<LeaseInfo> {
@@ -172,7 +172,7 @@ export class Client implements LockClient {
   async revoke(key: string, options: RevokeOptions = {}): Promise<readonly Holder[]> {
     this.#checkKey(key)
     if (this.#context.closed) throw new ClosedError()
-    return revoke(this.#context, key, options, this.#defaults.callTimeoutMs)
+    return revoke(this.#context, key, options, this.#defaults)
   }
 
   async close(options: { drainMs?: number | undefined } = {}): Promise<void> {
@@ -191,8 +191,8 @@ export class Client implements LockClient {
       this.#checkKey(key)
       return this.#queues.acquire(key, settings)
     }
-    if (key.length === 0 || key.length > KEYS_MAX)
-      throw new InvalidArgumentError('keys', key, `must list 1 to ${KEYS_MAX} keys (it has ${key.length})`)
+    if (key.length > KEYS_MAX)
+      throw new InvalidArgumentError('keys', key, `must list at most ${KEYS_MAX} keys (it has ${key.length})`)
     for (const each of key) this.#checkKey(each)
     return acquireAll(this.#context, this.#queues, key, settings)
   }

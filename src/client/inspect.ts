@@ -5,7 +5,7 @@ import { checkBoolean } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import { askPatiently, type CallTimes, Repeats } from '../core/repeats.js'
-import type { Json, LeaseRecord } from '../protocol/contract.js'
+import type { CallOptions, Json, LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
 
 /** A key as `inspect` and `list` show it. */
@@ -71,13 +71,17 @@ export interface RevokeOptions {
   force?: boolean | undefined
 }
 
-export async function inspect(context: Context, key: string, timeoutMs: number): Promise<LeaseInfo> {
-  return infoOf(context, key, await inspectRecord(context, context.prefix + key, timeoutMs))
+export async function inspect(context: Context, key: string, times: CallTimes): Promise<LeaseInfo> {
+  return infoOf(context, key, await inspectRecord(context, context.prefix + key, times))
 }
 
-export function inspectRecord(context: Context, fullKey: string, timeoutMs: number): Promise<LeaseRecord | null> {
+/** The call fails at its timeout, unless the store is known to be slow. The request runs on, so the client learns that. */
+const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
+
+export function inspectRecord(context: Context, fullKey: string, times: CallTimes): Promise<LeaseRecord | null> {
   const { caller, store, reads } = context
-  return caller.run('an inspect', timeoutMs, (call) => store.inspect(fullKey, call), { limit: reads })
+  const options = { limit: reads, ...patienceOf(context, times) }
+  return caller.run('an inspect', times.callTimeoutMs, (call) => store.inspect(fullKey, call), options)
 }
 
 /** Like `inspectRecord`, for background tasks: a slow answer counts. */
@@ -124,13 +128,14 @@ export async function revoke(
   context: Context,
   key: string,
   options: RevokeOptions,
-  timeoutMs: number,
+  times: CallTimes,
 ): Promise<Holder[]> {
   const { caller, store, prefix } = context
   checkOptions(options, ['force'])
   const { force = false } = options
   checkBoolean('force', force)
-  return holdersOf(await caller.run('a revoke', timeoutMs, (call) => store.revoke(prefix + key, { force }, call)))
+  const send = (call: CallOptions) => store.revoke(prefix + key, { force }, call)
+  return holdersOf(await caller.run('a revoke', times.callTimeoutMs, send, patienceOf(context, times)))
 }
 
 export function infoOf({ store }: Context, key: string, record: LeaseRecord | null): LeaseInfo {

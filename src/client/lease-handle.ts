@@ -116,8 +116,7 @@ export class LeaseHandle implements Lease {
     if (this.#revoked !== undefined) this.lose('revoked')
     this.assertHeld()
     this.#renewAt(NEVER)
-    this.#context.renewals.add(this)
-    const outcome = await this.#context.renewals.pending(this)
+    const outcome = await this.#context.renewals.renewNow(this)
     if (outcome?.is === 'unknown') throw outcome.cause
     if (this.#revoked !== undefined) this.lose('revoked')
     this.assertHeld()

@@ -1,7 +1,7 @@
 // Holds several keys together. Every caller takes its keys one at a time in sorted order, so two callers can never
 // each hold a key that the other one waits for.
 
-import type { LeaseLostError } from '../core/errors.js'
+import { ClosedError, type LeaseLostError } from '../core/errors.js'
 import { byText } from '../core/keys.js'
 import type { Grant } from '../protocol/contract.js'
 import type { Context } from './context.js'
@@ -13,11 +13,12 @@ import { isTaken, type Taken } from './waiter.js'
 
 /** Acquires all keys within one `waitMs`. If that fails, releases the keys that it has acquired. */
 export async function acquireAll(
-  { timeline }: Context,
+  { timeline, closing }: Context,
   queues: LocalQueues,
   keys: readonly string[],
   settings: LeaseSettings,
 ): Promise<LeaseSetHandle | Taken> {
+  if (closing) throw new ClosedError()
   const startedMs = timeline.now()
   const leases: LeaseHandle[] = []
   const controller = new AbortController()
@@ -37,7 +38,7 @@ export async function acquireAll(
       if (result.signal.aborted) controller.abort(result.signal.reason)
       else result.signal.addEventListener('abort', () => controller.abort(result.signal.reason))
     }
-    const set = new LeaseSetHandle(leases, controller.signal)
+    const set = new LeaseSetHandle(leases, (keys.length === 0 && settings.signal) || controller.signal)
     set.signal.throwIfAborted()
     return set
   } catch (error) {

@@ -19,8 +19,17 @@ const JITTER = 0.1
 /** A stalled process makes all its leases due at once. A larger jitter spreads them out again. */
 const JITTER_AFTER_STALL = 0.5
 
-/** `stopping` means that the lease was revoked, but the store excludes other claims until it expires. */
-export type RenewalResult = RenewOutcome | { readonly is: 'stopping' }
+/**
+ * `stopping` means that the lease was revoked, but the store excludes other claims until it expires. `isOverdue` means
+ * that the request has timed out, and the store has not failed it.
+ */
+export type RenewalResult = (RenewOutcome | { readonly is: 'stopping' }) & { readonly isOverdue?: boolean }
+
+/** A caller that waits for a renewal. The late answer to a request that was sent at `sinceMs` or later also counts. */
+interface Waiting {
+  readonly sinceMs: number
+  resolve(result: RenewalResult): void
+}
 
 export interface RenewableLease {
   readonly key: string
@@ -50,7 +59,7 @@ export class Renewals {
   readonly #context: RenewalsContext
   readonly #due: RenewableLease[] = []
   /** The leases whose renewal is due or in flight, each with the callers that wait for its outcome. */
-  readonly #pending = new Map<RenewableLease, ((result: RenewalResult) => void)[]>()
+  readonly #pending = new Map<RenewableLease, Waiting[]>()
 
   constructor(context: RenewalsContext) {
     this.#context = context
@@ -64,9 +73,22 @@ export class Renewals {
   }
 
   /** The outcome of the lease's pending renewal, if it has one. */
-  pending(lease: RenewableLease): Promise<RenewalResult> | undefined {
+  pending(lease: RenewableLease, sinceMs = Number.POSITIVE_INFINITY): Promise<RenewalResult> | undefined {
     const waiting = this.#pending.get(lease)
-    return waiting && new Promise((resolve) => waiting.push(resolve))
+    return waiting && new Promise((resolve) => waiting.push({ sinceMs, resolve }))
+  }
+
+  /** Renews the lease for a caller that waits. An overdue request is repeated, and the first answer counts. */
+  async renewNow(lease: RenewableLease): Promise<RenewalResult | undefined> {
+    const { timeline } = this.#context
+    const startMs = timeline.now()
+    // A renewal that is in flight already is shared.
+    const sinceMs = startMs - lease.settings.callTimeoutMs
+    for (;;) {
+      this.add(lease)
+      const result = await this.pending(lease, sinceMs)
+      if (result?.isOverdue !== true || timeline.now() >= startMs + lease.settings.lateMs) return result
+    }
   }
 
   /** Sends the renewals that are due. Only leases with the same timeout can share a call. */
@@ -96,18 +118,20 @@ export class Renewals {
     // An answer that arrives after the timeout is still valid, so it is applied.
     const onLate = (outcomes: RenewOutcome[]) => {
       for (const [i, lease] of leases.entries())
-        this.#interpret(lease, outcomes[i], (result) => result.is !== 'unknown' && lease.onRenewal(result, sentMs))
+        this.#interpret(lease, outcomes[i], (result) => this.#finishLate(lease, result, sentMs))
+    }
+    let isOverdue = true
+    const onFailure = () => {
+      isOverdue = false
     }
     for (const { claim } of leases) claim.pendingRenewals++
     try {
-      // With `renew: false` the client never repeats a renewal, and the application waits for the outcome.
-      const awaitsLate = caller.isSlow && leases.every(({ settings }) => !settings.renew)
-      const options = { key: leases[0]?.key, lateMs, awaitsLate, onSettled, onLate }
+      const options = { key: leases[0]?.key, lateMs, onSettled, onLate, onFailure }
       const outcomes = await caller.run('a renewal', timeoutMs, send, options)
       for (const [i, lease] of leases.entries())
         this.#interpret(lease, outcomes[i], (result) => this.#finish(lease, result, sentMs))
     } catch (cause) {
-      for (const lease of leases) this.#finish(lease, { is: 'unknown', cause }, sentMs)
+      for (const lease of leases) this.#finish(lease, { is: 'unknown', cause, isOverdue }, sentMs)
     }
   }
 
@@ -131,8 +155,14 @@ export class Renewals {
   }
 
   #finish(lease: RenewableLease, result: RenewalResult, sentMs: number): void {
-    for (const resolve of this.#pending.get(lease) ?? []) resolve(result)
+    for (const { resolve } of this.#pending.get(lease) ?? []) resolve(result)
     this.#pending.delete(lease)
+    lease.onRenewal(result, sentMs)
+  }
+
+  #finishLate(lease: RenewableLease, result: RenewalResult, sentMs: number): void {
+    if (result.is === 'unknown') return
+    for (const { sinceMs, resolve } of this.#pending.get(lease) ?? []) if (sentMs >= sinceMs) resolve(result)
     lease.onRenewal(result, sentMs)
   }
 }

@@ -48,14 +48,31 @@ export class RequestLimit {
   /** The store has answered a request. */
   answered(): void {
     this.#inFlight--
+    this.answeredLate()
+  }
+
+  /** The store has answered a request that had timed out. */
+  answeredLate(): void {
     if (this.#waiting.size === 0) return
     this.#answeredMs = this.#timeline.now()
     this.#sendNext(this.#answeredMs)
   }
 
-  /** A request has failed or timed out. If the store was silent for a whole timeout, the queued requests fail too. */
-  failed({ timeoutMs }: LimitedRequest): void {
+  /** A request has timed out, and runs on. While the store is silent, the queued requests wait for its outcome. */
+  overdue({ timeoutMs }: LimitedRequest): void {
     this.#inFlight--
+    const nowMs = this.#timeline.now()
+    if (nowMs - this.#answeredMs < timeoutMs) this.#sendNext(nowMs)
+  }
+
+  /** A request has failed or timed out. If the store was silent for a whole timeout, the queued requests fail too. */
+  failed(request: LimitedRequest): void {
+    this.#inFlight--
+    this.failedLate(request)
+  }
+
+  /** An overdue request has failed, or its time is over. */
+  failedLate({ timeoutMs }: LimitedRequest): void {
     if (this.#waiting.size === 0) return
     const nowMs = this.#timeline.now()
     const silentMs = nowMs - this.#answeredMs

@@ -181,9 +181,15 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     const message = `the store did not answer ${this.#what} within ${Math.round(this.#waitMs)} ms`
     const cause = this.#options.key === undefined ? undefined : this.#late.error
     this.#timeout = new StoreError(message, { outcome: 'unknown', ...(cause && { cause }) })
-    this.#fail(this.#timeout)
-    if (this.lateMs === 0 || this.#options.awaitsLate === true) this.#giveUp()
-    else this.#lateAlarm = this.#alarms.set(this.atMs + this.lateMs, () => this.#giveUp(), false)
+    const runsOn = this.lateMs > 0 && this.#options.awaitsLate !== true
+    this.#fail(this.#timeout, runsOn)
+    if (runsOn) this.#lateAlarm = this.#alarms.set(this.atMs + this.lateMs, () => this.#endLate(), false)
+    else this.#giveUp()
+  }
+
+  #endLate(): void {
+    this.#giveUp()
+    this.#options.limit?.failedLate(this)
   }
 
   #giveUp(): void {
@@ -204,6 +210,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
       this.#alarms.cancel(this.#lateAlarm)
       this.#late.onAnswer(this.atMs)
       this.#options.onLate?.(answer)
+      this.#options.limit?.answeredLate()
     }
   }
 
@@ -213,14 +220,18 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     const error = asHoldfastError(this.#what, thrown)
     if (!mayHaveBeenApplied(error)) this.#options.onSettled?.()
     if (this.#timeout === undefined) this.#fail(error)
-    else if (!this.#isOver) this.#late.error = error
+    else if (!this.#isOver) {
+      this.#late.error = error
+      this.#options.limit?.failedLate(this)
+    }
     this.#options.onFailure?.(error)
   }
 
-  #fail(error: HoldfastError): void {
+  #fail(error: HoldfastError, runsOn = false): void {
     const { key, limit } = this.#options
     this.reject(error)
-    limit?.failed(this)
+    if (runsOn) limit?.overdue(this)
+    else limit?.failed(this)
     if (key !== undefined) this.#observer?.failed(error, key)
   }
 }

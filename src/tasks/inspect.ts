@@ -3,6 +3,7 @@ import type { Context } from '../client/context.js'
 import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
 import { storedNumber } from '../client/task-kinds.js'
 import { byText, KEY_BYTES_MAX } from '../core/keys.js'
+import type { CallTimes } from '../core/repeats.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { PROGRESS_SUFFIX, parseProgress } from './schedule/progress.js'
 
@@ -30,12 +31,12 @@ export function scheduleOf(register: LeaseRecord | null, lease: LeaseRecord | nu
   }
 }
 
-export async function inspectWithSchedule(context: Context, key: string, timeoutMs: number): Promise<LeaseInfo> {
+export async function inspectWithSchedule(context: Context, key: string, times: CallTimes): Promise<LeaseInfo> {
   const fullKey = context.prefix + key
   const progressKey = progressKeyOf(fullKey, context.store.capabilities.keyBytesMax)
   const [record, register] = await Promise.all([
-    inspectRecord(context, fullKey, timeoutMs),
-    progressKey === undefined ? null : inspectRecord(context, progressKey, timeoutMs),
+    inspectRecord(context, fullKey, times),
+    progressKey === undefined ? null : inspectRecord(context, progressKey, times),
   ])
   const schedule = scheduleOf(register, record)
   return { ...infoOf(context, key, record), ...(schedule && { schedule }) }

@@ -101,11 +101,23 @@ it('a limit applies to each key of a list', async () => {
 })
 
 it.each([
-  ['no key', []],
   ['1,001 keys', Array.from({ length: 1_001 }, (_, i) => `k${i}`)],
   ['an invalid key', ['a', 'b\0']],
 ])('a list with %s is refused before anything is sent', async (_, keys) => {
   const { client, net } = setUp()
   await expect(client().acquire(keys)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   expect(net.calls).toEqual([])
+})
+
+it('an empty list is held without a request, and follows the signal and the close of the client', async () => {
+  const { client, net } = setUp()
+  const [leases, controller] = [client(), new AbortController()]
+  expect(await leases.hold([], ({ keys, held }) => [keys, held])).toEqual([[], true])
+  const set = await leases.acquire([], { signal: controller.signal })
+  controller.abort('enough')
+  expect(set.signal.reason).toBe('enough')
+  await expect(leases.acquire([], { signal: controller.signal })).rejects.toBe('enough')
+  expect(net.calls).toEqual([])
+  await leases.close()
+  await expect(leases.acquire([])).rejects.toMatchObject({ code: 'CLOSED' })
 })

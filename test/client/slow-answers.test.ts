@@ -61,6 +61,35 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
     expect(lease.held).toBe(true)
   })
 
+  it('confirms a renewal of the application when the store has only just become slow', async () => {
+    for (const renew of [true, false]) {
+      const { clock, client, net } = setUp()
+      const lease = await client().acquire('k', { renew })
+      await clock.advance(5_000)
+      net.always('any', { delayAfterMs })
+      await clock.advanceUntil(lease.renew())
+      expect(lease.remainingMs).toBe(27_000 - delayAfterMs)
+    }
+  })
+
+  it('grants 300 single attempts at once', async () => {
+    const { clock, client } = slowWorld()
+    const leases = client()
+    const attempts = Array.from({ length: 300 }, (_, i) => leases.tryHold(`k${i}`, () => i))
+    const results = await clock.advanceUntil(Promise.all(attempts))
+    expect(results.filter(({ held }) => held)).toHaveLength(300)
+  })
+
+  it('answers inspect and revoke once the client has seen a late answer', async () => {
+    const { clock, client, memory } = slowWorld()
+    await memory.acquire({ key: 'k', claim: 'c', holder: 'elsewhere', ttlMs: 600_000 })
+    const leases = client()
+    await expect(clock.advanceUntil(leases.inspect('k'))).rejects.toBeInstanceOf(StoreError)
+    await clock.advance(delayAfterMs)
+    expect((await clock.advanceUntil(leases.inspect('k'))).holders).toHaveLength(1)
+    expect(await clock.advanceUntil(leases.revoke('k'))).toMatchObject([{ holder: 'elsewhere' }])
+  })
+
   it('confirms the last renewal of minHoldMs', async () => {
     const { clock, client } = slowWorld()
     const lease = await clock.advanceUntil(client().acquire('k', { minHoldMs: 600_000 }))
@@ -76,6 +105,8 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
     const lease = await clock.advanceUntil(client({ store }).tryAcquire('k'))
     await clock.advance(100_000)
     expect(lease?.held).toBe(true)
+    const first = await clock.advanceUntil(store.list()[Symbol.asyncIterator]().next())
+    expect(first.value).toMatchObject({ key: 'k', state: 'held' })
   })
 })
 
@@ -95,6 +126,20 @@ it('a grant that takes almost half of the ttl is renewed in time', async () => {
   const lease = await clock.advanceUntil(client().tryAcquire('k'))
   await clock.advance(60_000)
   expect(lease?.held).toBe(true)
+})
+
+it('renew() repeats a lost request, and fails after 14 s on a silent store', async () => {
+  const { clock, client, net } = setUp()
+  const lease = await client().acquire('k', { renew: false })
+  net.next('renew', { dropBefore: true })
+  await clock.advanceUntil(lease.renew())
+  expect(lease.remainingMs).toBe(27_000)
+  net.hang()
+  const renewal = track(lease.renew())
+  await clock.advance(13_999)
+  expect(renewal.is()).toBe('waiting')
+  await clock.advance(1)
+  expect(renewal.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
 })
 
 it('a late grant ends the sleep of a waiting caller', async () => {

@@ -96,7 +96,7 @@ export class Partition {
     const nowMs = this.#now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
       // A caller waits for this lookup, so it gets only the call timeout.
-      const owner = inspect(host.context, keyOf(this.number), host.settings(undefined).callTimeoutMs).then(
+      const owner = inspect(host.context, keyOf(this.number), { ...host.settings(undefined), lateMs: 0 }).then(
         ({ holders }) => {
           const other = holders.find(({ token }) => token !== this.#ownToken)
           if (other === undefined) this.#lookup = undefined

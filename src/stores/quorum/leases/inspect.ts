@@ -2,9 +2,12 @@
 import type { HoldfastError } from '../../../core/errors.js'
 import { byText } from '../../../core/keys.js'
 import type { CallOptions, LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import type { Node } from '../driver/node.js'
-import { answersOf, checkCall, limitOf, noMajority, type Quorum, round } from './quorum.js'
+import { type Node, TimeLimit } from '../driver/node.js'
+import { answersOf, checkCall, noMajority, type Quorum, round } from './quorum.js'
 import { most } from './vote.js'
+
+/** How long a listing waits for each record of a slow majority. */
+const LIST_LATE_MS = 30_000
 
 type Known = LeaseRecord | null
 
@@ -83,10 +86,10 @@ export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerato
     head: undefined,
     state: 'reading',
   }))
-  const read = (stream: Stream) =>
+  const read = (stream: Stream, limit: TimeLimit) =>
     new Promise<void>((resolve) => {
       stream.head = undefined
-      stream.node.ask('a list', limitOf(quorum, undefined), () => stream.records.next(), {
+      stream.node.ask('a list', limit, () => stream.records.next(), {
         reply(reply) {
           if (reply.is === 'failed') {
             errors.push(reply.error)
@@ -97,8 +100,18 @@ export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerato
         },
       })
     })
+  const readAll = (some: readonly Stream[]) => {
+    const extension = { ms: LIST_LATE_MS, spareNodes: nodes.length - majority - errors.length }
+    const limit = new TimeLimit(
+      quorum.clock,
+      quorum.nodeTimeoutMs,
+      true,
+      quorum.waitsForMajority ? extension : undefined,
+    )
+    return Promise.all(some.map((stream) => read(stream, limit)))
+  }
   try {
-    await Promise.all(streams.map(read))
+    await readAll(streams)
     for (;;) {
       if (errors.length > nodes.length - majority) throw noMajority(quorum, 'a list', errors)
       const first = streams.flatMap(({ head }) => (head === undefined ? [] : [head.key])).sort(byText)[0]
@@ -111,7 +124,7 @@ export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerato
         needed,
       )
       if (record !== null && (options.free === true || record.state === 'held')) yield record
-      await Promise.all(here.map(read))
+      await readAll(here)
     }
   } finally {
     for (const { records, state } of streams) if (state === 'reading') records.return?.()?.catch(() => {})
