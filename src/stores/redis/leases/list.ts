@@ -4,7 +4,8 @@
 import { byText } from '../../../core/keys.js'
 import { chunks, groupBy } from '../../../core/lists.js'
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import { failure, isCrossSlot, mayWorkPerKey } from '../driver/failure.js'
+import type { Command } from '../driver/driver.js'
+import { failure, isCrossSlot, isNoScript, mayWorkPerKey } from '../driver/failure.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { isForeign, readRecord } from './reply.js'
@@ -19,9 +20,11 @@ type Selection = 'all' | 'in use'
 /** One step of a scan. It takes the arguments of SCAN, and returns its reply. */
 type Scan = (args: readonly string[]) => Promise<unknown>
 
+type Send = (command: Command) => Promise<unknown>
+
 /**
- * The sorted names of the keys in Redis that begin with `prefix`. On one server a script leaves out all but the
- * selected records. A script in a Cluster may touch only one slot, so there the names of all strings are returned.
+ * The sorted names of the keys in Redis that begin with `prefix`. A script leaves out all but the selected records. In
+ * a Cluster behind a proxy a script sees only one shard, so there the names of all strings are returned.
  */
 async function namesOf(server: Server, prefix: string, selection: Selection): Promise<string[]> {
   await server.ready()
@@ -36,13 +39,25 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
   }
   try {
     const masters = await server.driver.masters()
-    return await scanAll(
-      masters.map((send) => (args) => send(['scan', ...args])),
-      prefix,
-    )
+    return await scanAll(await Promise.all(masters.map((send) => scanOf(server, send, selection))), prefix)
   } catch (error) {
     throw failure(error, 'a listing')
   }
+}
+
+/** A script without keys may read all slots of its master. Its scan is used if the master itself runs that script. */
+async function scanOf(server: Server, send: Send, selection: Selection): Promise<Scan> {
+  const plain: Scan = (args) => send(['scan', ...args])
+  if (!server.driver.cluster) return plain
+  const ids = [send(['cluster', 'myid']), send(['eval', "return redis.call('CLUSTER', 'MYID')", '0'])]
+  const [id, idInScript] = await Promise.all(ids).catch(() => [])
+  if (id === undefined || String(id) !== String(idInScript)) return plain
+  const { sha, text } = server.scripts.scan
+  return (args) =>
+    send(['evalsha', sha, '0', selection, ...args])
+      .catch((error) => (isNoScript(error) ? send(['eval', text, '0', selection, ...args]) : Promise.reject(error)))
+      // The script fails on a key of a slot that is migrating.
+      .catch(() => plain(args))
 }
 
 async function scanAll(scans: readonly Scan[], prefix: string): Promise<string[]> {

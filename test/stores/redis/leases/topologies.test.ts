@@ -4,6 +4,7 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
+import { driverOf } from '../../../../src/stores/redis/driver/client.js'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
@@ -41,6 +42,27 @@ describe('in a Cluster', () => {
       expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
       expect(await waiter.token).toBeGreaterThan(first)
       await waiter.close()
+    })
+
+    it('a listing transfers neither the names of free keys nor those of cache entries', async () => {
+      const prefix = `${fresh()}:`
+      const own = redisStore(connected.client, { prefix })
+      // Other traffic of the Cluster is far below the 60 kB of these names.
+      const names = Array.from({ length: 150 }, (_, i) => `${i}`.padEnd(400, 'x'))
+      await Promise.all(['held', ...names].map((key) => granted(own, key, 'a')))
+      await Promise.all(names.map((key) => own.release(grantOf(key, 'a'))))
+      await Promise.all(
+        names.map((key) => driverOf(connected.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x'])),
+      )
+      const sentBytes = async () => {
+        const texts = await Promise.all(cluster.ports.map((port) => cli(port, 'info', 'stats')))
+        return texts.reduce((sum, text) => sum + Number(/total_net_output_bytes:(\d+)/.exec(text)?.[1]), 0)
+      }
+      const [before, listed] = [await sentBytes(), [] as string[]]
+      for await (const { key } of own.list()) listed.push(key)
+      expect(listed).toEqual(['held'])
+      expect((await sentBytes()) - before).toBeLessThan(30_000)
+      await own.close()
     })
 
     it.each([
