@@ -19,7 +19,9 @@ import { parseKey } from '../src/http/key-header.js'
 import { fingerprintOfRequest } from '../src/http/payload.js'
 import { fingerprintOf, fingerprintOfJson } from '../src/idempotency/fingerprint.js'
 import { toNfc } from '../src/idempotency/nfc.js'
+import { toLeaseName } from '../src/stores/kubernetes/leases/names.js'
 import { PgOutput } from '../src/stores/postgres/changes/pgoutput.js'
+import { dialectProblem, syntaxProblem } from '../src/tasks/schedule/cron-pattern.js'
 import { printedWarnings } from './core/printed.js'
 
 const RUNS = { seed: 28, numRuns: process.env.HOLDFAST_SOAK ? 20_000 : 500 }
@@ -228,6 +230,18 @@ describe('300 kB of hostile input take less than two seconds of processor time:'
     ['a duration', () => ['1', '1s', '1 '].map((one) => attempt(() => parseDuration('-', `P${long(one)}!`), CliError))],
     ['a cache entry', () => [`1 ${long('a')}`, `1 a 1 ${long('1')} ${long('1')}`].map(parseEntry)],
     ['a change message', () => attempt(() => parseExactly(`[1234567890123456,"${long('\\"1')}`), SyntaxError)],
+    [
+      'a cron pattern',
+      () =>
+        [' ', '1', '1,', '1-', '*/']
+          .map((one) => `* * ${long(one)}! * *`)
+          .flatMap((text) => [syntaxProblem(text), dialectProblem(text)]),
+    ],
+    ['the key of a Lease', () => ['a', 'a-', 'a.'].map((one) => toLeaseName(`${long(one)}!`))],
+    [
+      'a socket: URL',
+      () => ['@', '/', 'a'].map((one) => attempt(() => readPostgresUrl(`socket://${long(one)}`), CliError)),
+    ],
     ['a quorum URL', () => attempt(() => readQuorumUrl(`quorum:${long('a')}`), CliError)],
     ...Object.entries(URL_READERS).map(([scheme, read]): [string, () => unknown] => [
       `a ${scheme}: URL`,

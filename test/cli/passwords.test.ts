@@ -34,6 +34,7 @@ const COMMANDS = [
   ['watch', 'k'],
   ['revoke', 'k'],
   ['doctor'],
+  ['ui', '--port', '0'],
   ['demo', '--store'],
 ]
 
@@ -57,6 +58,10 @@ const STORES: Record<string, () => Promise<Refusing>> = {
     const { url, stop } = refusing('redis', await RedisServer.start())
     return { url: `quorum:${url}/0,${url}/1,${url}/2`, stop }
   },
+  ...(process.env.HOLDFAST_SOAK && {
+    'Redis Sentinel': async () => refusing('redis+sentinel', await RedisServer.start(), '/main'),
+    'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.clustered()),
+  }),
   async etcd() {
     const server = await EtcdServer.start()
     await enableUsers(server.url)
@@ -152,6 +157,7 @@ it.each([
   [['schema', URL]],
   [['show', URL]],
   [['run', 'k', '--ttl', URL, '--', 'true']],
+  [['ls', '--store', `socket://app:${PASSWORD}/x@/nowhere?db=shop`]],
   [['ls', '--store', `sqlite://app:${PASSWORD}@db/shop`]],
 ])('a URL in the wrong place of the command line is shown without its password (%#)', async (args) => {
   const { code, stdout, stderr } = await place().holdfast(...args)

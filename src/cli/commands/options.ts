@@ -4,6 +4,7 @@ import type { Command } from 'commander'
 import { messageOf } from '../../core/causes.js'
 import type { LeaseStore } from '../../index.js'
 import { HoldfastError, InvalidArgumentError } from '../../index.js'
+import type { CallOptions } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
 import { CliError, EXIT } from '../exit.js'
 
@@ -16,6 +17,9 @@ const STORE_HELP = 'the store, such as postgres://host/database (default: see ho
 
 export const withStore = (command: Command): Command => command.option('--store <url>', STORE_HELP)
 
+/** These commands do not repeat a request, so they wait for a slow server. */
+const PATIENT: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
+
 /** Runs `work` with an open store, without creating files or tables, and closes the store afterwards. */
 export async function withOpenStore<Value>(
   options: StoreOptions,
@@ -23,7 +27,11 @@ export async function withOpenStore<Value>(
 ): Promise<Value> {
   const { store } = await connectAs(options, { reads: true })
   try {
-    return await work(store)
+    return await work({
+      ...store,
+      inspect: (key) => store.inspect(key, PATIENT),
+      revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, PATIENT),
+    })
   } finally {
     await store.close()
   }

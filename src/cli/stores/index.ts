@@ -15,7 +15,7 @@ export const SCHEMES: readonly Scheme[] = [
     load: () => import('./redis/open.js'),
   },
   {
-    names: ['postgres', 'postgresql'],
+    names: ['postgres', 'postgresql', 'socket'],
     forms: ['postgres://[USER:PASSWORD@]HOST[:PORT]/DATABASE'],
     load: () => import('./postgres/open.js'),
   },

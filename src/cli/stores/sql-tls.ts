@@ -54,11 +54,15 @@ export function readSqlTls(url: Pick<ServerUrl, 'scheme' | 'query'>): SqlTls | u
   return { mode, options: { rejectUnauthorized, ...defined({ ...files, passphrase: query.sslpassword }) } }
 }
 
+/** The mode as the URL spells it, in lower case. */
+export const modeTextOf = (query: ServerUrl['query']): string =>
+  query[MODE_PARAMETERS.find((one) => one in query) ?? '']?.toLowerCase() ?? ''
+
 function modeOf({ scheme, query }: Pick<ServerUrl, 'scheme' | 'query'>): SslMode | undefined {
   const name = MODE_PARAMETERS.find((one) => one in query)
   if (name === undefined) return undefined
   const modes = Object.keys(SPELLINGS) as SslMode[]
-  const mode = modes.find((one) => SPELLINGS[one].includes(query[name]?.toLowerCase() ?? ''))
+  const mode = modes.find((one) => SPELLINGS[one].includes(modeTextOf(query)))
   if (mode === undefined)
     throw usageError(`the parameter ${name} of the ${scheme}: URL must be one of ${modes.join(', ')}`)
   return mode

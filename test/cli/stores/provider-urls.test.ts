@@ -121,6 +121,8 @@ describe.each(['pg', 'postgres'])('Postgres through %s', (client) => {
     for (const url of [
       `postgresql://postgres@/postgres?host=${socket}&port=${port}&sslmode=require`,
       `postgresql+psycopg2://postgres@${encodeURIComponent(socket)}:${port}`,
+      `socket:${socket}?db=postgres&user=postgres&port=${port}&encoding=utf8`,
+      `socket://postgres:p@${socket}?port=${port}`,
       `jdbc:postgresql://127.0.0.1:${port}/postgres?user=postgres&password=p@ss`,
     ]) {
       expect(await hold(url)).toEqual([])
@@ -141,6 +143,7 @@ describe('MySQL', () => {
     'ssl-mode=REQUIRED',
     'ssl-mode=PREFERRED&charset=utf8mb4&connection_limit=5',
     'ssl-mode=VERIFY_CA&ssl-ca=CA',
+    'ssl-mode=VERIFY_IDENTITY&ssl-ca=CA',
     'sslaccept=strict&sslcert=CA',
     'sslaccept=accept_invalid_certs',
     'ssl={"rejectUnauthorized":false}',
@@ -154,6 +157,12 @@ describe('MySQL', () => {
       await expect(hold(url(query))).rejects.toThrow(/certificate/)
     },
   )
+
+  it('VERIFY_IDENTITY refuses a host name that the certificate lacks', async () => {
+    const other = (mode: string) => url(`ssl-mode=${mode}&ssl-ca=CA`).replace('127.0.0.1', 'localhost')
+    await expect(hold(other('VERIFY_IDENTITY'))).rejects.toThrow(/does not match certificate.*VERIFY_CA/)
+    expect(await hold(other('VERIFY_CA'))).toEqual([])
+  })
 
   it('a server without TLS is used with PREFERRED, and refused with REQUIRED', async () => {
     const plain = `mysql2://root@127.0.0.1:${mysql.plain.port}/test?ssl-mode=`
@@ -184,6 +193,11 @@ it('parameters of the drivers reach their options', () => {
     options: { listen: false, prepare: false },
   })
   expect(readMysqlUrl('mysql://db/a?ssl-mode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
+  expect(readMysqlUrl('mysql://[::1]/a?ssl-mode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
+  expect(readPostgresUrl('socket://app:p@/run/pg?db=shop').target).toMatchObject({
+    hosts: [{ host: '/run/pg' }],
+    login: { user: 'app', password: 'p', database: 'shop' },
+  })
   const { target } = readRedisUrl('redis://db?tls=true&db=3&password=p@ss&family=6')
   expect(target).toMatchObject({ tls: {}, db: 3, password: 'p@ss', family: 6 })
   expect(readNatsUrl('tls://db').options.tls).toEqual({})

@@ -48,5 +48,6 @@ const ADVICE: readonly Advice[] = [
   [/Unknown database/, 'check the name of the database at the end of the URL, or create it'],
   [/insecure transport/, 'the server wants TLS: add ?sslmode=require'],
   [/does not support secure/, 'leave out sslmode'],
+  [/does not match certificate/, 'name the host as its certificate does, or use ?ssl-mode=VERIFY_CA'],
   [/certificate|self-signed/i, 'name the file of its authority in ?ssl-ca=FILE or NODE_EXTRA_CA_CERTS'],
 ]

@@ -1,12 +1,12 @@
 // Parses `mysql:` URLs, with the parameters of mysql2, the `mysql` command, Prisma and hosting providers.
-import { isIP } from 'node:net'
+import { connect, isIP, type Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2/promise'
 import type { MysqlStoreOptions } from '../../../stores/mysql/index.js'
 import { usageError } from '../../exit.js'
 import { placeNames, placeParameter } from '../foreign-parameters.js'
-import { readSqlTls } from '../sql-tls.js'
+import { modeTextOf, readSqlTls } from '../sql-tls.js'
 import { readSqlUrl } from '../sql-url.js'
-import { defined, type ServerUrl, shownHosts } from '../url.js'
+import { defined, type Host, type ServerUrl, shownHosts } from '../url.js'
 
 const PORT = 3_306
 
@@ -40,13 +40,14 @@ export function readMysqlUrl(url: string): MysqlUrl {
   const socketPath = query.socketPath ?? query.socket ?? query.unix_socket
   if (host === undefined && socketPath === undefined)
     throw usageError(`the host is missing; for a socket write ${scheme}:///database?socket=/path`)
-  const { ssl, isTlsOptional } = readSsl(given)
+  const { ssl, isTlsOptional, checksAddress } = readSsl(given)
   const path = `/${encodeURIComponent(database)}`
   return {
     config: {
       ...host,
       database,
       ...defined({ user, password, socketPath, ssl }),
+      ...(checksAddress && host && socketPath === undefined && { stream: () => namedSocket(host) }),
       ...(query.enableCleartextPlugin === 'true' && { enableCleartextPlugin: true }),
     },
     isTlsOptional,
@@ -61,7 +62,7 @@ export function readMysqlUrl(url: string): MysqlUrl {
   }
 }
 
-function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean } {
+function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean; checksAddress?: boolean } {
   const { scheme, query, hosts } = url
   // mysql2 takes the name of its one profile, or its options as JSON.
   if (query.ssl === 'Amazon RDS') return { ssl: query.ssl, isTlsOptional: false }
@@ -74,7 +75,14 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   }
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
-  // mysql2 can check a host name, but not an address. Existing URLs with `sslmode=verify-full` rely on neither check.
-  const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && !isIP(hosts[0]?.host ?? '')
-  return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer' }
+  // Existing URLs with `sslmode=verify-full` rely on a certificate for any name. Few certificates name an address, so an
+  // address is checked only for VERIFY_IDENTITY.
+  const isAddress = isIP(hosts[0]?.host ?? '') !== 0
+  const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
+  const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
+  return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer', checksAddress }
 }
+
+/** mysql2 passes no address to TLS. Node then compares the certificate with the socket's `_host`, or with "localhost". */
+const namedSocket = (host: Host): Socket =>
+  Object.assign(connect({ ...host, noDelay: true, keepAlive: true }), { _host: host.host })

@@ -8,6 +8,7 @@ import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
 import { type Open, owning } from '../scheme.js'
 import { GREETINGS, silentLast } from '../silent-hosts.js'
+import { LOGIN_MS, unlessSilent } from '../slow-login.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
 import { defined, fileParameter, type Host, readServerUrl, shownHosts, tlsParameters } from '../url.js'
 import { doctorOfNats } from './doctor.js'
@@ -27,7 +28,14 @@ export const open: Open = async (url) => {
   const authenticator = creds && { authenticator: transport.credsAuthenticator(creds) }
   const connect = async () => {
     const servers = (await silentLast(hosts, GREETINGS.nats)).map((host) => shownHosts([host]))
-    return transport.connect({ ...options, servers, noRandomize: true, pingInterval: PING_MS, ...authenticator })
+    const all = { ...options, servers, noRandomize: true, pingInterval: PING_MS, ...authenticator }
+    const [host, ...others] = hosts
+    if (host === undefined || others.length > 0) return transport.connect(all)
+    const login = transport.connect({ ...all, timeout: LOGIN_MS })
+    return unlessSilent(login, host, GREETINGS.nats).catch((error) => {
+      login.then((late) => late.close()).catch(() => {})
+      throw error
+    })
   }
   const lazy = new LazyBucket(connect, (connection) => new kv.Kvm(connection), bucket)
   const store = owning(natsStore(lazy), () => lazy.end())

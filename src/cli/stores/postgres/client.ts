@@ -3,7 +3,9 @@ import type { ConnectionOptions } from 'node:tls'
 import type { PostgresClient, PostgresTransaction } from '../../../stores/postgres/index.js'
 import { importClient } from '../../clients.js'
 import { GREETINGS, silentLast } from '../silent-hosts.js'
+import { LOGIN_MS, unlessSilent } from '../slow-login.js'
 import type { SqlTls } from '../sql-tls.js'
+import { CONNECT_MS } from '../unreachable.js'
 import type { PostgresTarget } from './url.js'
 
 export type Row = Readonly<Record<string, unknown>>
@@ -24,7 +26,15 @@ export interface PostgresPool {
 const POOL_SIZE = 5
 
 export async function openPostgres(target: PostgresTarget): Promise<PostgresPool> {
-  const { hosts, login, startup, tls, connectMs } = target
+  const [host, ...others] = target.hosts
+  if (target.connectMs !== undefined || others.length > 0 || host.host.startsWith('/'))
+    return openPool(target, target.connectMs ?? CONNECT_MS)
+  const pool = await openPool(target, LOGIN_MS)
+  return { ...pool, ready: () => unlessSilent(pool.ready(), host, GREETINGS.postgres) }
+}
+
+async function openPool(target: PostgresTarget, connectMs: number): Promise<PostgresPool> {
+  const { hosts, login, startup, tls } = target
   const found = await (hosts.length > 1
     ? importClient('a postgres: URL with several hosts', ['postgres'])
     : importClient('a postgres: URL', ['pg', 'postgres']))

@@ -1,7 +1,7 @@
 // `postgres:` and `postgresql:`: leases as rows of a database.
 import { postgresStore } from '../../../stores/postgres/index.js'
 import { type Open, owning } from '../scheme.js'
-import { type Advice, noAnswerWithin, unreachable } from '../unreachable.js'
+import { type Advice, CONNECT_MS, noAnswerWithin, unreachable } from '../unreachable.js'
 import { defined } from '../url.js'
 import { openPostgres } from './client.js'
 import { postgresRegisters } from './demo.js'
@@ -14,7 +14,11 @@ export const open: Open = async (url) => {
   const pool = await openPostgres(target)
   const store = owning(postgresStore(pool.client, options), pool.end)
   const isWithoutPassword = target.login.password === undefined && !process.env.PGPASSWORD
-  const advice = [...(isWithoutPassword ? [WITHOUT_PASSWORD] : []), ...ADVICE, noAnswerWithin(target.connectMs)]
+  const advice = [
+    ...(isWithoutPassword ? [WITHOUT_PASSWORD] : []),
+    ...ADVICE,
+    noAnswerWithin(target.connectMs ?? CONNECT_MS),
+  ]
   return {
     store,
     shown,

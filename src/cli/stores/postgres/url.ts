@@ -4,7 +4,6 @@ import { usageError } from '../../exit.js'
 import { placeNames, placeParameter } from '../foreign-parameters.js'
 import { readSqlTls, type SqlTls } from '../sql-tls.js'
 import { readSqlUrl } from '../sql-url.js'
-import { CONNECT_MS } from '../unreachable.js'
 import { defined, type Host, portParameter, shownHosts, wholeParameter } from '../url.js'
 
 export interface PostgresTarget {
@@ -16,7 +15,8 @@ export interface PostgresTarget {
   readonly tls: SqlTls | undefined
   readonly isTlsDirect: boolean
   readonly bindsChannel: boolean
-  readonly connectMs: number
+  /** The limit of a login. Undefined unless the URL has `connect_timeout`. */
+  readonly connectMs: number | undefined
 }
 
 const PORT = 5_432
@@ -33,9 +33,19 @@ const IGNORED = `supa workaround uselibpqcompat sslsni gssencmode target_session
   keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout
   pool max idle_timeout max_lifetime max_pipeline keep_alive prepare fetch_types`.split(/\s+/)
 
+/** Rewrites pg's `socket://user:password@/folder?db=name` as a `postgres:` URL. Other URLs stay as they are. */
+function fromSocketUrl(url: string): string {
+  const [, login = '', folder, search = ''] = /^socket:(?:\/\/([^/]*@)?[^/@]*)?(\/[^?]*)(?:\?(.*))?$/is.exec(url) ?? []
+  if (folder === undefined) return url
+  const parts = search.split('&')
+  const database = parts.find((part) => part.startsWith('db='))?.slice('db='.length) ?? ''
+  const others = parts.filter((part) => !/^(db|encoding)=/.test(part))
+  return `postgres://${login}/${database}?host=${folder.replaceAll('&', '%26')}&${others.join('&')}`
+}
+
 /** Throws `CliError` 64 for an invalid URL. */
 export function readPostgresUrl(url: string): { target: PostgresTarget; options: PostgresStoreOptions; shown: string } {
-  const given = readSqlUrl(url, {
+  const given = readSqlUrl(fromSocketUrl(url), {
     example: `postgres://user:password@host:${PORT}/database`,
     defaultPort: PORT,
     manyHosts: true,
@@ -65,7 +75,7 @@ export function readPostgresUrl(url: string): { target: PostgresTarget; options:
       tls: isSocket ? undefined : tls,
       isTlsDirect,
       bindsChannel: channel_binding !== 'disable',
-      connectMs: Math.min(wholeParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || CONNECT_MS,
+      connectMs: Math.min(wholeParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
     },
     options: {
       ...defined({

@@ -1,0 +1,30 @@
+// Tells a slow server from a silent one while the command logs in. A login takes several round trips, so a server that
+// answers gets more time than `CONNECT_MS`.
+import { connect, type Socket } from 'node:net'
+import { CONNECT_MS } from './unreachable.js'
+import type { Host } from './url.js'
+
+/** How long a login may take on a server that answers. */
+export const LOGIN_MS = 20_000
+/** A quick login is over before this time, and needs no probe. */
+const PROBE_AFTER_MS = 1_000
+
+/**
+ * Settles like `login`, but rejects with ETIMEDOUT if the host has not answered `greeting` within `CONNECT_MS`. The
+ * client has to end the login after `LOGIN_MS`.
+ */
+export function unlessSilent<T>(login: Promise<T>, host: Host, greeting: Uint8Array): Promise<T> {
+  return new Promise((resolve, reject) => {
+    let socket: Socket | undefined
+    const timeout = setTimeout(reject, CONNECT_MS, new Error('ETIMEDOUT'))
+    const probe = setTimeout(() => {
+      socket = connect(host).on('error', () => {})
+      socket.once('data', () => clearTimeout(timeout)).write(greeting)
+    }, PROBE_AFTER_MS)
+    void login.then(resolve, reject).finally(() => {
+      clearTimeout(timeout)
+      clearTimeout(probe)
+      socket?.destroy()
+    })
+  })
+}
