@@ -268,7 +268,9 @@ describe('docs', () => {
         name,
       ).toEqual(common)
       expect(read('README.md'), name).toContain(`(docs/stores/${name}.md)`)
-      expect(read(`test/stores/${name}/leases/conformance.test.ts`), name).toMatch(/Conformance\(/)
+      expect(read(`test/stores/${name}/leases/conformance.test.ts`), name).toMatch(
+        /Conformance\(|conformanceOnServer\(/,
+      )
     }
   })
 
