@@ -95,7 +95,7 @@ describe.each([
     await waitUntil('the failure', () =>
       log.read(position).then(
         () => false,
-        ({ message }) => message.includes('its type'),
+        ({ message }) => message.includes('current type of its column'),
       ),
     )
     const changes = await waitUntil('a change', async () => (await log.read(position))?.changes[0])
