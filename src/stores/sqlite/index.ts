@@ -11,9 +11,11 @@ export {
   type SqliteFenceOptions,
   type SqliteFencePredicate,
   type SqliteFenceStatement,
+  type SqliteOrmFence,
   sqliteFence,
 } from './fence/fence.js'
 export {
+  type SqliteOrmTransactionRecords,
   type SqliteTransactionRecords,
   type SqliteTransactionRecordsOptions,
   sqliteTransactionRecords,

@@ -56,9 +56,7 @@ export interface SqliteFence {
   /** The SQL that creates the fence's table if it is missing. */
   readonly schema: string
   /** Creates the fence's table. Given a connection of a driver, `admit` does so too. */
-  install(db: SqliteFenceDatabase | SynchronousDrizzle): void
-  /** Creates the fence's table through an asynchronous ORM. */
-  install(db: OrmObject): Promise<void>
+  install(db: SqliteFenceDatabase): void
   /**
    * Begins a transaction, admits the grant, runs `work` and commits. If a later holder has written, rolls back and
    * throws StaleTokenError. If `work` throws, rolls back and rethrows. `work` must not return a promise, because the
@@ -75,9 +73,7 @@ export interface SqliteFence {
    * higher token, or the same token of another claim (G7). The caller must then roll back. Throws InvalidArgumentError
    * outside a transaction, and for an invalid grant. Give several grants as a list.
    */
-  admit(db: SqliteFenceDatabase | SynchronousDrizzle, grant: Grant | readonly Grant[], options?: AdmitOptions): void
-  /** The same in the transaction of an asynchronous ORM. Call `install` once before. */
-  admit(tx: OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+  admit(db: SqliteFenceDatabase, grant: Grant | readonly Grant[], options?: AdmitOptions): void
   /**
    * Returns the check of `admit` as a statement. Run it in the transaction of your writes, and pass its rows to
    * `verify`.
@@ -94,6 +90,21 @@ export interface SqliteFence {
   trigger(options: { readonly table: string; readonly column?: string }): string
 }
 
+/** The result of `sqliteFence`: a fence that also takes ORMs and their transactions. */
+export interface SqliteOrmFence extends SqliteFence {
+  /** Creates the fence's table. */
+  install(db: SqliteFenceDatabase | SynchronousDrizzle): void
+  /** Creates the fence's table through an asynchronous ORM. */
+  install(db: OrmObject): Promise<void>
+  /**
+   * Admits the grant's writes for the rest of this transaction, or throws StaleTokenError (G7). On a connection of a
+   * driver it creates a missing table. With Drizzle, call `install` once before.
+   */
+  admit(db: SqliteFenceDatabase | SynchronousDrizzle, grant: Grant | readonly Grant[], options?: AdmitOptions): void
+  /** The same in the transaction of an asynchronous ORM. Call `install` once before. */
+  admit(tx: OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+}
+
 /**
  * A fence for the database that the application writes.
  *
@@ -106,7 +117,7 @@ export interface SqliteFence {
  * })
  * ```
  */
-export function sqliteFence(options: SqliteFenceOptions = {}): SqliteFence {
+export function sqliteFence(options: SqliteFenceOptions = {}): SqliteOrmFence {
   checkOptions(options, ['table'])
   const { table = 'holdfast_fence' } = options
   const name = identifier('table', table)
@@ -188,8 +199,8 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
 
   return {
     schema,
-    install: install as SqliteFence['install'],
-    admit: admitAll as SqliteFence['admit'],
+    install: install as SqliteOrmFence['install'],
+    admit: admitAll as SqliteOrmFence['admit'],
 
     transaction<Database extends SqliteFenceDatabase, Result>(
       db: Database,

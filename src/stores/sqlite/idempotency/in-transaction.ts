@@ -27,14 +27,18 @@ export interface SqliteTransactionRecordsOptions {
 }
 
 /** Records in an application's SQLite database. */
-export interface SqliteTransactionRecords
-  extends SyncTransactionRecords<SqliteTransactionDatabase | SynchronousDrizzle>,
-    TransactionRecords<OrmObject> {
+export interface SqliteTransactionRecords extends SyncTransactionRecords<SqliteTransactionDatabase> {
   /** The SQL that creates the table if it is missing. The first use runs it too. */
   readonly schema: string
   /** Deletes the records past their retention and returns their number. Works inside or outside a transaction. */
   prune(db: SqliteTransactionDatabase): number
 }
+
+/** The result of `sqliteTransactionRecords`: records that also take the transactions of ORMs. */
+export interface SqliteOrmTransactionRecords
+  extends Omit<SqliteTransactionRecords, 'inSyncTransaction'>,
+    SyncTransactionRecords<SqliteTransactionDatabase | SynchronousDrizzle>,
+    TransactionRecords<OrmObject> {}
 
 /** `prune` deletes all old records at once, since the application chooses when to call it. */
 const NO_LIMIT = -1
@@ -66,7 +70,7 @@ const PRUNED_PER_RUN = 100
  * }
  * ```
  */
-export function sqliteTransactionRecords(options: SqliteTransactionRecordsOptions = {}): SqliteTransactionRecords {
+export function sqliteTransactionRecords(options: SqliteTransactionRecordsOptions = {}): SqliteOrmTransactionRecords {
   checkOptions(options, ['table', 'clock'])
   const { table = 'holdfast_record', clock = systemClock } = options
   const sql = recordsSql(table)
