@@ -1,4 +1,8 @@
-// The application's table, for drizzle-kit.
-import { pgTable, text } from 'drizzle-orm/pg-core'
+// The application's table, for drizzle-kit. It reads only the tables of its dialect.
+import * as mysql from 'drizzle-orm/mysql-core'
+import * as postgres from 'drizzle-orm/pg-core'
+import * as sqlite from 'drizzle-orm/sqlite-core'
 
-export const notes = pgTable('notes', { id: text().primaryKey() })
+export const postgresNotes = postgres.pgTable('notes', { id: postgres.text().primaryKey() })
+export const mysqlNotes = mysql.mysqlTable('notes', { id: mysql.varchar({ length: 64 }).primaryKey() })
+export const sqliteNotes = sqlite.sqliteTable('notes', { id: sqlite.text().primaryKey() })

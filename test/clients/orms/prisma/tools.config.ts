@@ -1,4 +1,5 @@
 // The configuration of Prisma's migration tools. With an adapter they run on the WebAssembly engine of the npm package.
+import { PrismaLibSQL } from '@prisma/adapter-libsql'
 import { PrismaPg } from '@prisma/adapter-pg'
 import pg from 'pg'
 import { defineConfig } from 'prisma/config'
@@ -17,15 +18,20 @@ class Client extends pg.Client {
   }
 }
 
-const { hostname: host, port, username: user, pathname } = new URL(process.env.DATABASE_URL ?? '')
+const { hostname: host, port, username: user, pathname, protocol, href } = new URL(process.env.DATABASE_URL ?? '')
+const isSqlite = protocol === 'file:'
 
 // The engine drops its shadow database without closing its connection to it.
 const pool = { Client, idleTimeoutMillis: 100 }
 
 export default defineConfig({
-  experimental: { adapter: true },
+  experimental: { adapter: true, externalTables: true },
   engine: 'js',
-  schema: 'postgresql.prisma',
+  schema: isSqlite ? 'sqlite.prisma' : 'postgresql.prisma',
+  tables: { external: process.env.EXTERNAL_TABLES?.split(',') ?? [] },
   migrations: { path: process.env.MIGRATIONS ?? '' },
-  adapter: async () => new PrismaPg({ host, port: Number(port), user, database: pathname.slice(1), ...pool }),
+  adapter: async () =>
+    isSqlite
+      ? new PrismaLibSQL({ url: href })
+      : new PrismaPg({ host, port: Number(port), user, database: pathname.slice(1), ...pool }),
 })
