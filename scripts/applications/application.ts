@@ -102,10 +102,14 @@ export class Process {
     assert.ok(!this.#hasEnded, 'the process ended instead of listening')
   }
 
+  get url(): string {
+    return `http://127.0.0.1:${this.#port}`
+  }
+
   /** `line` is a method and a path: "GET /prices". */
   async request(line: string, body?: object, headers: Record<string, string> = {}) {
     const [method = '', path] = line.split(' ')
-    const response = await fetch(`http://127.0.0.1:${this.#port}${path}`, {
+    const response = await fetch(`${this.url}${path}`, {
       method,
       headers: { ...headers, ...(body && { 'content-type': 'application/json' }) },
       ...(body && { body: JSON.stringify(body) }),

@@ -1,9 +1,9 @@
 // The promises of examples/nestjs.
 import assert from 'node:assert/strict'
-import { type Application, eventually } from './application.js'
+import { type Application, eventually, type Process } from './application.js'
 
 export async function checkNestjs(app: Application): Promise<void> {
-  const both = await app.startTwo({ HISTORY_CRON: '*/2 * * * * *' })
+  const both = await app.startTwo({ HISTORY_CRON: '*/2 * * * * *', ADMIN_PASSWORD: 'secret' })
   const [one, two] = both
 
   // The second process caches each price, and hears of the next.
@@ -17,6 +17,7 @@ export async function checkNestjs(app: Application): Promise<void> {
   const nights = () => app.count('select distinct night from price_history')
   await eventually('the job has run twice', async () => (await nights()) >= 2)
   assert.equal(await app.count("select from holdfast.holdfast_fence where resource = 'price-history'"), 1)
+  await checkPage(two)
 
   // The shutdown begins while the job waits for its fence. Its write after that wait needs TypeORM's connection.
   const blocker = await app.pool.connect()
@@ -38,4 +39,20 @@ export async function checkNestjs(app: Application): Promise<void> {
   assert.equal(await app.count('select from price_history'), await nights(), 'a scheduled time ran twice')
 
   await app.test()
+}
+
+/** One route serves the page's files, data and actions, and only after a login. */
+async function checkPage({ url }: Process): Promise<void> {
+  const ask = (query: string, method = 'GET', password = 'secret') =>
+    fetch(`${url}/admin/leases${query}`, {
+      method,
+      headers: { authorization: `Basic ${btoa(`admin:${password}`)}`, 'x-holdfast-action': 'stop' },
+    })
+  assert.equal((await ask('?data=list', 'GET', 'wrong')).status, 401)
+  assert.match(await (await ask('')).text(), /<title>Holdfast<\/title>/)
+  assert.match((await ask('?file=script')).headers.get('content-type') ?? '', /^text\/javascript/)
+  await eventually('the page shows the job', async () =>
+    (await (await ask('?data=list')).text()).includes('"key":"price-history","kind":"schedule"'),
+  )
+  assert.deepEqual(await (await ask('?key=unused&token=1', 'POST')).json(), { isDone: false })
 }

@@ -3,6 +3,7 @@ import { TypeOrmModule } from '@nestjs/typeorm'
 import { DataSource } from 'typeorm'
 import { CreatePrices1700000000000 } from './create-prices.migration'
 import { Holdfast, HoldfastModule } from './holdfast.module'
+import { LeasesController } from './leases.controller'
 import { Price } from './price.entity'
 import { PricesController } from './prices.controller'
 import { PricesService } from './prices.service'
@@ -17,7 +18,7 @@ import { PricesService } from './prices.service'
       migrations: [CreatePrices1700000000000],
     }),
   ],
-  controllers: [PricesController],
+  controllers: [PricesController, LeasesController],
   providers: [PricesService],
 })
 export class AppModule {
