@@ -32,7 +32,8 @@ export function NextRunText({ schedule: { nextMs }, nowMs }: { schedule: Schedul
   if (nowMs - nextMs > 10_000) return <span class="warning">missed: {moment(nextMs, nowMs)}</span>
   return (
     <>
-      {moment(nextMs, nowMs)} <span class="quiet">{nextMs > nowMs ? `in ${duration(nextMs - nowMs)}` : 'due'}</span>
+      {moment(nextMs, nowMs)}{' '}
+      <span class="quiet">{nextMs - nowMs >= 500 ? `in ${duration(nextMs - nowMs)}` : 'due'}</span>
     </>
   )
 }

@@ -24,23 +24,27 @@ export const KIND_NAMES: Record<Kind, string> = {
 }
 
 export const RANGE_NAMES: Record<number, string> = {
+  20000: '20 seconds',
   60000: '1 minute',
   600000: '10 minutes',
   3600000: '1 hour',
   86400000: '24 hours',
 }
 
-const TIME = new Intl.DateTimeFormat('en-GB', { timeStyle: 'medium' })
-const DAY = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
-
-export const TIME_ZONE = TIME.resolvedOptions().timeZone
-
-export const timeOfDay = (ms: number): string => TIME.format(ms)
+// Times and numbers are written without `Intl`, whose first use would delay the first rows.
+export const timeOfDay = (ms: number): string => {
+  const date = new Date(ms)
+  return [date.getHours(), date.getMinutes(), date.getSeconds()].map((part) => String(part).padStart(2, '0')).join(':')
+}
 
 /** With the day, unless that is today. */
 export function moment(ms: number, nowMs: number): string {
-  return `${DAY.format(ms) === DAY.format(nowMs) ? '' : `${DAY.format(ms)}, `}${timeOfDay(ms)}`
+  const day = new Date(ms).toDateString() // Fri Jan 02 2026
+  if (day === new Date(nowMs).toDateString()) return timeOfDay(ms)
+  return `${Number(day.slice(8, 10))} ${day.slice(4, 7)}, ${timeOfDay(ms)}`
 }
+
+export const withCommas = (count: number): string => String(count).replace(/\B(?=(\d{3})+$)/g, ',')
 
 /** `[0, 1, 2, 5]` becomes `0–2, 5`. */
 export function numberRanges(numbers: readonly number[]): string {

@@ -1,14 +1,14 @@
 // The parts that both views have: the header, the state of the connection, and the problems.
 import type { ComponentChildren } from 'preact'
+import { useEffect, useState } from 'preact/hooks'
 import type { Problem, ProblemName, Status } from '../src/ui/views.js'
 import { duration } from '../src/ui/words.js'
-import { colourOf, linkTo, shown, TIME_ZONE } from './format.js'
+import { colourOf, linkTo, shown } from './format.js'
 import type { Polled } from './server.js'
 
 export function Frame({ polled, children }: { polled: Polled<Status>; children: ComponentChildren }) {
   const { view, failure, nowMs } = polled
   const trouble = failure ?? (view?.error && `The store does not answer: ${view.error}`)
-  const age = view?.polledMs === undefined ? 'Reading the store…' : `Updated ${duration(nowMs - view.polledMs)} ago`
   return (
     <>
       <header>
@@ -18,7 +18,7 @@ export function Frame({ polled, children }: { polled: Polled<Status>; children: 
             Holdfast
           </a>
           {view && <span class="store">{shown(view.store)}</span>}
-          <span class={trouble ? 'age is-failing' : 'age'}>{age}</span>
+          <span class={trouble ? 'age is-failing' : 'age'}>{ageText(view?.polledMs, nowMs)}</span>
         </div>
       </header>
       <main>
@@ -29,9 +29,27 @@ export function Frame({ polled, children }: { polled: Polled<Status>; children: 
         )}
         {children}
       </main>
-      <footer>Times are in {TIME_ZONE}.</footer>
+      {view && <Footer />}
     </>
   )
+}
+
+function Footer() {
+  // The first use of `Intl` is slow, so it comes after the rows are painted.
+  const [zone, setZone] = useState<string>()
+  useEffect(() => setZone(new Intl.DateTimeFormat().resolvedOptions().timeZone), [])
+  return (
+    <footer>
+      <span class="legend is-unknown">not observed</span>
+      <span class="legend is-stopped">stopped renewing</span>
+      {zone && <span class="zone">Times are in {zone}.</span>}
+    </footer>
+  )
+}
+
+function ageText(polledMs: number | undefined, nowMs: number): string {
+  if (polledMs === undefined) return 'Reading the store…'
+  return nowMs - polledMs < 4_000 ? 'Live' : `Updated ${duration(nowMs - polledMs)} ago`
 }
 
 export const Process = ({ name }: { name: string }) => <span class={`process ${colourOf(name)}`}>{shown(name)}</span>

@@ -8,7 +8,7 @@ import { LastRunText, NextRunText, tookText } from './cells.js'
 import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
 import { usePolled } from './server.js'
-import { Timeline } from './timeline.js'
+import { groupPartitions, type TermGroup, Timeline } from './timeline.js'
 
 const TERMS_SHOWN = 200
 /** A shorter time without a holder is within the error of polling. */
@@ -28,7 +28,7 @@ export function KeyPage({ name }: { name: string }) {
   const polled = usePolled<KeyView>({ data: 'key', key: name, actions: String(result.count) })
   const { view, nowMs } = polled
   const [chosenMs, setChosenMs] = useState<number>()
-  const allTerms = useMergedTerms(view)
+  const allTerms = groupPartitions(useMergedTerms(view))
   const heading = useRef<HTMLHeadingElement>(null)
   useEffect(() => {
     document.title = `${shown(name)} · Holdfast`
@@ -37,6 +37,8 @@ export function KeyPage({ name }: { name: string }) {
   const knownMs = nowMs - (view?.sinceMs ?? nowMs)
   const rangeMs = chosenMs ?? rangeFor(knownMs)
   const terms = allTerms.filter(({ end }) => end === undefined || end.atMs > nowMs - rangeMs)
+  // A free key that the page has never seen held may also be an election.
+  const isKindKnown = view?.row.kind !== 'lease' || allTerms.length > 0
   return (
     <Frame polled={polled}>
       <a class="back" href="#all">
@@ -46,7 +48,7 @@ export function KeyPage({ name }: { name: string }) {
         <h1 class="key" tabIndex={-1} ref={heading}>
           {shown(name)}
         </h1>
-        {view && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
+        {view && isKindKnown && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
         {view?.row.isStopping && <span class="tag is-bad">asked to stop</span>}
         {view?.hasActions && view.row.kind !== 'partition' && (
           <Actions view={view} onResult={(text) => setResult({ text, count: result.count + 1 })} />
@@ -98,7 +100,7 @@ const Fact = ({ name, children }: { name: ComponentChildren; children: Component
   </div>
 )
 
-function Facts({ view: { row, lease }, nowMs }: { view: KeyView; nowMs: number }) {
+function Facts({ view: { row, lease, lastHolder }, nowMs }: { view: KeyView; nowMs: number }) {
   const { kind, holders, waiting, schedule, partitions } = row
   const processes = (names: readonly string[], count = names.length) => (
     <>
@@ -132,6 +134,7 @@ function Facts({ view: { row, lease }, nowMs }: { view: KeyView; nowMs: number }
       {!schedule && !partitions && (
         <>
           <Fact name={kind === 'leader' ? 'Led by' : 'Held by'}>{processes(holders.map(({ holder }) => holder))}</Fact>
+          {lastHolder && <Fact name="Last held by">{processes([lastHolder])}</Fact>}
           {holders[0] && <Fact name="For">{duration(nowMs - holders[0].sinceMs)}</Fact>}
           {lease && (
             <Fact name="Runs out">
@@ -153,7 +156,10 @@ function Facts({ view: { row, lease }, nowMs }: { view: KeyView; nowMs: number }
   )
 }
 
-function Terms({ terms, nowMs, hasGaps }: { terms: readonly Term[]; nowMs: number; hasGaps: boolean }) {
+const partitionsText = (numbers: readonly number[]): string =>
+  `${numbers.length > 1 ? 'partitions' : 'partition'} ${numberRanges(numbers)}`
+
+function Terms({ terms, nowMs, hasGaps }: { terms: readonly TermGroup[]; nowMs: number; hasGaps: boolean }) {
   const line = (id: string, startMs: number, who: ComponentChildren, endMs: number, ended?: ComponentChildren) => (
     <tr key={id}>
       <td>{moment(startMs, nowMs)}</td>
@@ -162,19 +168,22 @@ function Terms({ terms, nowMs, hasGaps }: { terms: readonly Term[]; nowMs: numbe
       <td>{ended}</td>
     </tr>
   )
-  const lines = terms.slice(-TERMS_SHOWN).flatMap(({ holder, token, partition, startMs, end }, i, all) => {
+  const lines = terms.slice(-TERMS_SHOWN).flatMap(({ holder, token, partition, partitions, startMs, end }, i, all) => {
     const [text, explanation] = end === undefined ? ['', ''] : ENDINGS[end.how]
     const who = (
       <>
-        <Process name={holder} /> {partition !== undefined && <span class="tag">partition {partition}</span>}
+        <Process name={holder} /> {partitions.length > 0 && <span class="quiet">{partitionsText(partitions)}</span>}
       </>
     )
-    const ended = end && (
-      <>
-        <span class={end.how === 'stopped-renewing' ? 'warning' : ''}>{text}</span>{' '}
-        {explanation && <span class="quiet">({explanation})</span>}
-      </>
-    )
+    const ended =
+      end === undefined ? (
+        <span class="tag is-good">current</span>
+      ) : (
+        <>
+          <span class={end.how === 'stopped-renewing' ? 'warning' : ''}>{text}</span>{' '}
+          {explanation && <span class="quiet">({explanation})</span>}
+        </>
+      )
     const own = line(`${partition} ${token}`, startMs, who, end?.atMs ?? nowMs, ended)
     const { startMs: nextMs = nowMs, unseen = 0 } = all[i + 1] ?? {}
     if (end === undefined || partition !== undefined) return [own]

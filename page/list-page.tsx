@@ -3,7 +3,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
 import { counted, duration } from '../src/ui/words.js'
 import { LastRunText, NextRunText, Shares, tookText } from './cells.js'
-import { KIND_NAMES, linkTo, RANGE_NAMES, shown } from './format.js'
+import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
 import { usePolled } from './server.js'
 import { type Range, Track } from './timeline.js'
@@ -23,18 +23,20 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   useEffect(() => {
     document.title = view?.problemCount ? `(${view.problemCount}) Holdfast` : 'Holdfast'
   }, [view?.problemCount])
-  if (view?.polledMs === undefined) return <Frame polled={polled}>{null}</Frame>
-  const total = Object.values(view.counts).reduce((sum, count) => sum + count)
+  const total = Object.values(view?.counts ?? {}).reduce((sum, count) => sum + count, 0)
+  const isPartial = view?.polledMs === undefined
+  if (view === undefined || (isPartial && total === 0)) return <Frame polled={polled}>{null}</Frame>
+  const search = filter.search.trim()
   const tabs = TABS.filter(([kind]) => kind === filter.kind || (view.counts[kind] > 0 && view.counts[kind] < total))
   const tab = (kind: string, name: string, count: number) => (
     <button key={kind} type="button" aria-pressed={filter.kind === kind} onClick={() => onFilter({ ...filter, kind })}>
-      {name} <span class="quiet">{count.toLocaleString('en')}</span>
+      {name} <span class="quiet">{withCommas(count)}</span>
     </button>
   )
   return (
     <Frame polled={polled}>
-      <h1 class={view.problemCount > 0 || view.error || polled.failure ? '' : 'is-good'}>
-        {view.problemCount > 0 ? counted(view.problemCount, 'problem') : 'No problems seen'}
+      <h1 class={view.problemCount > 0 || isPartial || view.error || polled.failure ? '' : 'is-good'}>
+        {view.problemCount > 0 ? counted(view.problemCount, 'problem') : `No problems ${isPartial ? 'so far' : 'seen'}`}
       </h1>
       <Problems problems={view.problems} more={view.problemCount - view.problems.length} />
       <section class="card" aria-label="Keys">
@@ -56,11 +58,15 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
         {view.rows.length > 0 ? (
           <Table rows={view.rows} range={{ ...view, nowMs }} isOfSchedules={filter.kind === 'schedule'} />
         ) : (
-          <p class="empty">{filter.search ? 'No key or process has this name.' : 'No key is held at the moment.'}</p>
+          <p class="empty">
+            {search ? 'No key or process with this name was seen. ' : 'No key is held at the moment.'}
+            {search && <a href={linkTo(search)}>Look up {shown(search)} in the store</a>}
+          </p>
         )}
         {view.matches > view.rows.length && (
           <p class="more">
-            First {view.rows.length} of {view.matches.toLocaleString('en')}. Search to see others.
+            First {view.rows.length} of {withCommas(view.matches)}
+            {isPartial && ' read so far'}. Search to see others.
           </p>
         )}
       </section>
@@ -139,7 +145,11 @@ function Cells({ row, range }: CellsProps) {
       <td>
         {oldest && <Process name={oldest.holder} />}
         {holders.length > 1 && <span class="quiet"> +{holders.length - 1}</span>}
-        {!oldest && schedule?.lastRun && <LastRunText run={schedule.lastRun} nowMs={nowMs} />}
+        {!oldest && schedule?.lastRun && (
+          <>
+            <span class="quiet">last</span> <LastRunText run={schedule.lastRun} nowMs={nowMs} />
+          </>
+        )}
         {!oldest && !schedule?.lastRun && <span class="quiet">{row.kind === 'leader' ? 'no leader' : 'free'}</span>}
       </td>
       <td>{oldest && duration(nowMs - oldest.sinceMs)}</td>

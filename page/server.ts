@@ -1,8 +1,10 @@
 // The page's requests to its server.
-import { useEffect, useState } from 'preact/hooks'
+import { useEffect, useLayoutEffect, useState } from 'preact/hooks'
 import { ACTION_HEADER, type Status } from '../src/ui/views.js'
 
 const POLL_MS = 2_000
+/** The interval while the server reads the store for the first time. */
+const FIRST_POLL_MS = 500
 const TIMEOUT_MS = 15_000
 
 async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}): Promise<Answer> {
@@ -39,19 +41,22 @@ export function usePolled<View extends Status>(query: Record<string, string>): P
     const timer = setInterval(() => setTick(Date.now()), 1_000)
     return () => clearInterval(timer)
   }, [])
-  useEffect(() => {
+  // A layout effect sends the request without waiting for a paint.
+  useLayoutEffect(() => {
     let isCurrent = true
     const poll = async (): Promise<void> => {
       if (!isCurrent) return
+      let pauseMs = POLL_MS
       try {
         const view = document.hidden ? undefined : await ask<View>(query)
         if (!isCurrent) return
         if (view !== undefined) setAnswer({ view, receivedMs: Date.now() })
+        if (view !== undefined && view.polledMs === undefined && view.error === undefined) pauseMs = FIRST_POLL_MS
         setFailure(undefined)
       } catch (error) {
         if (isCurrent) setFailure(messageOf(error))
       }
-      setTimeout(poll, POLL_MS)
+      setTimeout(poll, pauseMs)
     }
     void poll()
     return () => {

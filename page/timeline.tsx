@@ -6,6 +6,8 @@ import { Process } from './frame.js'
 const LANES_MAX = 5
 const PROCESSES_MAX = 20
 const TICKS = 6
+/** Partitions that a process gets or loses within this time have moved together. */
+const TOGETHER_MS = 1_500
 
 export interface Range {
   readonly nowMs: number
@@ -16,6 +18,29 @@ export interface Range {
 
 const percent = ({ nowMs, rangeMs }: Range, ms: number): number =>
   Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
+
+export interface TermGroup extends Term {
+  /** Sorted. Empty unless the terms are of partitions. */
+  readonly partitions: number[]
+}
+
+/** Joins the terms of partitions that one process got together and lost together. `terms` is sorted by start. */
+export function groupPartitions(terms: readonly Term[]): TermGroup[] {
+  const groups: TermGroup[] = []
+  for (const term of terms) {
+    const { holder, partition, startMs, end } = term
+    const isTogether = (group: Term): boolean =>
+      startMs - group.startMs < TOGETHER_MS &&
+      group.holder === holder &&
+      group.end?.how === end?.how &&
+      Math.abs((group.end?.atMs ?? 0) - (end?.atMs ?? 0)) < TOGETHER_MS
+    if (partition === undefined) groups.push({ ...term, partitions: [] })
+    else if (groups.find(isTogether)?.partitions.push(partition) === undefined)
+      groups.push({ ...term, partitions: [partition] })
+  }
+  for (const { partitions } of groups) partitions.sort((a, b) => a - b)
+  return groups
+}
 
 /** Terms that overlap get separate lanes. */
 export function Track({ terms, range }: { terms: readonly Term[]; range: Range }) {

@@ -40,7 +40,7 @@ export class Dashboard {
     await poller.visit()
     const status = this.#status()
     const snapshot = this.#snapshot(status)
-    if (this.#rows === undefined || this.#rows.polledMs !== poller.polledMs)
+    if (this.#rows?.polledMs === undefined || this.#rows.polledMs !== poller.polledMs)
       this.#rows = { ...allRows(snapshot), polledMs: poller.polledMs }
     const { current, ended } = this.#rows
 
@@ -74,10 +74,11 @@ export class Dashboard {
     this.options.internals.checkKey(key)
     await poller.visit()
     // The keys of a schedule or of partitions have to come from one listing to fit together.
-    if (['lease', 'leader'].includes(kindOf(this.#snapshot(this.#status()), key))) await poller.refresh(key)
+    const isOneKey = ['lease', 'leader'].includes(kindOf(this.#snapshot(this.#status()), key))
+    const inspected = isOneKey ? await poller.refresh(key) : undefined
     const status = this.#status()
     const row = rowOf(this.#snapshot(status), key)
-    const { record, seenMs = 0 } = poller.history.keys.get(key) ?? {}
+    const { record, seenMs = 0, terms = [] } = poller.history.keys.get(key) ?? {}
     const oldest = record?.state === 'held' ? (record.holders?.[0] ?? record) : undefined
     return {
       ...status,
@@ -90,6 +91,7 @@ export class Dashboard {
           expiresMs: seenMs + oldest.remainingMs,
           meta: oldest.meta === null ? undefined : withoutSecrets(oldest.meta),
         },
+      lastHolder: row.holders.length > 0 ? undefined : inspected?.holder || terms.at(-1)?.holder,
       hasActions: this.options.hasActions && !isRegister(poller.history, key),
     }
   }

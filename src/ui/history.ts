@@ -9,6 +9,8 @@ const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
 /** A holder renews when half of its ttl is left. With less than this share, a renewal is overdue. */
 const OVERDUE_SHARE = 0.4
+/** With less than this share of the ttl left, a renewal is late. The alert has the same limit. */
+const LATE_SHARE = 0.25
 /** etcd counts in seconds, and NATS and Kubernetes count from the poll that saw a renewal. */
 const EXPIRY_ERROR_MS = 1_000
 /** A caller that gives up and tries again within this time has waited without a break. */
@@ -22,6 +24,8 @@ export interface SeenTerm extends Term {
   /** False for a lease that was never renewed, or only extended by `minHoldMs`. Such a lease may be meant to run out. */
   isRenewed: boolean
   isRevoked: boolean
+  /** The last poll at which a renewal was late, and the time since the renewal before. */
+  late?: { readonly atMs: number; readonly unrenewedMs: number }
 }
 
 export class KeyHistory {
@@ -65,6 +69,7 @@ export class KeyHistory {
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
+        if (term.isRenewed && remainingMs < ttlMs * LATE_SHARE) term.late = { atMs, unrenewedMs: ttlMs - remainingMs }
       }
       this.#changes = changes
       this.isLeader = isLeaderClaim(record.claim)

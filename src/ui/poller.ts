@@ -18,6 +18,8 @@ const LIST_TIMEOUT_MS = 120_000
 const CALL_TIMEOUT_MS = 5_000
 /** A request waits this long for a poll, and then gets the previous state. */
 const WAIT_MS = 2_000
+/** The first visit of a large store is answered with this many keys, while the listing goes on. */
+const FIRST_KEYS = 1_000
 
 export class Poller {
   readonly history = new History()
@@ -32,7 +34,12 @@ export class Poller {
   #dueMs = Number.NEGATIVE_INFINITY
   #alarm: Alarm | undefined
   /** The inspections of the last second, by key. */
-  readonly #inspections = new Map<string, Promise<unknown>>()
+  readonly #inspections = new Map<string, Promise<LeaseRecord | undefined>>()
+  #endFirstWait = (): void => {}
+  /** Resolves when the first poll has ended, or has read enough keys to show. */
+  readonly #firstWait = new Promise<void>((resolve) => {
+    this.#endFirstWait = resolve
+  })
 
   /** Polling starts with the first visit, and stops `lingerMs` after the last. */
   constructor(context: Context, lingerMs: number) {
@@ -51,18 +58,22 @@ export class Poller {
   async visit(): Promise<void> {
     this.sinceMs ??= this.now()
     this.#visitedMs = this.#context.timeline.now()
-    if (this.#visitedMs >= this.#dueMs) await this.#briefly(this.#poll())
+    if (this.#visitedMs < this.#dueMs) return
+    const poll = this.#poll().then(this.#endFirstWait)
+    await this.#briefly(this.polledMs === undefined ? this.#firstWait : poll)
   }
 
-  /** Keeps one key current while listings are rare, as they are in a large store. */
-  async refresh(key: string): Promise<void> {
-    if (this.now() - (this.polledMs ?? 0) < 2 * POLL_MS) return
+  /** Inspects a key if no listing has shown a holder of it, or if listings are rare, as they are in a large store. */
+  async refresh(key: string): Promise<LeaseRecord | undefined> {
+    if (this.history.keys.get(key)?.terms.length && this.now() - (this.polledMs ?? 0) < 2 * POLL_MS) return undefined
     const { alarms, timeline } = this.#context
-    const forget = () => alarms.set(timeline.now() + POLL_MS, () => this.#inspections.delete(key), false)
-    // The next listing reports a failing store.
-    const inspection = this.#inspections.get(key) ?? this.inspect(key).then(forget, forget)
+    const inspection =
+      this.#inspections.get(key) ??
+      this.inspect(key)
+        .catch(() => undefined) // The next listing reports a failing store.
+        .finally(() => alarms.set(timeline.now() + POLL_MS, () => this.#inspections.delete(key), false))
     this.#inspections.set(key, inspection)
-    await this.#briefly(inspection)
+    return await this.#briefly(inspection)
   }
 
   async inspect(key: string): Promise<LeaseRecord | undefined> {
@@ -72,10 +83,10 @@ export class Poller {
     return record ?? undefined
   }
 
-  async #briefly(pending: Promise<unknown>): Promise<void> {
+  async #briefly<Value>(pending: Promise<Value>): Promise<Value | undefined> {
     const settled = new AbortController()
-    await Promise.race([pending, sleep(this.#context.alarms, WAIT_MS, { signal: settled.signal })])
-    settled.abort()
+    const timeout = sleep(this.#context.alarms, WAIT_MS, { signal: settled.signal }).then(() => undefined)
+    return await Promise.race([pending, timeout]).finally(() => settled.abort())
   }
 
   readonly #poll = singleFlight(async (): Promise<void> => {
@@ -111,6 +122,7 @@ export class Poller {
       if (key === '') continue
       listed.add(key)
       this.history.see(key, record, this.now())
+      if (listed.size === FIRST_KEYS) this.#endFirstWait()
     }
     this.history.finishListing(listed, startMs)
     this.polledMs = startMs

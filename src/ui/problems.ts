@@ -16,6 +16,8 @@ export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, mi
 
 const CHANGES_MAX = 5
 const CHANGES_WINDOW_MS = 900_000
+/** A renewal is late for a few seconds only. The problem stays for as long as its alert, so that an operator finds it. */
+const LATE_WINDOW_MS = 600_000
 
 export interface Situation {
   readonly row: Omit<Row, 'problems'>
@@ -91,11 +93,13 @@ function leaderKeepsChanging({ row, histories: [history], nowMs }: Situation): s
   return changes > CHANGES_MAX ? `${changes} changes in the last ${duration(CHANGES_WINDOW_MS)}.` : undefined
 }
 
-function renewalsLate({ histories }: Situation): string | undefined {
+function renewalsLate({ histories, nowMs }: Situation): string | undefined {
   for (const history of histories) {
-    for (const { holder, end, isRenewed, isRevoked, remainingMs, ttlMs } of history?.terms ?? []) {
-      if (end === undefined && isRenewed && !isRevoked && remainingMs < ttlMs / 4)
-        return `${holder} has not renewed for ${duration(ttlMs - remainingMs)}. Its ttl is ${duration(ttlMs)}.`
+    for (const { holder, end, isRevoked, late, ttlMs } of history?.terms ?? []) {
+      if (end !== undefined || isRevoked || late === undefined || nowMs - late.atMs > LATE_WINDOW_MS) continue
+      const time = duration(late.unrenewedMs)
+      const past = `did not renew for ${time}, ${duration(nowMs - late.atMs)} ago`
+      return `${holder} ${late.atMs === history?.seenMs ? `has not renewed for ${time}` : past}. Its ttl is ${duration(ttlMs)}.`
     }
   }
   return undefined

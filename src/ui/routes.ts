@@ -55,6 +55,8 @@ export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
     if (call.method === 'POST') return await act(dashboard, call, query)
     if (call.method !== 'GET' && call.method !== 'HEAD') return refusal(405, 'Use GET or POST.')
     if (query.has('data')) return await read(dashboard, call, query)
+    // The store is read while the browser loads the script.
+    if (!query.has('file') && !isFromOtherSite(call)) void dashboard.poller.visit()
     const file = FILES.get(query.get('file'))
     return file === undefined ? refusal(404, 'There is no such file.') : answer(200, ...file)
   } catch (error) {

@@ -76,7 +76,7 @@ export interface RowWithTerms extends Row {
 export interface Status {
   readonly store: string
   readonly nowMs: number
-  /** When the store was read. Undefined before its first answer. */
+  /** When the store was read. Undefined during the first listing, when a list has only the keys read so far. */
   readonly polledMs: number | undefined
   /** The start of the history. */
   readonly sinceMs: number
@@ -99,6 +99,8 @@ export interface KeyView extends Status {
   readonly row: RowWithTerms
   /** The lease of the oldest holder. An action has to name its token. */
   readonly lease: LeaseView | undefined
+  /** The process that held a free key last. */
+  readonly lastHolder: string | undefined
   readonly hasActions: boolean
 }
 
@@ -114,7 +116,10 @@ export interface LeaseView {
 export const ACTION_HEADER = 'x-holdfast-action'
 
 /** The ranges of a timeline. */
-export const RANGES_MS: readonly number[] = [60_000, 600_000, 3_600_000, 86_400_000]
+export const RANGES_MS: readonly number[] = [20_000, 60_000, 600_000, 3_600_000, 86_400_000]
 
 /** The range for a history of this length. A young history gets a short range, so that its bars are readable. */
-export const rangeFor = (knownMs: number): number => RANGES_MS.slice(0, 2).find((ms) => 3 * ms >= knownMs) ?? 3_600_000
+export function rangeFor(knownMs: number): number {
+  if (knownMs <= 20_000) return 20_000
+  return [60_000, 600_000].find((ms) => knownMs <= 3 * ms) ?? 3_600_000
+}

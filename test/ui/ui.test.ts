@@ -12,7 +12,8 @@ function world(actions = false) {
   const clock = new VirtualClock()
   const store = memoryStore({ clock })
   const list = vi.fn(store.list)
-  const own = createLeases({ store: { ...store, list }, clock, prefix: 'shop/', onEvent() {} })
+  const inspect = vi.fn(store.inspect)
+  const own = createLeases({ store: { ...store, list, inspect }, clock, prefix: 'shop/', onEvent() {} })
   const ui = createUi({ leases: own, actions })
   const pause = (ms: number) => new Promise<void>((resolve) => clock.setTimer(ms, resolve))
   /** A process. After `crash`, its calls get no answer. */
@@ -41,7 +42,7 @@ function world(actions = false) {
     return [...seen]
   }
   const endings = async (key: string) => (await keyOf(ui, key)).row.terms.map(({ end }) => end?.how)
-  return { clock, store, list, own, ui, client, watch, endings, pause }
+  return { clock, store, list, inspect, own, ui, client, watch, endings, pause }
 }
 
 describe('the history', () => {
@@ -126,6 +127,34 @@ describe('problems', () => {
     expect(await watch(50_000)).toEqual(expect.arrayContaining(['No leader broken', 'Leader keeps changing flapping']))
   })
 
+  it('a free key that no listing has shown names its last holder, with one inspection for 50 browsers', async () => {
+    const { client, ui, inspect } = world()
+    await client('a').hold('mailer', () => {})
+    const views = await Promise.all(Array.from({ length: 50 }, () => keyOf(ui, 'mailer')))
+    expect(new Set(views.map(({ lastHolder }) => lastHolder))).toEqual(new Set(['a']))
+    expect(inspect).toHaveBeenCalledTimes(1)
+  })
+
+  it('a late renewal stays a problem for 10 minutes after the holder has recovered', async () => {
+    const { store, watch, ui } = world()
+    const lease = { key: 'shop/import', claim: 'c', holder: 'a', ttlMs: 30_000 }
+    await store.acquire(lease)
+    const renewAfter = async (ms: number) => {
+      const problems = await watch(ms)
+      await store.renew([lease])
+      return problems
+    }
+    expect(await renewAfter(20_000)).toEqual([])
+    await watch(26_000)
+    expect((await listOf(ui)).problems).toMatchObject([{ detail: 'a has not renewed for 26 s. Its ttl is 30 s.' }])
+    for (let i = 0; i < 30; i++) await renewAfter(i === 0 ? 0 : 20_000)
+    expect((await listOf(ui)).problems).toMatchObject([
+      { name: 'Renewals late', detail: 'a did not renew for 26 s, 9 min ago. Its ttl is 30 s.' },
+    ])
+    await renewAfter(20_000)
+    expect(await renewAfter(20_000)).toEqual([])
+  })
+
   it('a schedule shows its last and next run, and a missed one within 10 s', async () => {
     const { client, watch, ui, pause } = world()
     const a = client('a')
@@ -189,6 +218,28 @@ describe('the cost for the store', () => {
     expect((await listOf(ui)).rows).toEqual([])
     expect((await keyOf(ui, 'new')).row.holders).toMatchObject([{ holder: 'a' }])
   })
+})
+
+it('the first listing starts with the request for the page, and its first 1,000 keys are shown before it ends', async () => {
+  const { clock, store, list, ui, pause } = world()
+  for (let i = 0; i < 1_200; i++) await store.acquire({ key: `shop/${i}`, claim: `c${i}`, holder: 'a', ttlMs: 30_000 })
+  list.mockImplementation(async function* (options) {
+    let count = 0
+    for await (const record of store.list(options)) {
+      if (count++ % 100 === 0 && count > 1_000) await pause(500)
+      yield record
+    }
+  })
+  await ask(ui, {}, { headers: { 'sec-fetch-site': 'cross-site' } })
+  expect(list).toHaveBeenCalledTimes(0)
+  await ask(ui, {})
+  expect(list).toHaveBeenCalledTimes(1)
+  const state = async () => {
+    const { polledMs, matches } = await listOf(ui)
+    await clock.advance(500)
+    return `${matches} ${polledMs === undefined ? 'so far' : 'in all'}`
+  }
+  expect([await state(), await state(), await state()]).toEqual(['1000 so far', '1100 so far', '1200 in all'])
 })
 
 it('the list has the first 100 keys of the prefix, and finds others by key or process', async () => {

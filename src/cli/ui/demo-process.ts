@@ -29,8 +29,8 @@ if (name.startsWith('worker')) {
     () => leases.hold('invoice:42', { meta }, untilStopped),
   )
   leases.schedule('clean-up', 10_000, workFor(2_500))
-  leases.schedule('send-reminders', 4_000, async (run) => {
-    await workFor(200)(run)
+  leases.schedule('send-reminders', 3_000, async (run) => {
+    await workFor(1_100)(run)
     throw new Error('the mail server refuses the login')
   })
 } else {
@@ -41,12 +41,13 @@ if (name.startsWith('worker')) {
   leases.partition('orders', { count: 12, settleMs: 1_000 }, untilStopped)
   void repeat(
     () => between(500, 4_000),
-    () => leases.hold('export', { limit: 2 }, workFor(between(3_000, 8_000))),
+    () => leases.hold('export', { limit: 2 }, workFor(between(2_000, 3_500))),
   )
   void repeat(
     () => between(200, 1_500),
-    () => leases.hold(`cart:${Math.floor(between(101, 104))}`, workFor(between(2_000, 5_000))),
+    () => leases.tryHold(`cart:${Math.floor(between(101, 104))}`, workFor(between(2_000, 5_000))),
   )
+  await sleep(systemClock, 500) // The worker gets the invoice first.
   void repeat(
     () => 500,
     () => leases.hold('invoice:42', { waitMs: 600_000 }, workFor(1_000)),

@@ -8,12 +8,12 @@ import { fileURLToPath } from 'node:url'
 import { THRESHOLDS, type Thresholds } from '../../ui/problems.js'
 import { sqliteUrl } from '../stores/sqlite/url.js'
 
-export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 3_000, noLeaderMs: 5_000 }
+export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
 
 const PROGRAM = fileURLToPath(new URL('./demo-process.js', import.meta.url))
 const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
 /** How long a process leads before it is killed. The first leader has renewed its lease once by then. */
-const FIRST_TERM_MS = 3_000
+const FIRST_TERM_MS = 2_000
 const LATER_TERM_MS = 45_000
 const RESTART_MS = 4_000
 

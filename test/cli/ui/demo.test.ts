@@ -31,6 +31,7 @@ async function tabTo(page: Page, text: string): Promise<void> {
 it('the demo shows its staged problems, in every size and scheme and by keyboard, and leaves nothing behind', async () => {
   const page = await newPage()
   const at = place()
+  const startMs = performance.now()
   const demo = at.start('ui', '--demo', '--port', '0')
   const url = await waitUntil('it listens', () => /http:\S+/.exec(demo.stdout())?.[0])
   await page.goto(url)
@@ -40,6 +41,10 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   const mailer = page.getByRole('row', { name: /mailer Leader/ })
   await mailer.locator('.term:not(.is-held)').first().waitFor()
   await page.getByRole('row', { name: /orders Partitions .* 12 partitions/ }).waitFor()
+  const tookMs = performance.now() - startMs
+  if (process.env.HOLDFAST_SOAK) console.log(`the whole demo showed after ${Math.round(tookMs)} ms`)
+  // A soak has the machine to itself.
+  expect(tookMs).toBeLessThan(process.env.HOLDFAST_SOAK ? 10_000 : 120_000)
   await checkLooks(page, 'list')
 
   await tabTo(page, 'Schedules')
@@ -58,7 +63,10 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   await checkLooks(page, 'key')
 
   await page.goto(`${url}#key=orders`)
-  await page.getByText('partition 11').first().waitFor()
+  await page
+    .getByRole('cell', { name: /web-\d:\d+ partitions? .*11$/ })
+    .first()
+    .waitFor()
   await page.screenshot({ path: path('.cache/screenshots/partitions.png') })
 
   await page.goto(`${url}#key=invoice:42`)

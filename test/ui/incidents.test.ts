@@ -1,0 +1,112 @@
+// An operator follows the page and the guide from each of the five problems to the process that causes it.
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { Redis } from 'ioredis'
+import type { Page } from 'playwright-core'
+import { expect, it, onTestFinished } from 'vitest'
+import { createLeases } from '../../src/index.js'
+import { redisStore } from '../../src/stores/redis/index.js'
+import { dashboardOf, uiOf } from '../../src/ui/create-ui.js'
+import type { ProblemName } from '../../src/ui/views.js'
+import { bundled } from '../bundled.js'
+import { place } from '../cli/harness.js'
+import { RedisServer } from '../servers/redis.js'
+import { pass, waitUntil } from '../servers/waiting.js'
+import { keyOf } from './answers.js'
+import { newPage } from './browser.js'
+
+const GUIDE = readFileSync(new URL('../../docs/guides/operations.md', import.meta.url), 'utf8')
+
+const adviceFor = (name: ProblemName): string =>
+  GUIDE.split('\n### ')
+    .find((section) => section.startsWith(name))
+    ?.replaceAll('\n', ' ') ?? ''
+
+/** Opens the page with short thresholds, and starts one process for each fault. */
+async function stage(...faults: string[]) {
+  const [page, redis] = [await newPage(), await RedisServer.start()]
+  const client = new Redis(redis.port, '127.0.0.1')
+  const leases = createLeases({ store: redisStore(client), holder: 'caller', onEvent() {} })
+  const ui = uiOf(dashboardOf(leases, { thresholds: { stuckMs: 1_000, noLeaderMs: 60_000, missedMs: 6_000 } }))
+  const server = createServer(ui)
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(async () => {
+    server.close().closeAllConnections()
+    await leases.close({ drainMs: 0 }).catch(() => {})
+    client.disconnect()
+    await redis.stop()
+  })
+  const [at, program] = [place(), await bundled(new URL('programs/incident.ts', import.meta.url))]
+  at.env.HOLDFAST_STORE = `redis://127.0.0.1:${redis.port}`
+  const processes = new Map(faults.map((name) => [name, at.spawn(process.execPath, [program, name, `${redis.port}`])]))
+  await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+  const logged = (name: string, text: RegExp) =>
+    waitUntil(`${name} logs ${text}`, () => text.test(processes.get(name)?.stderr() ?? ''))
+  return { page, leases, ui, at, processes, logged }
+}
+
+async function openProblem(page: Page, name: ProblemName, key: string): Promise<void> {
+  await page.getByRole('link', { name: 'Holdfast', exact: true }).click()
+  await page.getByRole('link', { name: new RegExp(`^${name} ${key} `) }).click()
+}
+
+/** The process that the page of a key names under this heading. */
+const named = (page: Page, heading: string): Promise<string> =>
+  page.locator(`dt:text-is("${heading}") + dd .process`).textContent().then(String)
+
+it('a stuck key, a missing leader, a changing leader and a failed run each lead to their process', async () => {
+  const { page, leases, at, logged } = await stage('hung', 'broken', 'returning', 'failing')
+  await logged('hung', /waiting/)
+  const served = leases.hold('invoice:42', { waitMs: 200_000 }, () => 'served')
+
+  await openProblem(page, 'Run missed', 'report')
+  expect(adviceFor('Run missed')).toContain('The page shows where it ran')
+  await logged(await named(page, 'On'), /HOLDFAST_WORK_FAILED.*the disk is full/)
+
+  await openProblem(page, 'Key stuck', 'invoice:42')
+  expect(adviceFor('Key stuck')).toMatch(/Its log tells what it waits for.*`holdfast revoke KEY`/)
+  await logged(await named(page, 'Held by'), /waiting for the bank/)
+  expect(await at.holdfast('revoke', 'invoice:42')).toMatchObject({ code: 0 })
+  expect(await served).toBe('served')
+
+  // This leader fails at once, so only the alert reports the problem.
+  await logged('broken', /HOLDFAST_WORK_FAILED/)
+  expect(adviceFor('No leader')).toMatch(/Search for the name.*`HOLDFAST_WORK_FAILED`/)
+  await page.getByRole('link', { name: 'All keys' }).click()
+  await page.getByRole('searchbox').fill('mailer')
+  await page.getByRole('link', { name: /^(Look up )?mailer/ }).click()
+  await logged(await named(page, 'Last held by'), /HOLDFAST_WORK_FAILED.*the mail server refuses the login/)
+
+  await openProblem(page, 'Leader keeps changing', 'relay')
+  expect(adviceFor('Leader keeps changing')).toContain('*Released*: the function returned or threw')
+  await page
+    .getByRole('row', { name: /returning .* released/ })
+    .first()
+    .waitFor()
+}, 240_000)
+
+// These two take half a minute, and need processes that are on time.
+it.runIf(process.env.HOLDFAST_SOAK)(
+  'a killed scheduler shows as a missed run within 10 s, and a pause of a holder as late renewals',
+  async () => {
+    const { page, ui, processes } = await stage('failing', 'frozen')
+    const waitFor = (key: string, text: string) =>
+      waitUntil(text, () => pass(100).then(async () => JSON.stringify(await keyOf(ui, key)).includes(text)))
+    await waitFor('report', 'The last run failed')
+    processes.get('failing')?.kill('SIGKILL')
+    await page.getByRole('link', { name: /^Run missed report .* no process has started it/ }).waitFor()
+    const { nextMs = 0 } = (await keyOf(ui, 'report')).row.schedule ?? {}
+    expect(Date.now() - nextMs).toBeLessThan(10_000)
+    expect(adviceFor('Run missed')).toContain('No process was up')
+
+    processes.get('frozen')?.kill('SIGSTOP')
+    await waitFor('import', 'has not renewed')
+    processes.get('frozen')?.kill('SIGCONT')
+    await openProblem(page, 'Renewals late', 'import')
+    await page.getByText(/frozen did not renew for \d+ s, \d+ s ago/).waitFor()
+    expect(adviceFor('Renewals late')).toContain('event loop delay')
+  },
+  120_000,
+)
