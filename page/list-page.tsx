@@ -140,6 +140,7 @@ function Cells({ row, range }: CellsProps) {
     )
   }
   const [oldest] = holders
+  const vacancy = schedule ? 'no run yet' : row.kind === 'leader' ? 'no leader' : 'free'
   return (
     <>
       <td>
@@ -150,7 +151,7 @@ function Cells({ row, range }: CellsProps) {
             <span class="quiet">last</span> <LastRunText run={schedule.lastRun} nowMs={nowMs} />
           </>
         )}
-        {!oldest && !schedule?.lastRun && <span class="quiet">{row.kind === 'leader' ? 'no leader' : 'free'}</span>}
+        {!oldest && !schedule?.lastRun && <span class="quiet">{vacancy}</span>}
       </td>
       <td>{oldest && duration(nowMs - oldest.sinceMs)}</td>
       <td>
