@@ -1,43 +1,84 @@
-// `npm run bench`: runs one benchmark by its name, or says which there are.
-import { writeFile } from 'node:fs/promises'
-import { ROUNDS_MIN, SECONDS } from './harness/benchmark.js'
+// `npm run bench`: runs one benchmark or all, compares two results, or lists the benchmarks.
+import { readFile, writeFile } from 'node:fs/promises'
+import { fileURLToPath } from 'node:url'
+import { runEach } from './harness/all.js'
+import { ROUNDS_MIN } from './harness/benchmark.js'
 import { listing, load, names } from './harness/catalogue.js'
+import { compare } from './harness/compare.js'
 import { machine } from './harness/machine.js'
 import { type Options, readOptions, USAGE, UsageError } from './harness/options.js'
-import { rowsOf } from './harness/rows.js'
-import { runRounds } from './harness/run.js'
-import { NOTE, table } from './harness/table.js'
-import { targetLines } from './harness/targets.js'
+import type { Result } from './harness/result.js'
+import { runRounds } from './harness/rounds.js'
+import { runSlices } from './harness/slices.js'
+import { table } from './harness/table.js'
 import { areInstalled, MISSING } from './peers/load.js'
+import { publish } from './publish/files.js'
 
 const EXIT_USAGE = 64
+/** At its default length, a benchmark that takes longer than this hangs. */
+const LIMIT_MS = 200_000
 
-async function main(options: Options): Promise<void> {
-  if (options.name === undefined) return console.log(`${USAGE}\n\n${await listing()}`)
-  if (!(await names()).includes(options.name)) throw new UsageError(`there is no benchmark ${options.name}`)
-  const withPeers = options.peers && areInstalled()
-  if (options.peers && !withPeers) console.error(MISSING)
-  const benchmark = await load(options.name, withPeers)
-  const rounds = options.rounds ?? Math.max(ROUNDS_MIN, benchmark.rounds ?? ROUNDS_MIN)
-  const seconds = options.seconds ?? benchmark.seconds ?? SECONDS
+async function runOne(bench: string, options: Options): Promise<void> {
+  const benchmark = await load(bench)
+  const isRates = 'comparisons' in benchmark
+  const defaultRounds = isRates ? ROUNDS_MIN : benchmark.isSingle ? 1 : (benchmark.rounds ?? ROUNDS_MIN)
+  const pace = {
+    rounds: options.rounds ?? defaultRounds,
+    seconds: options.seconds ?? benchmark.seconds,
+    withPeers: options.peers,
+    onProgress: (text: string) => console.error(`${bench}: ${text}`),
+  }
   const when = new Date().toISOString()
-  const onRound = (round: number) => console.error(round === 0 ? 'warm-up' : `round ${round} of ${rounds}`)
-  const rows = rowsOf(benchmark, await runRounds(benchmark, { rounds, seconds, onRound }))
-  const notes = [NOTE, ...(benchmark.notes ?? [])]
-  console.log(
-    `${benchmark.title}\n\n${table(rows)}\n\n${[...targetLines(benchmark.targets ?? [], rows), ...notes].join('\n')}`,
-  )
-  if (options.json === undefined) return
-  await writeFile(
-    options.json,
-    `${JSON.stringify({ bench: benchmark.name, when, machine: machine(), rows }, null, 2)}\n`,
-  )
+  const measured = await (isRates ? runSlices(benchmark, pace) : runRounds(benchmark, pace))
+  const result: Result = { bench, when, machine: machine(), ...measured }
+  console.log(`\n${benchmark.title} (${Math.round(process.uptime())} s)\n\n${table(result)}\n`)
+  if (options.json !== undefined) await writeFile(options.json, `${JSON.stringify(result, null, 2)}\n`)
+  if (options.write) await publish(result)
 }
 
+async function runAll(args: readonly string[], { rounds, seconds }: Options): Promise<boolean> {
+  const program = [...process.execArgv, fileURLToPath(import.meta.url)]
+  const argsOf = (name: string) => [...program, ...args.map((arg) => (arg === 'all' ? name : arg))]
+  const failed = runEach(await names(), argsOf, (rounds ?? seconds) === undefined ? LIMIT_MS : undefined)
+  console.log(failed.length === 0 ? 'All benchmarks have run.' : `Failed: ${failed.join(', ')}`)
+  return failed.length === 0
+}
+
+async function readResult(file: string): Promise<Result> {
+  try {
+    const result = JSON.parse(await readFile(file, 'utf8')) as Result
+    if (!Array.isArray(result.figures)) throw new Error('it has no figures')
+    return result
+  } catch (error) {
+    throw new UsageError(`${file} is not a result of --json: ${String(error)}`)
+  }
+}
+
+/** Returns whether the command has succeeded. */
+async function main(args: readonly string[]): Promise<boolean> {
+  const options = readOptions(args)
+  const { name, files } = options
+  if (options.peers && !areInstalled()) throw new UsageError(MISSING)
+  if (name === 'all') return runAll(args, options)
+  if (name === 'compare') {
+    const { text, agree } = compare(await readResult(files[0] ?? ''), await readResult(files[1] ?? ''))
+    console.log(text)
+    return agree
+  }
+  if (name === undefined) console.log(`${USAGE}\n\n${await listing()}`)
+  else if ((await names()).includes(name)) await runOne(name, options)
+  else throw new UsageError(`there is no benchmark ${name}`)
+  return true
+}
+
+// Servers and workers end with this process, which a signal alone would not do.
+for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
 try {
-  await main(readOptions(process.argv.slice(2)))
+  process.exitCode = (await main(process.argv.slice(2))) ? 0 : 1
 } catch (error) {
   if (!(error instanceof UsageError)) throw error
   console.error(`${error.message}\n\n${USAGE}\n\n${await listing()}`)
   process.exitCode = EXIT_USAGE
 }
+// Some peers keep timers or connections that cannot be closed.
+process.stdout.write('', () => process.exit())

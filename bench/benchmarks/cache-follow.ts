@@ -5,7 +5,7 @@ import { postgresChanges } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import pg from 'pg'
 import { PostgresServer, waitUntil } from '../../test/servers/postgres.js'
-import type { Benchmark, Metrics } from '../harness/benchmark.js'
+import type { Defer, Sample, Samples } from '../harness/benchmark.js'
 import { heapBytes } from '../harness/heap.js'
 import { emptyRedis } from '../measure/redis.js'
 
@@ -14,15 +14,16 @@ const SOURCES = ['triggers', 'replication'] as const
 
 let server: PostgresServer | undefined
 
-async function measure(from: (typeof SOURCES)[number]): Promise<Metrics> {
+async function measure(from: (typeof SOURCES)[number], defer: Defer): Promise<Sample> {
   server ??= await PostgresServer.start({ settings: ['wal_level = logical', 'fsync = on'] })
-  server.unref()
   const pool = new pg.Pool({ connectionString: server.url })
+  defer(() => pool.end())
   await pool.query(`select pg_drop_replication_slot(slot_name) from pg_replication_slots;
     drop schema public cascade; create schema public;
     create table items (id int primary key, n int); insert into items select generate_series(1, ${BACKLOG}), 0`)
-  const redis = await emptyRedis()
+  const redis = await emptyRedis(defer)
   const cache = createCache({ store: redisCacheStore(redis), storeTimeoutMs: 60_000 })
+  defer(() => cache.close())
   const load = async (id: number) => (await pool.query('select n from items where id = $1', [id])).rows[0].n
   const items = cache.namespace('items', { load, ttlMs: 3_600_000 })
   const follow = () => cache.follow(postgresChanges(pool, { from }), { items: (row) => items.invalidate(row.id) })
@@ -48,25 +49,15 @@ async function measure(from: (typeof SOURCES)[number]): Promise<Metrics> {
     await untilLastIs(n)
     delaysMs.push(performance.now() - committedMs)
   }
-  await cache.close()
-  redis.disconnect()
-  await pool.end()
   return {
-    changes: { value: (1_000 * BACKLOG) / tookMs, unit: '/s' },
-    'longest delay': { value: Math.max(...delaysMs), unit: 'ms' },
-    'heap growth': { value: heapGrowth / 2 ** 20, unit: 'MiB' },
+    'changes/s': (1_000 * BACKLOG) / tookMs,
+    'longest delay at rest, ms': Math.max(...delaysMs),
+    'heap growth, MiB': heapGrowth / 2 ** 20,
   }
 }
 
 export default {
-  name: 'cache-follow',
   title: `Following Postgres into Redis: a backlog of ${BACKLOG} updated rows, then single updates`,
-  baseline: 'triggers',
-  subjects: SOURCES.map((name) => ({ name, run: () => measure(name) })),
-  targets: SOURCES.flatMap((subject) => [
-    { subject, metric: 'changes', of: 'median' as const, atLeast: 5_000 },
-    { subject, metric: 'longest delay', of: 'median' as const, atMost: 500 },
-    { subject, metric: 'heap growth', of: 'median' as const, atMost: 20 },
-  ]),
-  notes: ['The heap is measured halfway through the backlog. With HOLDFAST_SOAK=1 the backlog has a million rows.'],
-} satisfies Benchmark
+  seconds: 1, // A sample is one backlog, whatever this says.
+  subjects: SOURCES.map((name) => ({ name, run: (_, defer) => measure(name, defer) })),
+} satisfies Samples

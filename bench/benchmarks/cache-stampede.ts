@@ -3,7 +3,8 @@ import { randomUUID } from 'node:crypto'
 import { holdfast } from '../cache-races/holdfast.js'
 import type { CacheLibrary } from '../cache-races/library.js'
 import { startWorker } from '../cache-races/races.js'
-import type { Benchmark, Subject } from '../harness/benchmark.js'
+import { HOLDFAST, PEER, type Sample, type Samples } from '../harness/benchmark.js'
+import { sum } from '../harness/statistics.js'
 import { redisPort } from '../measure/redis.js'
 import { cachePeers } from '../peers/caches.js'
 
@@ -17,28 +18,24 @@ const workers: ReturnType<typeof startWorker>[] = []
 const stampede = (callers: number, queryMs: number, key = randomUUID()) =>
   Promise.all(workers.map((worker) => worker.call('stampede', key, callers, queryMs)))
 
-const subject = ({ name }: CacheLibrary): Subject => ({
-  name,
-  async setup() {
+const runOf =
+  ({ name }: CacheLibrary) =>
+  async (): Promise<Sample> => {
     while (workers.length < PROCESSES) workers.push(startWorker(await redisPort()))
     await Promise.all(workers.map((worker) => worker.call('open', name, false)))
     await stampede(1, 0) // opens the connections
-  },
-  async run() {
     const startMs = performance.now()
     const loads = await stampede(CALLERS, QUERY_MS)
-    return {
-      loads: { value: loads.reduce((sum, count) => sum + count), unit: 'loads' },
-      'last answer': { value: performance.now() - startMs, unit: 'ms' },
-    }
-  },
-})
+    return { loads: sum(loads), 'last answer, ms': performance.now() - startMs }
+  }
 
 export default {
-  name: 'cache-stampede',
   title: `One cold key, ${PROCESSES} processes with ${CALLERS} callers each, a query of ${QUERY_MS} ms`,
-  baseline: holdfast.name,
-  subjects: [subject(holdfast)],
-  peers: cachePeers.map(subject),
-  targets: [{ subject: holdfast.name, metric: 'loads', of: 'median', atMost: 1 }],
-} satisfies Benchmark
+  seconds: 1, // A sample is one stampede, whatever this says.
+  rounds: 7,
+  better: { loads: 'lower', 'last answer, ms': 'lower' },
+  subjects: [
+    { name: HOLDFAST, run: runOf(holdfast) },
+    ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, run: runOf(peer) })),
+  ],
+} satisfies Samples

@@ -3,13 +3,12 @@ import { createCache } from 'holdfast/cache'
 import { postgresJournal } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import type pg from 'pg'
-import type { Benchmark, Subject } from '../harness/benchmark.js'
+import type { SampledSubject, Samples } from '../harness/benchmark.js'
 import { emptyPostgres } from '../measure/postgres.js'
 import { emptyRedis } from '../measure/redis.js'
 
 const CALLERS = 500
 const ROWS = 100
-const BASELINE = 'one transaction each'
 
 const save = (tx: pg.PoolClient, entries: readonly (readonly [number, number])[]) =>
   tx.query('update items set n = new.n from unnest($1::int[], $2::int[]) as new (id, n) where items.id = new.id', [
@@ -17,10 +16,10 @@ const save = (tx: pg.PoolClient, entries: readonly (readonly [number, number])[]
     entries.map(([, n]) => n),
   ])
 
-const subject = (name: string, journal?: { coalesce: boolean }): Subject => ({
+const subject = (name: string, journal?: { coalesce: boolean }): SampledSubject => ({
   name,
-  async run(seconds) {
-    const [pool, redis] = await Promise.all([emptyPostgres(10), emptyRedis()])
+  async run(seconds, defer) {
+    const [pool, redis] = await Promise.all([emptyPostgres(defer), emptyRedis(defer)])
     await pool.query(
       `create table items (id int primary key, n int); insert into items select generate_series(0, ${ROWS - 1})`,
     )
@@ -49,28 +48,17 @@ const subject = (name: string, journal?: { coalesce: boolean }): Subject => ({
     }
     const savedMs = performance.now() - startMs
     const { rowCount } = await pool.query('select from items where n > $1', [writes - ROWS])
-    redis.disconnect()
-    await pool.end()
     if (journal && rowCount !== ROWS) throw new Error('some rows lack their last value')
-    return {
-      confirmed: { value: (1_000 * writes) / confirmedMs, unit: '/s' },
-      saved: { value: (1_000 * writes) / savedMs, unit: '/s' },
-    }
+    return { 'confirmed/s': (1_000 * writes) / confirmedMs, 'saved to their rows/s': (1_000 * writes) / savedMs }
   },
 })
 
 export default {
-  name: 'cache-write-behind',
   title: `${CALLERS} callers set ${ROWS} rows in Postgres, behind a cache in Redis`,
-  baseline: BASELINE,
+  seconds: 0.6,
   subjects: [
-    subject(BASELINE),
+    subject('one transaction each'),
     subject('write-behind', { coalesce: false }),
     subject('with coalesce', { coalesce: true }),
   ],
-  targets: [
-    { subject: 'write-behind', metric: 'confirmed', of: 'ratio', atLeast: 10 },
-    { subject: 'with coalesce', metric: 'saved', of: 'ratio', atLeast: 10 },
-  ],
-  notes: ['"confirmed" counts until set has returned and the value is durable, "saved" until it is in its row.'],
-} satisfies Benchmark
+} satisfies Samples

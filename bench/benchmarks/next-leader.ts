@@ -1,7 +1,7 @@
 // The time from the return of one leader's function to the start of the next leader's, in round trips to the store.
 import type { LeaseClient } from 'holdfast'
 import { pass, waitUntil } from '../../test/servers/waiting.js'
-import type { Benchmark } from '../harness/benchmark.js'
+import type { Samples } from '../harness/benchmark.js'
 import { gapSubject, recordGaps } from '../measure/distant-store.js'
 
 /** Enough for a candidate to join the queue and subscribe to wake-ups. */
@@ -23,19 +23,8 @@ async function measure(open: () => LeaseClient, seconds: number): Promise<{ gaps
   return { gapsMs }
 }
 
-const subjects = [10, 0].flatMap((addedMs) =>
-  (['Redis', 'Postgres', 'etcd'] as const).map((engine) => gapSubject(engine, addedMs, measure)),
-)
-
 export default {
-  name: 'next-leader',
-  title: 'From the return of a leader to the start of the next one',
-  baseline: 'Redis, 10 ms away',
-  subjects,
-  targets: subjects
-    .slice(0, 3)
-    .map(({ name }) => ({ subject: name, metric: 'gap in round trips', of: 'median', atMost: 3 })),
-  notes: [
-    'A round trip is one inspect. On a local server the gap is mostly processor time, and writes cost more than that read.',
-  ],
-} satisfies Benchmark
+  title: 'From the return of a leader to the start of the next one, 10 ms from the server',
+  seconds: 0.7,
+  subjects: (['Redis', 'Postgres', 'etcd'] as const).map((engine) => gapSubject(engine, measure)),
+} satisfies Samples

@@ -1,13 +1,13 @@
 // This library in the race table and the cache benchmarks.
-import { createCache, type NamespaceOptions } from 'holdfast/cache'
+import { createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { type CacheLibrary, TAG, TTL_MS } from './library.js'
 
 /** A busy machine must not turn a run into one with an outage. */
 const TIMEOUT_MS = 60_000
 
-export const holdfastWith = (name: string, options: NamespaceOptions<string, unknown>): CacheLibrary => ({
-  name,
+export const holdfast: CacheLibrary = {
+  name: 'holdfast',
   hasTags: true,
   async open({ redis, level, tagged, load }) {
     const cache = createCache({ store: redisCacheStore(redis), storeTimeoutMs: TIMEOUT_MS })
@@ -17,7 +17,6 @@ export const holdfastWith = (name: string, options: NamespaceOptions<string, unk
       loadTimeoutMs: TIMEOUT_MS,
       consistency: level === 'memory' ? 'eventual' : 'read-after-write',
       ...(tagged && { tags: () => [TAG] }),
-      ...options,
     })
     return {
       get: (key) => rows.get(key),
@@ -27,6 +26,4 @@ export const holdfastWith = (name: string, options: NamespaceOptions<string, unk
       close: () => cache.close(),
     }
   },
-})
-
-export const holdfast = holdfastWith('holdfast', {})
+}

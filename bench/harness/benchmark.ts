@@ -1,52 +1,91 @@
-// What a benchmark is: a module in bench/benchmarks whose default export is one of these. The harness owns rounds, order,
-// statistics and output, so that a benchmark says only what is measured, and against what.
+// What a benchmark is: the default export of a module in bench/benchmarks. A benchmark says what is measured, and the
+// harness owns order, statistics and output.
 
-/** One number that a run gives. */
-export interface Measure {
-  readonly value: number
-  readonly unit: string
-}
+/** Registers a cleanup. Cleanups run in reverse order, also after a failure. */
+export type Defer = (cleanup: () => unknown) => void
 
-/** What one run measured, by the name of the metric. */
-export type Metrics = Readonly<Record<string, Measure>>
-
-/** One of the things compared. Each sample is setup, run, teardown, while no other subject is set up. */
+/** One row of a table. */
 export interface Subject {
   readonly name: string
-  /** The subject that this one is compared with, where it is not the benchmark's baseline. */
-  readonly baseline?: string
-  setup?(): Promise<void> | void
-  /** Measures for about so many seconds. */
-  run(seconds: number): Promise<Metrics> | Metrics
-  teardown?(): Promise<void> | void
+  /** A library from bench/peers. It runs with `--peers` only. */
+  readonly isPeer?: boolean
+  /** Holdfast's row. The table marks each figure of this subject that is better than the figure in that row. */
+  readonly against?: string
 }
 
-/** What a metric of a subject has to reach: its median, or its ratio to the baseline. */
-export interface Target {
-  readonly subject: string
-  readonly metric: string
-  readonly of: 'median' | 'ratio'
-  readonly atLeast?: number
-  readonly atMost?: number
-}
+/** The name of Holdfast's row, and the fields of a peer that is compared with it. */
+export const HOLDFAST = 'Holdfast'
+export const PEER = { isPeer: true, against: HOLDFAST } as const
 
-export interface Benchmark {
-  readonly name: string
+interface Common {
   /** One line: what is measured. */
   readonly title: string
-  /** The subject that the others are compared with. */
-  readonly baseline: string
-  readonly subjects: readonly Subject[]
-  /** Other people's libraries: run as well with `--peers`, where they are installed. */
-  readonly peers?: readonly Subject[]
-  /** Counted rounds, at least five. Default 5. */
-  readonly rounds?: number
-  /** The length of one sample. Default 1. */
-  readonly seconds?: number
-  readonly targets?: readonly Target[]
-  /** Printed under the table: what a reader must know to read it right. */
-  readonly notes?: readonly string[]
+  /** For how long each subject is measured in one round. */
+  readonly seconds: number
 }
 
+/** One operation. `worker` is below the number in flight, and `n` counts that worker's calls. */
+export type Call = (worker: number, n: number) => unknown
+
+export interface RateSubject extends Subject {
+  /** Leaves the subject out of columns with several calls in flight. */
+  readonly oneAtATime?: boolean
+  open(defer: Defer): Promise<Call> | Call
+}
+
+export interface RateColumn {
+  readonly title: string
+  readonly inFlight: number
+  /** Calls between two readings of the clock, for calls that cost about as much as a reading. Default 1. */
+  readonly callsPerReading?: number
+}
+
+export const ONE: RateColumn = { title: '1 in flight', inFlight: 1 }
+export const MANY: RateColumn = { title: '64 in flight', inFlight: 64 }
+
+/** Subjects that are open together, and take turns. */
+export interface Comparison {
+  readonly columns: readonly RateColumn[]
+  readonly baseline: RateSubject
+  readonly subjects: readonly RateSubject[]
+  /** Default 40. A median hides a cost that most slices lack, so a subject with rare pauses needs longer slices. */
+  readonly sliceMs?: number
+}
+
+/** A benchmark of calls per second, as ratios to a baseline. */
+export interface Rates extends Common {
+  readonly comparisons: readonly Comparison[]
+  /** A measured fact about the setup, printed under the table. */
+  note?(): Promise<string>
+}
+
+/** The numbers of one sample, by the titles of their columns. */
+export type Sample = Readonly<Record<string, number>>
+
+export interface SampledSubject extends Subject {
+  run(seconds: number, defer: Defer): Promise<Sample>
+}
+
+/** A benchmark that cannot be sliced. Each sample has the machine to itself. */
+export interface Samples extends Common {
+  readonly subjects: readonly SampledSubject[]
+  /** The direction of each column in which subjects are compared with Holdfast. */
+  readonly better?: Readonly<Record<string, 'higher' | 'lower'>>
+  /** Takes one sample without a warm-up, for long samples that mostly count. */
+  readonly isSingle?: boolean
+  /** Default 5. */
+  readonly rounds?: number
+}
+
+export type Benchmark = Rates | Samples
+
+/** The range of five independent rounds contains the true median in 15 of 16 cases. */
 export const ROUNDS_MIN = 5
-export const SECONDS = 1
+
+/** How one run is made. */
+export interface Pace {
+  readonly rounds: number
+  readonly seconds: number
+  readonly withPeers: boolean
+  onProgress?(text: string): void
+}

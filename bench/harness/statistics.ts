@@ -1,5 +1,4 @@
-// Medians with their range, and ratios within a round: on a machine that others use too, the rounds differ more than the
-// subjects, so a subject is compared with the baseline of the SAME round, and the median is taken over those ratios.
+// Medians with their range, percentiles, and fairness.
 
 /** The middle of some numbers, with the smallest and the biggest. */
 export interface Spread {
@@ -20,15 +19,12 @@ export function spread(values: readonly number[]): Spread {
 }
 
 /**
- * The spread of subject / baseline, round by round; both lists are in the order of the rounds. Undefined when no round has a
- * ratio: the baseline does not measure this, or is 0.
+ * The median of all turns, and the range of the medians of the rounds. Neighbouring turns share the state of the
+ * machine, so an interval that took them as independent would be too narrow.
  */
-export function ratios(subject: readonly number[], baseline: readonly (number | undefined)[]): Spread | undefined {
-  const all = subject.flatMap((value, round) => {
-    const base = baseline[round]
-    return base === undefined || base === 0 ? [] : [value / base]
-  })
-  return all.length === 0 ? undefined : spread(all)
+export function spreadOfRounds(rounds: readonly (readonly number[])[]): Spread {
+  const { min, max } = spread(rounds.map((turns) => spread(turns).median))
+  return { median: spread(rounds.flat()).median, min, max }
 }
 
 /** The value that `share` of the numbers do not exceed (nearest rank); 0 of an empty list. */
@@ -36,3 +32,9 @@ export function percentile(values: readonly number[], share: number): number {
   const sorted = [...values].sort((a, b) => a - b)
   return sorted[Math.max(0, Math.ceil(share * sorted.length) - 1)] ?? 0
 }
+
+export const sum = (values: readonly number[]): number => values.reduce((total, value) => total + value, 0)
+
+/** Jain's index: 1 if all shares are equal, and 1/n if one of n has everything. */
+export const fairness = (shares: readonly number[]): number =>
+  sum(shares) ** 2 / (shares.length * sum(shares.map((share) => share ** 2)))

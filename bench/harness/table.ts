@@ -1,40 +1,32 @@
-// The table that a person reads.
-import type { Row } from './rows.js'
+// A result as a Markdown table, for the terminal and the docs.
+import type { Figure, Measured } from './result.js'
 
-const HEADINGS = ['subject', 'metric', 'median', 'min', 'max', 'unit', 'ratio to the baseline (range)']
-
-/** Rows as aligned text, with the note on what may be read from them. */
-export function table(rows: readonly Row[]): string {
-  const cells = rows.map((row) => [
-    row.subject,
-    row.metric,
-    figure(row.median),
-    figure(row.min),
-    figure(row.max),
-    row.unit,
-    row.ratio === null ? '' : `${row.ratio.toFixed(2)} (${row.ratioMin?.toFixed(2)} to ${row.ratioMax?.toFixed(2)})`,
-  ])
-  const widths = HEADINGS.map((heading, column) =>
-    Math.max(heading.length, ...cells.map((line) => line[column]?.length ?? 0)),
-  )
-  const line = (texts: readonly string[]) =>
-    texts
-      .map((text, column) => pad(text, widths[column] ?? 0, column))
-      .join('  ')
-      .trimEnd()
-  return [line(HEADINGS), line(widths.map((width) => '-'.repeat(width))), ...cells.map(line)].join('\n')
+export function table({ figures, notes }: Measured): string {
+  const rows = [...new Set(figures.map(({ row }) => row))]
+  const columns = [...new Set(figures.map(({ column }) => column))]
+  const cellAt = (row: string, column: string) => {
+    const found = figures.find((one) => one.row === row && one.column === column)
+    return found === undefined ? '' : cell(found)
+  }
+  const lines = rows.map((row) => [row, ...columns.map((column) => cellAt(row, column))])
+  return [markdown(['', ...columns], lines), ...notes].join('\n\n')
 }
 
-/** Printed under every table. */
-export const NOTE =
-  'Read the ratios only: the rest belongs to this machine and this moment. A machine that others use moves single runs by a quarter and more.'
-
-/** Numbers stand right, words left. */
-const pad = (text: string, width: number, column: number) =>
-  column >= 2 && column <= 4 ? text.padStart(width) : text.padEnd(width)
-
-/** A number in as many digits as it deserves. */
-export function figure(value: number): string {
-  if (Number.isInteger(value) || Math.abs(value) >= 1000) return Math.round(value).toLocaleString('en-US')
-  return Number(value.toPrecision(3)).toString()
+/** A table with aligned columns. */
+export function markdown(headings: readonly string[], lines: readonly (readonly string[])[]): string {
+  const widths = headings.map((_, i) => Math.max(3, ...[headings, ...lines].map((line) => line[i]?.length ?? 0)))
+  const line = (cells: readonly string[]) => `| ${cells.map((text, i) => text.padEnd(widths[i] ?? 0)).join(' | ')} |`
+  return [headings, widths.map((width) => '-'.repeat(width)), ...lines].map(line).join('\n')
 }
+
+function cell({ median, min, max, unit, isAhead }: Figure): string {
+  const format = unit === '×' ? ratio : digits
+  const hasRange = unit !== '/s' && format(min) !== format(max)
+  const text = `${format(median)}${unit}${hasRange ? ` (${format(min)}–${format(max)})` : ''}`
+  return isAhead ? `**${text} ${unit === '×' ? 'faster' : 'better'}**` : text
+}
+
+export const ratio = (value: number): string => value.toFixed(2)
+
+/** A number in three significant digits. */
+export const digits = (value: number): string => value.toLocaleString('en-US', { maximumSignificantDigits: 3 })

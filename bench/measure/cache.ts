@@ -1,14 +1,17 @@
-// What the cache benchmarks share: the value, the baseline on plain Redis, and a subject that repeats one call.
-import { setImmediate } from 'node:timers/promises'
-import type { Redis } from 'ioredis5'
+// What the benchmarks of cache hits share: the value, the baseline on plain Redis, and the comparison of all libraries.
+import { pass } from '../../test/servers/waiting.js'
+import { holdfast } from '../cache-races/holdfast.js'
 import { type CacheLibrary, type OpenCache, type Setup, TTL_MS } from '../cache-races/library.js'
-import type { Subject, Target } from '../harness/benchmark.js'
-import { emptyRedis } from './redis.js'
+import { type Call, type Comparison, HOLDFAST, PEER, type RateColumn, type RateSubject } from '../harness/benchmark.js'
+import { cachePeers } from '../peers/caches.js'
+import type { Connect } from './redis.js'
 
-export const KEYS = Array.from({ length: 100 }, (_, i) => `key${i}`)
+/** Some libraries write to Redis after their read has returned. */
+const SETTLE_MS = 50
+const KEYS = Array.from({ length: 100 }, (_, i) => `key${i}`)
 
 /** A row whose JSON has about 1 kB. */
-export const rowOf = (id: string) => ({
+const rowOf = (id: string) => ({
   id,
   name: 'Ada Lovelace',
   email: 'ada@example.com',
@@ -22,73 +25,60 @@ export const rowOf = (id: string) => ({
 
 /** The commands that a program without a library sends. */
 export const plainRedis: CacheLibrary = {
-  name: 'plain Redis',
+  name: 'GET, JSON.parse',
   hasTags: false,
-  async open({ redis }) {
-    await Promise.all(KEYS.map((key) => redis.set(key, JSON.stringify(rowOf(key)), 'PX', TTL_MS)))
+  async open({ redis, load }) {
     return {
-      get: async (key) => JSON.parse((await redis.get(key)) as string),
+      async get(key) {
+        const text = await redis.get(key)
+        return text === null ? redis.set(key, JSON.stringify(await load(key)), 'PX', TTL_MS) : JSON.parse(text)
+      },
       getMany: async (keys) => (await redis.mget(keys)).map((text) => JSON.parse(text as string)),
-      invalidate: (key) => Promise.all([redis.del(key), redis.publish('changes', key)]),
+      invalidate: (key) => redis.del(key),
     }
   },
 }
 
-export interface Workload extends Pick<Setup, 'level' | 'tagged'> {
-  readonly name: string
+export interface Hits extends Pick<Setup, 'level'> {
+  readonly columns: readonly RateColumn[]
   readonly baseline: CacheLibrary
-  readonly inFlight: number
-  call(cache: OpenCache, key: string): unknown
+  readonly connect: Connect
+  callOf(cache: OpenCache, keys: string[]): Call
 }
 
-export const nameOf = (workload: Workload, library: CacheLibrary): string => `${workload.name}: ${library.name}`
+/** Workers in flight read different keys, so that no library can answer two of them with one read. */
+export const getOne: Hits['callOf'] = (cache, keys) => (worker) => cache.get(keys[worker] as string)
 
-export function ratioAtLeast(workload: Workload, library: CacheLibrary, atLeast: number): Target {
-  return { subject: nameOf(workload, library), metric: 'calls', of: 'ratio', atLeast }
-}
+let opened = 0
 
-/** Repeats the workload's call on cached keys. Fails if that causes a load. */
-export function subjectOf(workload: Workload, library: CacheLibrary): Subject {
-  let redis: Redis
-  let cache: OpenCache
-  let loads = 0
-  const load = async (key: string) => {
-    loads++
-    return rowOf(key)
-  }
-
-  async function callsPerSecond(seconds: number): Promise<number> {
-    const inMemory = workload.level === 'memory'
-    const startMs = performance.now()
-    let calls = 0
-    const work = async () => {
-      while (performance.now() - startMs < 1_000 * seconds) {
-        for (let i = inMemory ? 2_000 : 1; i > 0; i--) await workload.call(cache, KEYS[calls++ % KEYS.length] as string)
-        if (inMemory) await setImmediate() // timers and sockets get their turn, as in a server
+export function hits({ columns, baseline, connect, level, callOf }: Hits): Comparison {
+  const openerOf =
+    (library: CacheLibrary): RateSubject['open'] =>
+    async (defer) => {
+      // Some libraries store a key as it is, so each subject has its own.
+      const keys = KEYS.map((key) => `${opened}-${key}`)
+      opened++
+      let loads = 0
+      const load = async (key: string) => {
+        loads++
+        return rowOf(key)
       }
-    }
-    await Promise.all(Array.from({ length: workload.inFlight }, work))
-    return (1_000 * calls) / (performance.now() - startMs)
-  }
-
-  return {
-    name: nameOf(workload, library),
-    baseline: nameOf(workload, workload.baseline),
-    async setup() {
-      redis = await emptyRedis()
-      cache = await library.open({ ...workload, redis, load })
-      for (const key of KEYS) await cache.get(key)
-    },
-    async run(seconds) {
-      await callsPerSecond(1.5 * seconds) // not counted: the code is being compiled
+      const cache = await library.open({ redis: await connect(defer), level, load })
+      defer(() => cache.close?.())
+      await Promise.all(keys.map((key) => cache.get(key)))
+      await pass(SETTLE_MS)
       loads = 0
-      const value = await callsPerSecond(seconds)
-      if (loads > 0) throw new Error(`${library.name} has loaded ${loads} values that were cached`)
-      return { calls: { value, unit: 'calls/s' } }
-    },
-    async teardown() {
-      await cache.close?.()
-      redis.disconnect()
-    },
+      defer(() => {
+        if (loads > 0) throw new Error(`${library.name} has loaded ${loads} values that were cached`)
+      })
+      return callOf(cache, keys)
+    }
+  return {
+    columns,
+    baseline: { name: baseline.name, open: openerOf(baseline) },
+    subjects: [
+      { name: HOLDFAST, open: openerOf(holdfast) },
+      ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, open: openerOf(peer) })),
+    ],
   }
 }

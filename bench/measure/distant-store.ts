@@ -1,4 +1,4 @@
-// Subjects that measure in round trips: clients on a real server, reached directly or through a proxy that adds delay.
+// Subjects that measure in round trips: clients on a real server, reached through a proxy that adds delay.
 import { createLeases, type Lease, type LeaseClient, type LeaseStore } from 'holdfast'
 import { etcdStore } from 'holdfast/etcd'
 import { postgresStore } from 'holdfast/postgres'
@@ -10,12 +10,13 @@ import { EtcdServer } from '../../test/servers/etcd.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import { pass } from '../../test/servers/waiting.js'
-import type { Metrics, Subject } from '../harness/benchmark.js'
+import type { Sample, SampledSubject } from '../harness/benchmark.js'
 import { spread } from '../harness/statistics.js'
 
+const ADDED_MS = 10
 const SERVERS = { Redis: RedisServer, Postgres: PostgresServer, etcd: EtcdServer }
 type Engine = keyof typeof SERVERS
-const started: Partial<Record<Engine, { port: number; unref(): void }>> = {}
+const started: Partial<Record<Engine, { port: number }>> = {}
 
 function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?: () => unknown] {
   if (engine === 'etcd') return [etcdStore({ endpoints: [`http://127.0.0.1:${port}`] })]
@@ -27,37 +28,28 @@ function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?:
   return [postgresStore(pool), () => pool.end()]
 }
 
-/** `measure` gets a function that opens clients. It returns the gaps between two holders, and further metrics. */
+/** `measure` gets a function that opens clients. It returns the gaps between two holders, and further columns. */
 export function gapSubject(
   engine: Engine,
-  addedMs: number,
-  measure: (open: () => LeaseClient, seconds: number) => Promise<{ gapsMs: number[]; more?: Metrics }>,
-): Subject {
+  measure: (open: () => LeaseClient, seconds: number) => Promise<{ gapsMs: number[]; more?: Sample }>,
+): SampledSubject {
   return {
-    name: addedMs === 0 ? `${engine}, local` : `${engine}, ${addedMs} ms away`,
-    async run(seconds) {
+    name: engine,
+    async run(seconds, defer) {
       started[engine] ??= await SERVERS[engine].start()
-      const server = started[engine]
-      server.unref()
-      const proxy = await tcpProxy({ port: server.port })
-      proxy.slow(addedMs / 2)
+      const proxy = await tcpProxy({ port: started[engine].port })
+      defer(() => proxy.close())
+      proxy.slow(ADDED_MS / 2)
       const closers: (() => Promise<void>)[] = []
+      defer(() => Promise.all(closers.map((close) => close())))
       const open = () => {
-        const [store, disconnect] = connect(engine, addedMs === 0 ? server.port : proxy.port)
+        const [store, disconnect] = connect(engine, proxy.port)
         const leases = createLeases({ store })
         closers.push(() => leases.close().finally(disconnect))
         return leases
       }
       const { gapsMs, more } = await measure(open, seconds)
-      const roundTripMs = await measureRoundTrip(open())
-      await Promise.all(closers.map((close) => close()))
-      await proxy.close()
-      return {
-        gap: { value: spread(gapsMs).median, unit: 'ms' },
-        'round trip': { value: roundTripMs, unit: 'ms' },
-        'gap in round trips': { value: spread(gapsMs).median / roundTripMs, unit: '' },
-        ...more,
-      }
+      return { ...more, 'gap, round trips': spread(gapsMs).median / (await measureRoundTrip(open())) }
     },
   }
 }

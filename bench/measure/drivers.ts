@@ -1,7 +1,9 @@
 // The installed SQLite drivers: @photostructure/sqlite is a development dependency, better-sqlite3 is installed in
 // test/clients, and node:sqlite comes with newer versions of Node.
 import { createRequire } from 'node:module'
-import type { SqliteDatabaseClass } from 'holdfast/sqlite'
+import type { SqliteDatabase, SqliteDatabaseClass } from 'holdfast/sqlite'
+import type { Defer } from '../harness/benchmark.js'
+import { scratchFile } from './scratch.js'
 
 export interface Driver {
   readonly name: string
@@ -18,7 +20,7 @@ const ways: Record<string, () => SqliteDatabaseClass> = {
 }
 
 /** A driver by its name; undefined where it is not installed, or was compiled for another Node. */
-export function driver(name: string): Driver | undefined {
+function driver(name: string): Driver | undefined {
   try {
     const Database = ways[name]?.()
     if (Database === undefined) return undefined
@@ -31,3 +33,14 @@ export function driver(name: string): Driver | undefined {
 
 /** All drivers that are there. */
 export const drivers = (): Driver[] => Object.keys(ways).flatMap((name) => driver(name) ?? [])
+
+/** A database in a new file, with `synchronous = NORMAL`. */
+export function plainSqlite(Database: SqliteDatabaseClass, defer: Defer): SqliteDatabase {
+  const db = new Database(scratchFile(defer))
+  defer(() => db.close())
+  db.exec('PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL')
+  return db
+}
+
+/** Each slice must contain checkpoints of the write-ahead log, which come about ten times a second. */
+export const SQLITE_SLICE_MS = 300

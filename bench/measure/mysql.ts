@@ -1,38 +1,21 @@
-// A MariaDB server of its own for the samples of a benchmark, which waits for the disk at each commit, and pools for it.
-import { readFileSync } from 'node:fs'
+// The MariaDB server of a benchmark, which waits for the disk at each commit, and pools for it.
 import type { Pool } from 'mysql2/promise'
 import { MysqlServer } from '../../test/servers/mysql.js'
+import type { Defer } from '../harness/benchmark.js'
 
-let server: Promise<MysqlServer> | undefined
+const DURABLE = ['--innodb-flush-log-at-trx-commit=1', '--innodb-log-file-size=256M', '--innodb-buffer-pool-size=256M']
 
-/** The server, which is started once and ends with this process. */
-export function mysqlServer(): Promise<MysqlServer> {
-  server ??= MysqlServer.start({
-    args: ['--innodb-flush-log-at-trx-commit=1', '--innodb-log-file-size=256M', '--innodb-buffer-pool-size=256M'],
-  })
-  return server
-}
+let shared: Promise<MysqlServer> | undefined
 
-/** A pool on a database without tables. */
-export async function emptyMysql(connectionLimit: number): Promise<Pool> {
-  const running = await mysqlServer()
-  running.unref() // ends with this process
-  const root = running.pool({ database: 'mysql', connectionLimit: 1 })
-  await root.query('DROP DATABASE IF EXISTS test')
-  await root.query('CREATE DATABASE test')
-  await root.end()
-  return running.pool({ connectionLimit })
-}
+export const startMysql = (): Promise<MysqlServer> => MysqlServer.start({ args: DURABLE })
 
-/** Gives the CPU time that the server has taken since, in ms. */
-export async function mysqlCpu(): Promise<() => number> {
-  const { folder } = await mysqlServer()
-  const pid = readFileSync(`${folder}/pid`, 'utf8').trim()
-  const read = () => {
-    const [user = 0, system = 0] =
-      readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ')[1]?.split(' ').slice(11, 13).map(Number) ?? []
-    return (user + system) * 10
+/** A pool of 10 connections. The default server is started once, and ends with this process. */
+export async function mysqlPool(defer: Defer, server?: MysqlServer): Promise<Pool> {
+  if (server === undefined) {
+    shared ??= startMysql()
+    return mysqlPool(defer, await shared)
   }
-  const before = read()
-  return () => read() - before
+  const pool = server.pool({ connectionLimit: 10 })
+  defer(() => pool.end())
+  return pool
 }

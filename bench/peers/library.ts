@@ -49,6 +49,16 @@ export interface Library {
   open(clients: readonly Redis[], options?: OpenOptions): Promise<Locks>
 }
 
+/** Another library. Speed is measured by `pair`, so that it does not pay for the views of its adapter. */
+export interface Peer extends Library {
+  open(clients: readonly Redis[], options?: OpenOptions): Promise<Locks & Pairs>
+}
+
+interface Pairs {
+  /** Acquires a key and releases it. */
+  pair(key: string, ttlMs: number): Promise<unknown>
+}
+
 /** The only client of a library that works on one server. */
 export function only(clients: readonly Redis[]): Redis {
   const [client, second] = clients

@@ -1,17 +1,21 @@
 // The packages of other people, which live in a folder of their own: they are installed by the comparisons, never by the tests.
 import { spawnSync } from 'node:child_process'
-import { existsSync, readFileSync, statSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 
 const folder = fileURLToPath(new URL('.', import.meta.url))
-const require = createRequire(import.meta.url)
+/** Loads a CommonJS package of the peers. */
+export const requirePeer = createRequire(import.meta.url)
 
-/** Whether what the lock file asks for was installed after the lock file last changed. */
+/** Whether each package is installed in the version that package.json names. */
 export function areInstalled(): boolean {
-  const done = join(folder, 'node_modules/.package-lock.json')
-  return existsSync(done) && statSync(done).mtimeMs >= statSync(join(folder, 'package-lock.json')).mtimeMs
+  const { dependencies } = requirePeer('./package.json') as { dependencies: Record<string, string> }
+  return Object.entries(dependencies).every(
+    ([name, wanted]) =>
+      existsSync(join(folder, 'node_modules', name, 'package.json')) && wanted.split('@').at(-1) === versionOf(name),
+  )
 }
 
 /** Installs them, and throws where that fails. */
@@ -24,11 +28,13 @@ export function install(): void {
 }
 
 /** Said where they are missing. */
-export const MISSING = 'other libraries are not installed, and left out: run `npm ci` in bench/peers'
+export const MISSING = 'other libraries are not installed: run `npm ci` in bench/peers'
 
 /** What a package exports, read with the shape that its adapter needs of it. */
 export async function load<Module>(name: string): Promise<Module> {
-  return (await import(pathToFileURL(require.resolve(name)).href)) as Module
+  const found = await import(pathToFileURL(requirePeer.resolve(name)).href)
+  // Node does not find the named exports of every CommonJS file.
+  return { ...found.default, ...found }
 }
 
 /** The version that is installed. */

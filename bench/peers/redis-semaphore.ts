@@ -1,6 +1,6 @@
 // redis-semaphore: Mutex on one server, RedlockMutex on several; refreshes by itself, and tells of a loss by a callback.
 import type { Redis } from 'ioredis5'
-import type { Library } from './library.js'
+import type { Peer } from './library.js'
 import { load } from './load.js'
 
 interface Mutex {
@@ -13,7 +13,7 @@ interface Semaphores {
   RedlockMutex: new (clients: readonly Redis[], key: string, options: object) => Mutex
 }
 
-export const redisSemaphore: Library = {
+export const redisSemaphore: Peer = {
   name: 'redis-semaphore',
   setup: '`Mutex`, over several servers `RedlockMutex`, with `lockTimeout` and `onLockLost`; checked by `isAcquired`',
   renews: true,
@@ -22,16 +22,22 @@ export const redisSemaphore: Library = {
   quorum: true,
   async open(clients, { retryMs, endless = false } = {}) {
     const { Mutex, RedlockMutex } = await load<Semaphores>('redis-semaphore')
+    const onLockLost = () => {} // `isAcquired` is false by then
     const create = (key: string, ttlMs: number): Mutex => {
       const options = {
         lockTimeout: ttlMs,
-        onLockLost: () => {}, // `isAcquired` is false by then
+        onLockLost,
         ...(retryMs === undefined ? {} : { retryInterval: retryMs }),
         ...(endless ? { acquireTimeout: Number.POSITIVE_INFINITY } : {}),
       }
       return clients.length > 1 ? new RedlockMutex(clients, key, options) : new Mutex(clients[0], key, options)
     }
     return {
+      async pair(key, ttlMs) {
+        const mutex = create(key, ttlMs)
+        await mutex.acquire()
+        await mutex.release()
+      },
       async acquire(key, ttlMs) {
         const mutex = create(key, ttlMs)
         await mutex.acquire()

@@ -1,6 +1,6 @@
 // redlock-universal: createLock on one server, createRedlock on several; using() extends by itself and tells by a signal.
 import type { Redis } from 'ioredis5'
-import type { Library } from './library.js'
+import type { Peer } from './library.js'
 import { load } from './load.js'
 
 interface Handle {
@@ -18,7 +18,7 @@ interface Universal {
   createRedlock(config: object): UniversalLock
 }
 
-const library = (performance: 'standard' | 'lean'): Library => ({
+const library = (performance: 'standard' | 'lean'): Peer => ({
   name: 'redlock-universal',
   setup: `\`createLock\`, over several servers \`createRedlock\`, ${performance}; \`using()\` and its \`signal\`; by hand \`acquiredAt\` and \`ttl\` of the handle`,
   renews: true,
@@ -48,6 +48,10 @@ const library = (performance: 'standard' | 'lean'): Library => ({
       return createLock({ ...config, adapter: adapters[0], performance })
     }
     return {
+      async pair(key, ttlMs) {
+        const lock = lockOf(key, ttlMs)
+        await lock.release(await lock.acquire())
+      },
       async acquire(key, ttlMs) {
         const lock = lockOf(key, ttlMs)
         const handle = await lock.acquire()
@@ -60,4 +64,4 @@ const library = (performance: 'standard' | 'lean'): Library => ({
 })
 
 export const redlockUniversal = library('standard')
-export const redlockUniversalLean: Library = { ...library('lean'), name: 'redlock-universal (lean)', quorum: false }
+export const redlockUniversalLean: Peer = { ...library('lean'), name: 'redlock-universal, lean', quorum: false }

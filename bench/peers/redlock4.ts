@@ -1,6 +1,6 @@
 // redlock 4: lock, unlock, extend; several servers; no renewal of its own.
 import type { Redis } from 'ioredis5'
-import type { Library } from './library.js'
+import type { Peer } from './library.js'
 import { load } from './load.js'
 
 interface RedlockLock {
@@ -12,7 +12,7 @@ interface Redlock {
 }
 type RedlockClass = new (clients: readonly Redis[], options: object) => Redlock
 
-export const redlock4: Library = {
+export const redlock4: Peer = {
   name: 'redlock',
   setup: '`lock()`, then `unlock()` with its error caught, as its README shows; checked by `lock.expiration`',
   renews: false,
@@ -30,6 +30,7 @@ export const redlock4: Library = {
       remainingMs: () => lock.expiration - Date.now(),
     })
     return {
+      pair: async (key, ttlMs) => (await redlock.lock(key, ttlMs)).unlock(),
       async acquire(key, ttlMs) {
         const lock = await redlock.lock(key, ttlMs)
         return { ...view(lock), release: () => lock.unlock() }

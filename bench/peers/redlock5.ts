@@ -1,7 +1,7 @@
 // redlock 5 (beta), and the package that grew out of it: acquire and release; using(), which extends by itself and tells of a loss
 // by a signal; several servers.
 import type { Redis } from 'ioredis5'
-import type { Library } from './library.js'
+import type { Peer } from './library.js'
 import { load } from './load.js'
 
 interface RedlockLock {
@@ -14,7 +14,7 @@ interface Redlock {
 }
 type RedlockClass = new (clients: readonly Redis[], settings: object) => Redlock
 
-const library = (name: string, find: () => Promise<RedlockClass>): Library => ({
+const library = (name: string, find: () => Promise<RedlockClass>): Peer => ({
   name,
   setup: '`using()` and its `signal`; by hand `acquire()` and `lock.expiration`',
   renews: true,
@@ -28,6 +28,7 @@ const library = (name: string, find: () => Promise<RedlockClass>): Library => ({
       ...(retryMs === undefined ? {} : { retryDelay: retryMs, retryJitter: Math.floor(retryMs / 2) }),
     })
     return {
+      pair: async (key, ttlMs) => (await redlock.acquire([key], ttlMs)).release(),
       async acquire(key, ttlMs) {
         const lock = await redlock.acquire([key], ttlMs)
         return {

@@ -1,6 +1,6 @@
 // verrou: one lock on one server, with extend() by hand; no renewal of its own, no several servers.
 import type { Redis } from 'ioredis5'
-import { type Library, only } from './library.js'
+import { only, type Peer } from './library.js'
 import { load } from './load.js'
 
 interface VerrouLock {
@@ -17,7 +17,7 @@ interface RedisDriver {
   redisStore(options: { connection: Redis }): { factory(): unknown }
 }
 
-export const verrou: Library = {
+export const verrou: Peer = {
   name: '@verrou/core',
   setup: '`createLock(key, ttl).run()` on its Redis driver; checked by `isExpired()`; it waits without limit',
   renews: false,
@@ -35,6 +35,11 @@ export const verrou: Library = {
       remainingMs: () => lock.getRemainingTime() ?? undefined,
     })
     return {
+      async pair(key, ttlMs) {
+        const lock = factory.createLock(key, ttlMs)
+        if (!(await lock.acquire())) throw new Error('acquire() gave false')
+        await lock.release()
+      },
       async acquire(key, ttlMs) {
         const lock = factory.createLock(key, ttlMs)
         if (!(await lock.acquire())) throw new Error('acquire() gave false')

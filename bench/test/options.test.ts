@@ -1,12 +1,18 @@
+import { readFile } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
-import type { Benchmark } from '../harness/benchmark.js'
+import { runEach } from '../harness/all.js'
+import type { Subject } from '../harness/benchmark.js'
 import { check, load, names } from '../harness/catalogue.js'
 import { readOptions, UsageError } from '../harness/options.js'
+import { blockNames } from '../publish/blocks.js'
+import { PAGE } from '../publish/files.js'
 
 describe('the command line', () => {
   it('takes a name and options', () => {
     expect(readOptions(['sqlite', '--peers', '--json', 'out.json', '--rounds', '7', '--seconds', '0.5'])).toEqual({
       name: 'sqlite',
+      files: [],
+      write: false,
       peers: true,
       json: 'out.json',
       rounds: 7,
@@ -14,11 +20,18 @@ describe('the command line', () => {
     })
     expect(readOptions([])).toEqual({
       name: undefined,
+      files: [],
+      write: false,
       peers: false,
       json: undefined,
       rounds: undefined,
       seconds: undefined,
     })
+  })
+
+  it('takes two files to compare, and --write with --peers', () => {
+    expect(readOptions(['compare', 'a.json', 'b.json'])).toMatchObject({ name: 'compare', files: ['a.json', 'b.json'] })
+    expect(readOptions(['all', '--peers', '--write'])).toMatchObject({ name: 'all', write: true })
   })
 
   it.each([
@@ -30,38 +43,49 @@ describe('the command line', () => {
     ['--seconds Infinity'],
     ['--seconds ='],
     ['--runs 5'],
+    ['compare a.json'],
+    ['all --json out.json'],
+    ['redis --write'],
+    ['redis --peers --write --seconds 0.1'],
   ])('refuses %s', (line) => {
     expect(() => readOptions(line.split(' '))).toThrow(UsageError)
   })
 })
 
 describe('the benchmarks', () => {
-  it('name themselves as their files, and their baselines and targets among their subjects', async () => {
-    for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('name', name)
-  })
-
-  it('have other libraries among their subjects where that is asked', async () => {
-    const [without, withPeers] = [await load('redis'), await load('redis', true)]
-    expect(without.subjects.map(({ name }) => name)).not.toContain('redlock, 1 in flight')
-    expect(withPeers.subjects.map(({ name }) => name)).toContain('redlock, 1 in flight')
+  it('all load, and each has one table on the benchmarks page', async () => {
+    for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
+    const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
+    expect(blockNames(page).sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
   })
 
   it.each([
-    [{ name: 'other' }],
-    [{ baseline: 'c' }],
-    [{ targets: [{ subject: 'c', metric: 'm', of: 'ratio' as const }] }],
-    [
-      {
-        subjects: [
-          { name: 'a', run: () => ({}) },
-          { name: 'a', run: () => ({}) },
-        ],
-      },
-    ],
-  ])('are refused with %j', (change) => {
-    const subject = (name: string) => ({ name, run: () => ({}) })
-    const sound: Benchmark = { name: 'x', title: 'x', baseline: 'a', subjects: [subject('a'), subject('b')] }
-    expect(() => check('x', sound)).not.toThrow()
-    expect(() => check('x', { ...sound, ...change })).toThrow()
+    ['two subjects of one name', { name: 'a' }],
+    ['no subject c', { name: 'b', against: 'c' }],
+  ])('are refused with %s', (message, second) => {
+    const run = async () => ({})
+    const having = (other: Subject) => ({
+      title: 'x',
+      seconds: 1,
+      subjects: [
+        { name: 'a', run },
+        { ...other, run },
+      ],
+    })
+    expect(() => check('x', having({ name: 'b', against: 'a' }))).not.toThrow()
+    expect(() => check('x', having(second))).toThrow(message)
+  })
+})
+
+describe('a run of all benchmarks', () => {
+  it('goes on after one that fails and one that hangs, and names them', () => {
+    const programs: Record<string, string> = {
+      fails: 'process.exit(1)',
+      works: '',
+      hangs: 'setInterval(() => {}, 1_000)',
+    }
+    const argsOf = (name: string) => ['-e', `${programs[name]};`]
+    expect(runEach(['fails', 'works', 'fails'], argsOf)).toEqual(['fails', 'fails'])
+    expect(runEach(['hangs', 'hangs'], argsOf, 100)).toEqual(['hangs', 'hangs'])
   })
 })

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import type { Benchmark, Subject } from '../harness/benchmark.js'
+import type { SampledSubject, Samples } from '../harness/benchmark.js'
 import { orderOf } from '../harness/order.js'
-import { runRounds } from '../harness/run.js'
+import { runRounds } from '../harness/rounds.js'
 
 describe('the order of runs', () => {
   it('is turned round every second round', () => {
@@ -15,54 +15,74 @@ describe('the order of runs', () => {
   })
 })
 
-describe('a run', () => {
+describe('a run in rounds', () => {
+  const pace = { rounds: 5, seconds: 1, withPeers: false }
+
   /** Subjects that write down what is done with them. */
-  function recorded(names: string[], fails = ''): { benchmark: Benchmark; log: string[]; lengths: number[] } {
+  function recorded(names: string[], fails = ''): { benchmark: Samples; log: string[]; lengths: number[] } {
     const log: string[] = []
     const lengths: number[] = []
-    const subject = (name: string): Subject => ({
+    const subject = (name: string): SampledSubject => ({
       name,
-      setup: () => void log.push(`${name} setup`),
-      run: (seconds) => {
+      isPeer: name === 'peer',
+      async run(seconds, defer) {
+        defer(() => log.push(`${name} teardown`))
         log.push(`${name} run`)
         lengths.push(seconds)
         if (name === fails) throw new Error(`${name} failed`)
-        return { pairs: { value: log.length, unit: '/s' } }
+        return { place: log.length }
       },
-      teardown: () => void log.push(`${name} teardown`),
     })
-    return { benchmark: { name: 'x', title: 'x', baseline: 'a', subjects: names.map(subject) }, log, lengths }
+    return { benchmark: { title: 'x', seconds: 1, subjects: names.map(subject) }, log, lengths }
   }
 
   it('sets up one subject at a time', async () => {
     const { benchmark, log } = recorded(['a', 'b'])
-    await runRounds(benchmark, { rounds: 5, seconds: 1 })
-    const once = (name: string) => [`${name} setup`, `${name} run`, `${name} teardown`]
-    expect(log.slice(0, 12)).toEqual([...once('a'), ...once('b'), ...once('b'), ...once('a')])
-    expect(log).toHaveLength(6 * 2 * 3)
+    await runRounds(benchmark, pace)
+    const once = (name: string) => [`${name} run`, `${name} teardown`]
+    expect(log.slice(0, 8)).toEqual([...once('a'), ...once('b'), ...once('b'), ...once('a')])
+    expect(log).toHaveLength(6 * 2 * 2)
   })
 
   it('throws the warm-up away', async () => {
-    const { benchmark } = recorded(['a', 'b'])
-    const samples = await runRounds(benchmark, { rounds: 5, seconds: 1 })
-    expect(samples.filter(({ subject }) => subject === 'a').map(({ round }) => round)).toEqual([0, 1, 2, 3, 4])
-    expect(samples.find(({ subject, round }) => subject === 'a' && round === 0)?.metrics).toEqual({
-      pairs: { value: 11, unit: '/s' },
-    })
+    const { figures } = await runRounds(recorded(['a']).benchmark, pace)
+    expect(figures).toEqual([{ row: 'a', column: 'place', unit: '', median: 7, min: 3, max: 11 }])
   })
 
-  it('warms up for two seconds at most', async () => {
+  it('warms up for two seconds at most, and not for a single sample', async () => {
     const long = recorded(['a'])
-    await runRounds(long.benchmark, { rounds: 5, seconds: 30 })
+    await runRounds(long.benchmark, { ...pace, seconds: 30 })
     expect(long.lengths).toEqual([2, 30, 30, 30, 30, 30])
     const short = recorded(['a'])
-    await runRounds(short.benchmark, { rounds: 5, seconds: 0.5 })
+    await runRounds(short.benchmark, { ...pace, seconds: 0.5 })
     expect(short.lengths).toEqual(Array(6).fill(0.5))
+    const single = recorded(['a'])
+    await runRounds({ ...single.benchmark, isSingle: true }, { ...pace, rounds: 1, seconds: 30 })
+    expect(single.lengths).toEqual([30])
   })
 
   it('tears down a subject that failed, and says why', async () => {
     const { benchmark, log } = recorded(['a', 'b'], 'b')
-    await expect(runRounds(benchmark, { rounds: 5, seconds: 1 })).rejects.toThrow('b failed')
+    await expect(runRounds(benchmark, pace)).rejects.toThrow('b failed')
     expect(log.at(-1)).toBe('b teardown')
+  })
+
+  it('has other libraries among its subjects where that is asked', async () => {
+    const rows = async (withPeers: boolean) =>
+      (await runRounds(recorded(['a', 'peer']).benchmark, { ...pace, withPeers })).figures.map(({ row }) => row)
+    expect([await rows(false), await rows(true)]).toEqual([['a'], ['a', 'peer']])
+  })
+
+  it('marks a peer in the columns where it is better, and refuses a figure that is no number', async () => {
+    const subjects = [
+      { name: 'own', run: async () => ({ rate: 5, wait: 5, other: 5 }) },
+      { name: 'peer', against: 'own', run: async () => ({ rate: 4, wait: 4, other: 4 }) },
+    ]
+    const benchmark: Samples = { title: 'x', seconds: 1, better: { rate: 'higher', wait: 'lower' }, subjects }
+    const once = { ...pace, rounds: 1 }
+    const { figures } = await runRounds(benchmark, once)
+    expect(figures.filter(({ isAhead }) => isAhead).map(({ row, column }) => [row, column])).toEqual([['peer', 'wait']])
+    const empty = { name: 'own', run: async () => ({ rate: Number.NaN }) }
+    await expect(runRounds({ ...benchmark, subjects: [empty] }, once)).rejects.toThrow('own has no number for "rate"')
   })
 })

@@ -1,0 +1,39 @@
+// The benchmark's Redis behind a proxy that adds 1 ms to each round trip. The proxy has its own process.
+import { bundled } from '../../test/bundled.js'
+import { Remote } from '../../test/cache/remote.js'
+import { withCleanups } from '../harness/cleanups.js'
+import { spread } from '../harness/statistics.js'
+import { ratio } from '../harness/table.js'
+import type { DelayingProxy } from '../workers/delaying-proxy.js'
+import { type Connect, localRedis, redisAt, redisPort } from './redis.js'
+
+const ADDED_MS = 1
+const PINGS = 300
+
+let proxyPort: Promise<number> | undefined
+
+async function startProxy(): Promise<number> {
+  const proxy = new Remote<DelayingProxy>(await bundled(new URL('../workers/delaying-proxy.ts', import.meta.url)), [])
+  return proxy.call('listen', await redisPort(), ADDED_MS)
+}
+
+export const distantRedis: Connect = async (defer) => {
+  proxyPort ??= startProxy()
+  return redisAt(await proxyPort, defer)
+}
+
+export async function roundTripNote(): Promise<string> {
+  return `A \`PING\` takes ${ratio(await pingMs(distantRedis))} ms, and ${ratio(await pingMs(localRedis))} ms without the proxy.`
+}
+
+const pingMs = (connect: Connect) =>
+  withCleanups(async (defer) => {
+    const client = await connect(defer)
+    const timesMs: number[] = []
+    while (timesMs.length < PINGS) {
+      const startMs = performance.now()
+      await client.ping()
+      timesMs.push(performance.now() - startMs)
+    }
+    return spread(timesMs).median
+  })

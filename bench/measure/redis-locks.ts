@@ -1,0 +1,48 @@
+// The comparison of locks on one Redis, wherever that is.
+import { randomUUID } from 'node:crypto'
+import { redisStore } from 'holdfast/redis'
+import type { Redis } from 'ioredis5'
+import { type Comparison, type Defer, MANY, ONE, PEER, type RateSubject } from '../harness/benchmark.js'
+import { peers } from '../peers/index.js'
+import type { Peer } from '../peers/library.js'
+import { redlockUniversal, redlockUniversalLean } from '../peers/redlock-universal.js'
+import { acquiring, holding, keyOf, TTL_MS } from './locks.js'
+import type { Connect } from './redis.js'
+import { type Unlocking, withUnlock } from './unlock.js'
+
+/** On one server, redlock-universal has a faster mode than its default. */
+const fastest = peers.map((peer) => (peer === redlockUniversal ? redlockUniversalLean : peer))
+
+export function redisLocks(connect: Connect): Comparison {
+  const openStore = async (defer: Defer) => redisStore(await connect(defer))
+  return {
+    columns: [ONE, MANY],
+    baseline: { name: 'SET NX, delete', open: async (defer) => setNx(withUnlock(await connect(defer))) },
+    subjects: [
+      acquiring(openStore),
+      holding(openStore),
+      ...fastest.map((peer, i) => peerSubject(peer, i, async (defer) => [await connect(defer)])),
+    ],
+  }
+}
+
+/** The usual lock without a token. */
+const setNx = (client: Unlocking) => async (worker: number, n: number) => {
+  const key = keyOf('raw', worker, n)
+  const claim = randomUUID()
+  if ((await client.set(key, claim, 'PX', TTL_MS, 'NX')) !== 'OK') throw new Error('not granted')
+  await client.unlock(key, claim)
+}
+
+/** `index` keeps the keys of the peers apart. */
+export function peerSubject(peer: Peer, index: number, connect: (defer: Defer) => Promise<Redis[]>): RateSubject {
+  return {
+    name: peer.name,
+    ...PEER,
+    async open(defer) {
+      const locks = await peer.open(await connect(defer))
+      const prefix = `peer${index}`
+      return (worker, n) => locks.pair(keyOf(prefix, worker, n), TTL_MS)
+    },
+  }
+}

@@ -1,0 +1,59 @@
+// The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
+import { HOLDFAST, MANY, ONE } from '../harness/benchmark.js'
+import type { Figure, Result } from '../harness/result.js'
+import { markdown, ratio, table } from '../harness/table.js'
+import { CHART_TITLE, chart } from './chart.js'
+
+export const CHART_FILE = 'benchmarks.svg'
+const BLOCK = /(<!--bench:([a-z-]+)-->\n)[\s\S]*?(<!--\/bench-->)/g
+const NO_RESULT = 'Not measured.'
+
+/** The README's rows, by the names of their benchmarks. */
+const HEADLINES = {
+  redis: 'A lock in Redis',
+  postgres: 'A lock in Postgres',
+  'cache-redis': 'A cache hit in Redis',
+}
+
+export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
+
+export function fillBlocks(text: string, results: readonly Result[]): string {
+  return text.replace(BLOCK, (_, start, name, end) => `${start}\n${block(name, results) ?? NO_RESULT}\n\n${end}`)
+}
+
+function block(name: string, results: readonly Result[]): string | undefined {
+  if (name === 'chart') return chart(results) && `![${CHART_TITLE}](${CHART_FILE})`
+  if (name === 'machine') return machines(results)
+  if (name === 'headlines') return headlines(results)
+  const result = results.find(({ bench }) => bench === name)
+  return result && table(result)
+}
+
+/** The date and hardware of most results, and of each exception. */
+function machines(results: readonly Result[]): string | undefined {
+  const benchesAt = new Map<string, string[]>()
+  for (const { bench, when, machine } of results) {
+    const { cores, cpu, memory, os, node } = machine
+    const place = `${when.slice(0, 10)}, with ${cores} cores (${cpu}), ${Math.round(memory / 2 ** 30)} GiB, ${os} and Node ${node}`
+    benchesAt.set(place, [...(benchesAt.get(place) ?? []), `\`${bench}\``])
+  }
+  const [most, ...others] = [...benchesAt].sort(([, a], [, b]) => b.length - a.length)
+  const exceptions = others.map(([place, benches]) => ` ${benches.join(', ')}: on ${place}.`)
+  return most && `Measured on ${most[0]}.${exceptions.join('')}`
+}
+
+function headlines(results: readonly Result[]): string | undefined {
+  const lines = Object.entries(HEADLINES).flatMap(([name, title]) => {
+    const figures = results.find(({ bench }) => bench === name)?.figures
+    if (figures === undefined) return []
+    return [[title, ...[ONE, MANY].flatMap((one) => ownAndBest(figures.filter(({ column }) => column === one.title)))]]
+  })
+  const headings = ['', 'one at a time', 'best alternative', '64 at once', 'best alternative']
+  return lines.length === 0 ? undefined : markdown(headings, lines)
+}
+
+function ownAndBest(figures: readonly Figure[]): string[] {
+  const own = figures.find(({ row }) => row === HOLDFAST)
+  const [best] = figures.filter(({ isAhead }) => isAhead !== undefined).sort((a, b) => b.median - a.median)
+  return [own ? `${ratio(own.median)}×` : '', best ? `${ratio(best.median)}× (${best.row})` : '']
+}

@@ -1,0 +1,32 @@
+// Keeps results in bench/results, and writes the docs' figures from them.
+import { existsSync } from 'node:fs'
+import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import type { Result } from '../harness/result.js'
+import { CHART_FILE, fillBlocks } from './blocks.js'
+import { chart } from './chart.js'
+
+const ROOT = fileURLToPath(new URL('../..', import.meta.url))
+const RESULTS = 'bench/results'
+export const PAGE = 'docs/reference/benchmarks.md'
+
+export async function publish(result: Result, root = ROOT): Promise<void> {
+  await mkdir(join(root, RESULTS), { recursive: true })
+  // One line for each figure.
+  const json = JSON.stringify(result, (_, value) => (typeof value === 'number' ? Number(value.toFixed(4)) : value))
+  await writeFile(join(root, RESULTS, `${result.bench}.json`), `${json.replaceAll('{"row"', '\n{"row"')}\n`)
+  for (const [path, text] of await rendered(root)) await writeFile(join(root, path), text)
+}
+
+/** The text that the kept results give to each file, by its path from the root. */
+export async function rendered(root = ROOT): Promise<Map<string, string>> {
+  const read = (...path: string[]) => readFile(join(root, ...path), 'utf8')
+  const files = existsSync(join(root, RESULTS)) ? (await readdir(join(root, RESULTS))).sort() : []
+  const results = await Promise.all(files.map(async (file) => JSON.parse(await read(RESULTS, file)) as Result))
+  const texts = new Map<string, string>()
+  for (const path of [PAGE, 'README.md']) texts.set(path, fillBlocks(await read(path), results))
+  const svg = chart(results)
+  if (svg !== undefined) texts.set(join(PAGE, '..', CHART_FILE), svg)
+  return texts
+}

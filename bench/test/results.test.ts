@@ -1,0 +1,97 @@
+import { mkdir, mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { compare } from '../harness/compare.js'
+import type { Figure, Result } from '../harness/result.js'
+import { digits, table } from '../harness/table.js'
+import { PAGE, publish, rendered } from '../publish/files.js'
+
+const machine = { cpu: 'Z80', cores: 2, memory: 2 ** 33, os: 'Linux', node: 'v20' }
+
+const figure = (row: string, median: number, more: Partial<Figure> = {}): Figure => ({
+  row,
+  column: '1 in flight',
+  unit: '×',
+  median,
+  min: median - 0.01,
+  max: median + 0.01,
+  ...more,
+})
+
+const result = (bench: string, own: number, rate = 12_345): Result => ({
+  bench,
+  when: '2030-01-02T03:04:05Z',
+  machine,
+  figures: [figure('raw', rate, { unit: '/s' }), figure('Holdfast', own), figure('peer', 0.9, { isAhead: own < 0.9 })],
+  notes: [],
+})
+
+describe('a table', () => {
+  it('has aligned columns with ranges, says where a peer is faster, and ends with the notes', () => {
+    expect(table({ ...result('redis', 0.8), notes: ['A note.'] }).split('\n')).toEqual([
+      '|          | 1 in flight                  |',
+      '| -------- | ---------------------------- |',
+      '| raw      | 12,300/s                     |',
+      '| Holdfast | 0.80× (0.79–0.81)            |',
+      '| peer     | **0.90× (0.89–0.91) faster** |',
+      '',
+      'A note.',
+    ])
+  })
+
+  it('shows numbers in three significant digits', () => {
+    expect([12345.6, 12.345, 0.012345, 0, 3].map(digits)).toEqual(['12,300', '12.3', '0.0123', '0', '3'])
+  })
+})
+
+describe('two runs', () => {
+  it('agree if all ratios are within 5 %, however fast the machine was', () => {
+    const { text, agree } = compare(result('redis', 0.8), result('redis', 0.83, 99_000))
+    expect(agree).toBe(true)
+    expect(text).toContain('2 of 2 figures agree within 5 %.')
+  })
+
+  it('disagree if one ratio differs by more, or is missing', () => {
+    const first = result('redis', 0.8)
+    expect(compare(first, result('redis', 0.848))).toEqual({ agree: false, text: expect.stringContaining('**6.0 %**') })
+    expect(compare(first, { ...first, figures: first.figures.slice(0, 2) }).agree).toBe(false)
+  })
+
+  it('of different benchmarks are refused', () => {
+    expect(() => compare(result('redis', 0.8), result('etcd', 0.8))).toThrow('two benchmarks: redis and etcd')
+  })
+})
+
+describe('publishing', () => {
+  it('rewrites the table of one benchmark, the headlines and the chart, and keeps all other text', async () => {
+    const root = await mkdtemp(join(tmpdir(), 'holdfast-publish-'))
+    onTestFinished(() => rm(root, { recursive: true }))
+    const read = (path: string) => readFile(join(root, path), 'utf8')
+    const block = (name: string, text = '') => `Before ${name}.\n<!--bench:${name}-->\n${text}<!--/bench-->\nAfter.\n`
+    await mkdir(dirname(join(root, PAGE)), { recursive: true })
+    await writeFile(join(root, PAGE), ['machine', 'redis', 'etcd', 'nats'].map((name) => block(name)).join(''))
+    await writeFile(join(root, 'README.md'), block('headlines'))
+
+    await publish(result('redis', 0.5), root)
+    await publish(result('etcd', 0.6), root)
+    await publish({ ...result('redis', 0.7), when: '2031-05-06T00:00:00Z' }, root)
+
+    const place = 'with 2 cores (Z80), 8 GiB, Linux and Node v20'
+    expect(await read(PAGE)).toBe(
+      block('machine', `\nMeasured on 2030-01-02, ${place}. \`redis\`: on 2031-05-06, ${place}.\n\n`) +
+        block('redis', `\n${table(result('redis', 0.7))}\n\n`) +
+        block('etcd', `\n${table(result('etcd', 0.6))}\n\n`) +
+        block('nats', '\nNot measured.\n\n'),
+    )
+    expect(await read('README.md')).toMatch(/\| A lock in Redis \| 0\.70× +\| 0\.90× \(peer\) /)
+    const bars = (await read('docs/reference/benchmarks.svg')).matchAll(/<rect class="(own|other)".* width="(\d+)"/g)
+    expect([...bars].map(([, kind, width]) => `${kind} ${width}`)).toEqual(['own 189', 'other 243'])
+  })
+
+  it('has left the docs with exactly the figures in bench/results', async () => {
+    for (const [path, text] of await rendered()) {
+      expect(await readFile(new URL(`../../${path}`, import.meta.url), 'utf8'), path).toBe(text)
+    }
+  })
+})
