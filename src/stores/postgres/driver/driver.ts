@@ -34,6 +34,11 @@ export class PostgresDriver implements Driver {
     this.#prepares = prepare
   }
 
+  /** While one batch is being committed, the next is executed. A pool of two connections gets one batch at a time. */
+  get batchesInFlight(): number {
+    return this.adapter.connections <= 2 ? 1 : 2
+  }
+
   async run(statement: Statement, call: Call): Promise<Result> {
     const send = (options: RunOptions) => this.adapter.run(viaPrimary(statement), options)
     return { rows: await this.#send(call, statement.prepared === true, send) }

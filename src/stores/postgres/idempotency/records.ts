@@ -16,6 +16,7 @@ import type {
 } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import type { CallOptions } from '../../../protocol/contract.js'
+import { keyAndClaim } from '../../shared/batcher.js'
 import { limitsOf } from '../../shared/call-options.js'
 import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
@@ -28,8 +29,16 @@ import { executorOf, outsideTransaction, type PostgresTransaction } from '../dri
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
+import { RecordBatches } from './batches.js'
 import { pruningOf } from './prune.js'
-import { type PostgresRecordsNames, RECORDS_OPTIONS, type RecordsSql, recordsSql } from './sql.js'
+import {
+  BATCHED_TEXT_MAX,
+  type Done,
+  type PostgresRecordsNames,
+  RECORDS_OPTIONS,
+  type RecordsSql,
+  recordsSql,
+} from './sql.js'
 
 /** The options of `postgresRecords`. */
 export interface PostgresRecordsOptions extends PostgresRecordsNames {
@@ -121,6 +130,31 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     }
   }
 
+  const viaPool =
+    (call: CallOptions | undefined): Run =>
+    (label, statement) =>
+      run(label, statement, call)
+  const common = { driver, database, clock }
+  const claims = new RecordBatches<BeginRequest, Begun>({
+    ...common,
+    label: 'a claim',
+    text: sql.beginMany,
+    keyOf: keyAndClaim,
+    read: ([, token, found], request) =>
+      typeof token === 'string'
+        ? { is: 'run', token: exact(token), attempt: 1, afterUnknown: false }
+        : readBegun(found, request),
+    sendAlone: (request, call) => begin(viaPool(call), sql.begin, request) as Promise<Begun>,
+  })
+  const results = new RecordBatches<Done, 'recorded' | 'lost'>({
+    ...common,
+    label: 'a record',
+    text: sql.doneMany,
+    keyOf: ({ key }) => key,
+    read: () => 'recorded',
+    sendAlone: (done, call) => finish(viaPool(call), done.key, done.claim, done, done.retentionMs),
+  })
+
   return {
     name: 'postgres',
     contract: 1,
@@ -128,9 +162,10 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     install: () => database.install(),
 
     async begin(request, call) {
-      const begun = await begin((label, statement) => run(label, statement, call), sql.begin, request)
+      if (closed) throw recordsClosedError()
+      const begun = await claims.run(request, call)
       countClaim()
-      return begun as Begun
+      return begun
     },
 
     async extend({ key, claim }, ttlMs, retentionMs, call) {
@@ -138,8 +173,12 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
       return (await run('a renewal', { text: sql.extend, values }, call)).length > 0 ? 'extended' : 'lost'
     },
 
-    finish: ({ key, claim }, end, retentionMs, call) =>
-      finish((label, statement) => run(label, statement, call), key, claim, end, retentionMs),
+    async finish({ key, claim }, end, retentionMs, call) {
+      if (closed) throw recordsClosedError()
+      if (!('text' in end) || end.text.length > BATCHED_TEXT_MAX)
+        return await finish(viaPool(call), key, claim, end, retentionMs)
+      return await results.run({ key, claim, retentionMs, is: end.is, text: end.text }, call)
+    },
 
     async withdraw({ key, claim }, call) {
       await run('a withdrawal', { text: sql.withdraw, values: [key, claim] }, call)

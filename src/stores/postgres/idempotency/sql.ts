@@ -1,6 +1,7 @@
 // The table of idempotency records and its statements. Each operation is one statement that follows the rules of
 // idempotency/protocol.ts. If a statement changes nothing, the client reads the row, and those rules give the reason.
 import { checkOptions } from '../../../core/options.js'
+import type { RunId, StoredEnd } from '../../../idempotency/contract.js'
 import { beginInstallSql, markerOf, type Objects } from '../driver/catalog.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW } from '../driver/names.js'
@@ -38,10 +39,17 @@ export interface RecordsSql {
   readonly begin: string
   /** The same in the application's transaction, with a second column: 1 if a transaction is open, else 0. */
   readonly beginInside: string
+  /**
+   * (JSON array of `BeginRequest`) → for each request its number, the token if the key was new, and the row as JSON if
+   * it has a short result.
+   */
+  readonly beginMany: string
   /** (key, claim, ttl, retention) → a row if extended. */
   readonly extend: string
   /** (key, claim, retention, state, text) → a row if the claim was running. */
   readonly done: string
+  /** (JSON array of `Done`, with different keys) → the numbers of the recorded results. Skips locked rows. */
+  readonly doneMany: string
   /** (key, claim, retention, whether to free the key) → a row if the claim was running. */
   readonly leave: string
   /** (key, claim) */
@@ -51,6 +59,20 @@ export interface RecordsSql {
   /** (limit, previous key or null for a background pass) → the number of deleted rows, and the last examined key. */
   readonly prune: string
 }
+
+/** A result for `doneMany`. */
+export interface Done extends RunId, StoredEnd {
+  readonly retentionMs: number
+}
+
+/** A longer result travels alone, so that other operations do not wait for its bytes. */
+export const BATCHED_TEXT_MAX = 4_096
+
+/**
+ * How long a batch of claims waits for a key that an open transaction has written. An insert cannot skip such a key.
+ * The time is far below `deadlock_timeout`, so the batch gives way before the server would cancel that transaction.
+ */
+const BATCH_LOCK_WAIT_MS = 20
 
 /**
  * `state`: 0 free, 1 running, 2 returned, 3 threw. Only the key has an index, so that updates stay in their page (HOT).
@@ -138,11 +160,45 @@ select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as ins
     mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,
     begin: begin(false),
     beginInside: begin(true),
+    beginMany: `with asked as (
+  select * from rows from (json_to_recordset($1::text::json)
+    as (key text, claim text, fingerprint text, holder text, "ttlMs" bigint, "retentionMs" bigint)) with ordinality
+), ran as (
+  insert into ${name} (key, ${COLUMNS})
+  select key, 1, fingerprint, claim, holder, ${NOW}, 1, false, ${NOW} + "ttlMs" * 1000,
+    ${NOW} + ("ttlMs" + "retentionMs") * 1000, null::text
+  from asked where (select set_config('lock_timeout', '${BATCH_LOCK_WAIT_MS}', true)) is not null
+  order by key collate "C"
+  on conflict (key) do nothing
+  returning key, claim, token
+)
+select ordinality::int as number, ran.token::text as token, case when ran.token is null then (
+  select ${ROW}::text from ${name} r where r.key = asked.key and state >= 2 and octet_length(end_text) <= ${BATCHED_TEXT_MAX}
+) end as found
+from asked left join ran on ran.key = asked.key and ran.claim = asked.claim`,
     extend: `update ${name} set term_us = greatest(term_us, ${NOW} + $3::bigint * 1000),
   keep_us = greatest(term_us, ${NOW} + $3::bigint * 1000) + $4::bigint * 1000
 where key = $1 and claim = $2 and state = 1 and term_us > ${NOW} returning 1 as one`,
     done: `update ${name} set state = $4::smallint, end_text = $5::text, term_us = 0, keep_us = ${NOW} + $3::bigint * 1000
 where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} returning 1 as one`,
+    // The rows exist and are locked, so each insert becomes an update through the index. A joined update would keep the
+    // plan of a young table, which reads all rows.
+    doneMany: `with asked as (
+  select * from rows from (json_to_recordset($1::text::json)
+    as (key text, claim text, "retentionMs" bigint, "is" text, "text" text)) with ordinality
+), done as (
+  insert into ${name} (key, ${COLUMNS})
+  select r.key, case when "is" = 'threw' then 3 else 2 end, fingerprint, r.claim, holder, token, attempt, after_unknown,
+    0, ${NOW} + "retentionMs" * 1000, "text"
+  from asked, lateral (
+    select * from ${name} r where r.key = asked.key and r.claim = asked.claim and state = 1 and keep_us > ${NOW}
+    for update skip locked
+  ) r
+  on conflict (key) do update set
+    state = excluded.state, end_text = excluded.end_text, term_us = 0, keep_us = excluded.keep_us
+  returning key
+)
+select ordinality::int as number from asked where key in (select key from done)`,
     leave: `update ${name} set
   state = case when after_unknown or not $4::boolean then 1 else 0 end,
   fingerprint = case when after_unknown or not $4::boolean then fingerprint else '' end,

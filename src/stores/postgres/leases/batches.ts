@@ -13,8 +13,6 @@ import { isLocked, type Reply, repliesOf } from './reply.js'
 /** How long the server waits for the row lock of a single key: at the first attempt, and at later ones. */
 const LOCK_WAIT_MS = 50
 const LOCK_WAIT_AGAIN_MS = 250
-/** While one batch is being committed, the next is executed. A pool of two connections gets one batch at a time. */
-const BATCHES_IN_FLIGHT = 2
 
 const SEE_LOCKS = 'pg_locks'
 
@@ -42,7 +40,7 @@ export function batchesOf<Op extends { readonly key: string; readonly claim: str
     }
   }
   const keyOf = ({ key }: Op) => key
-  const statements = database.driver.adapter.connections <= 2 ? 1 : BATCHES_IN_FLIGHT
+  const statements = database.driver.batchesInFlight
   const common = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
   const batcher = new Batcher<Op, Reply>({ ...common, send: sender(LOCK_WAIT_MS) })
   const singles = new Batcher<Op, Reply>({

@@ -1,0 +1,77 @@
+// Lets concurrent claims, and concurrent results, share a statement. That statement decides the common cases only, and
+// gives up on a locked row. Each operation that it leaves undecided is then sent alone, and delays no other key.
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import { Batcher } from '../../shared/batcher.js'
+import { statementMsOf } from '../../shared/call-options.js'
+import type { Database } from '../../shared/sql/database.js'
+import type { Cells } from '../../shared/sql/driver.js'
+import type { PostgresDriver } from '../driver/driver.js'
+import { isPerKeyError } from '../driver/failure.js'
+
+export interface RecordBatchesOptions<Op, Answer> {
+  readonly driver: PostgresDriver
+  readonly database: Database
+  readonly clock: Clock
+  /** Names the operation in error messages: "a claim". */
+  readonly label: string
+  /** Takes the operations as a JSON array. Each row begins with the number of an operation, counted from 1. */
+  readonly text: string
+  /** Operations with the same key go into different statements. */
+  keyOf(op: Op): string
+  /** Returns undefined if the row leaves the operation undecided. */
+  read(row: Cells, op: Op): Answer | undefined
+  sendAlone(op: Op, call: CallOptions | undefined): Promise<Answer>
+}
+
+export class RecordBatches<Op, Answer> {
+  readonly #options: RecordBatchesOptions<Op, Answer>
+  readonly #batcher: Batcher<Op, Cells | undefined>
+  #inFlight = 0
+
+  constructor(options: RecordBatchesOptions<Op, Answer>) {
+    const { driver, clock, keyOf } = options
+    this.#options = options
+    this.#batcher = new Batcher({
+      clock,
+      keyOf,
+      statements: driver.batchesInFlight,
+      send: (ops, timeoutMs, spareMs) => this.#send(ops, timeoutMs, spareMs),
+      isPerKeyError: () => false,
+    })
+  }
+
+  /** An operation without concurrent ones is sent alone, which takes one round trip in every case. */
+  async run(op: Op, call: CallOptions | undefined): Promise<Answer> {
+    const { clock, read, sendAlone } = this.#options
+    try {
+      if (this.#inFlight++ === 0) return await sendAlone(op, call)
+      const startMonoMs = clock.monoMs()
+      const row = await this.#batcher.run(op, call)
+      return (row && read(row, op)) ?? (await sendAlone(op, shortened(call, clock.monoMs() - startMonoMs)))
+    } finally {
+      this.#inFlight--
+    }
+  }
+
+  async #send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<(Cells | undefined)[]> {
+    const { driver, database, label, text } = this.#options
+    const statement = { text, values: [JSON.stringify(ops)], prepared: true }
+    const { rows } = await database.attempt({ label, timeoutMs, spareMs }, (leftMs) =>
+      driver.run(statement, { label, timeoutMs: leftMs, spareMs }).catch((error: unknown) => {
+        // The server has rolled the statement back, possibly because of a single key.
+        if (error instanceof StoreError && (isPerKeyError(error) || driver.classify(error) === 'conflict'))
+          return { rows: [] }
+        throw error
+      }),
+    )
+    const byNumber = new Map(rows.map((row) => [Number(row[0]), row]))
+    return ops.map((_, i) => byNumber.get(i + 1))
+  }
+}
+
+function shortened(call: CallOptions | undefined, byMs: number): CallOptions | undefined {
+  const timeoutMs = statementMsOf(call)
+  return timeoutMs === undefined ? undefined : { timeoutMs: Math.max(1, timeoutMs - byMs) }
+}
