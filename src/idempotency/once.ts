@@ -17,7 +17,7 @@ import {
   type RunInfo,
   type UnknownDecision,
 } from './options.js'
-import { limitsOf, RunLease, type Time, timeOf } from './run.js'
+import { limitsOf, RunLease, type Time, timeOf, withSignalOf } from './run.js'
 import { decodeEnd, encodeResult } from './stored.js'
 import { waitForRun, wakeWaiters } from './waiting.js'
 
@@ -207,16 +207,7 @@ class OneRun<T> {
       await this.#finish({ is: 'forgotten' }).catch(() => {}) // nothing has been run
       this.#settings.signal.throwIfAborted()
     }
-    const lease = this.#lease
-    const run: RunInfo = {
-      key,
-      token,
-      attempt,
-      afterUnknown,
-      get signal() {
-        return lease.signal
-      },
-    }
+    const run = withSignalOf(this.#lease, { key, token, attempt, afterUnknown })
     if (afterUnknown && typeof onUnknown === 'function') {
       const decision = await this.#decide(() => onUnknown(run))
       if (decision === 'stop') {

@@ -9,7 +9,7 @@ import { Caller, type CallOptions } from '../core/store-call.js'
 import { Timeline } from '../core/timeline.js'
 import { type Alarm, Alarms } from '../core/timers.js'
 import type { Records } from './contract.js'
-import type { OnceSettings } from './options.js'
+import type { OnceSettings, RunInfo } from './options.js'
 
 /** The timers of one clock. All runs on that clock share one platform timer. */
 export interface Time {
@@ -154,4 +154,20 @@ export class RunLease {
       alarms.reset(this.#renewal, timeline.now() + backoffMs(this.#failures, { minMs: RETRY_MS_MIN, maxMs }))
     }
   }
+}
+
+const LEASE = Symbol('lease')
+
+const SIGNAL: PropertyDescriptor = {
+  enumerable: true,
+  configurable: true,
+  get(this: { readonly [LEASE]: RunLease }): AbortSignal {
+    return this[LEASE].signal
+  },
+}
+
+/** Adds the lazy `signal`. All runs share its getter: a getter for each run would cost a third of the client's time. */
+export function withSignalOf(lease: RunLease, run: Omit<RunInfo, 'signal'>): RunInfo {
+  Object.defineProperty(run, LEASE, { value: lease })
+  return Object.defineProperty(run, 'signal', SIGNAL) as RunInfo
 }

@@ -56,6 +56,17 @@ describe('the first run and its repeats', () => {
     expect(await onceResult(net, options, never)).toMatchObject({ value: 1, replayed: true, attempt: 1 })
   })
 
+  it("a copy of the work's argument has the signal of its own run", async () => {
+    const { net, clock } = setUp()
+    const copies: RunInfo[] = []
+    for (const key of ['a', 'b']) {
+      await once(net, { key, fingerprint: FINGERPRINT, clock }, (run) => void copies.push({ ...run }))
+    }
+    expect(Reflect.ownKeys(copies[0] ?? {})).toEqual(['key', 'token', 'attempt', 'afterUnknown', 'signal'])
+    expect(copies[0]?.signal).toBeInstanceOf(AbortSignal)
+    expect(copies[0]?.signal).not.toBe(copies[1]?.signal)
+  })
+
   it('the work receives key, token and attempt', async () => {
     const { runs, work, end } = held<number>()
     const world = setUp()

@@ -1,6 +1,5 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
-// atomically, by the server's clock. In each script `key` is the key of the record, and ARGV[1] the first argument for
-// this key.
+// atomically, by the server's clock. In each script `key` is the key of the record, and `asker` the caller's claim.
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /** How long an ended claim is refused after its run would have expired, in µs: ENDED_RETENTION_MS of the protocol. */
@@ -37,84 +36,84 @@ local function free() write(0, 0, math.max(expires, now) + ${ENDED_US}, token, a
 
 const START = READ + RECORD
 
+/** Shared arguments: holder, ttl, ttl of the record, whether to take over a run whose outcome is unknown. */
+const BEFORE_BEGIN = `local ownHolder, ttl, keptMs, takesOver = ARGV[1], ARGV[2] * 1000, ARGV[3], ARGV[4] == '1'
+local retention = keptMs * 1000 - ttl`
+
 /**
- * Arguments: claim, fingerprint, holder, ttl, retention, the sum of both, whether to take over a run whose outcome is
- * unknown. Times in ms. Most keys are new: for those the script stores the record and returns only the token.
+ * Most keys are new: for those the script stores the record and returns only the token. An error of that write is
+ * ignored, since a server without free memory can still replay a result.
  */
-const BEGIN = `${READ}
-if not v then
-  redis.call('SET', key, struct.pack('${FORM}', 0xF2, 1, now + ARGV[4] * 1000, now + ARGV[6] * 1000, now, 1, 0,
-    #ARGV[1], ARGV[1], #ARGV[2], ARGV[2], #ARGV[3], ARGV[3]), 'PX', ARGV[6])
-  return now
-end
-${RECORD}
-local ttl, retention = ARGV[4] * 1000, ARGV[5] * 1000
+const BEGIN = `local stored = redis.pcall('SET', key, struct.pack('${FORM}', 0xF2, 1, now + ttl,
+  now + ttl + retention, now, 1, 0, #asker, asker, #asked, asked, #ownHolder, ownHolder), 'PX', keptMs, 'NX')
+if stored and stored.ok then return now end
+${START}
 local function run(token, attempt, after)
-  write(1, now + ttl, now + ttl + retention, token, attempt, after, ARGV[1], ARGV[2], ARGV[3], '')
+  write(1, now + ttl, now + ttl + retention, token, attempt, after, asker, asked, ownHolder, '')
   if attempt == 1 and after == 0 then return number(token) end
   return { 1, number(token), attempt, after }
 end
 if state == nil then return run(math.max(now, (token or 0) + 1), 1, 0) end
 local nextToken = math.max(now, token + 1)
 if state == 0 then
-  if claim == ARGV[1] then return { -1 } end
+  if claim == asker then return { -1 } end
   return run(nextToken, attempt + 1, 0)
 end
 local over = state == 1 and now >= expires
-if fingerprint ~= ARGV[2] then return { -2, over and 0 or state } end
+if fingerprint ~= asked then return { -2, over and 0 or state } end
 if state >= 2 then return { 2, state, number(token), attempt, string.sub(v, at) } end
 if over then
-  if ARGV[7] == '1' then return run(nextToken, attempt + 1, 1) end
+  if takesOver then return run(nextToken, attempt + 1, 1) end
   return { 4, holder, number(token), attempt, number((now - expires) / 1000) }
 end
-if claim ~= ARGV[1] then return { 3, holder, number(token), number(math.ceil((expires - now) / 1000)) } end
+if claim ~= asker then return { 3, holder, number(token), number(math.ceil((expires - now) / 1000)) } end
 expires = math.max(expires, now + ttl)
 write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
 return { 1, number(token), attempt, after }
 `
 
-/** Arguments: claim, ttl, retention. */
+/** Shared arguments: ttl, retention. */
+const BEFORE_EXTEND = 'local ttl, retention = ARGV[1] * 1000, ARGV[2] * 1000'
+
 const EXTEND = `${START}
-if state ~= 1 or claim ~= ARGV[1] or now >= expires then return 0 end
-expires = math.max(expires, now + ARGV[2] * 1000)
-write(1, expires, expires + ARGV[3] * 1000, token, attempt, after, claim, fingerprint, holder, '')
+if state ~= 1 or claim ~= asker or now >= expires then return 0 end
+expires = math.max(expires, now + ttl)
+write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
 return 1
 `
 
-/**
- * Arguments: claim, end (0 forgotten, 1 unknown, 2 returned, 3 threw), retention, text of the result. Most runs return
- * or throw. For those, a fast path replaces only the fields that change.
- */
+/** Shared arguments: end (0 forgotten, 1 unknown, 2 returned, 3 threw), retention. */
+const BEFORE_FINISH = `local ending, keptMs = ARGV[1] + 0, ARGV[2]
+local keptUntil = now + keptMs * 1000
+local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
+
+/** Most runs return or throw. For those, a fast path replaces only the fields that change. */
 const FINISH = `${READ}
-local kind = tonumber(ARGV[2])
-if kind >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
+if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
   local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('${FORM}', v)
-  if state == 1 and claim == ARGV[1] and now < keep then
-    redis.call('SET', key, struct.pack('>BBdd', 0xF2, kind, 0, now + ARGV[3] * 1000) .. string.sub(v, 19, at - 1) .. ARGV[4],
-      'PX', ARGV[3])
+  if state == 1 and claim == asker and now < keep then
+    redis.call('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs)
     return 1
   end
 end
 ${RECORD}
-local ending, keep = kind, now + ARGV[3] * 1000
-if state == nil or claim ~= ARGV[1] then return 0 end
+if state == nil or claim ~= asker then return 0 end
 if state ~= 1 then return state == ending and 1 or 0 end
 if ending >= 2 then
-  write(ending, 0, keep, token, attempt, after, claim, fingerprint, holder, ARGV[4])
+  write(ending, 0, keptUntil, token, attempt, after, claim, fingerprint, holder, result)
 elseif ending == 1 or after == 1 then
-  write(1, math.min(expires, now), keep, token, attempt, after, claim, fingerprint, holder, '')
+  write(1, math.min(expires, now), keptUntil, token, attempt, after, claim, fingerprint, holder, '')
 else
   free()
 end
 return 1
 `
 
-/** Arguments: claim. */
 const WITHDRAW = `${START}
 if state == nil then
-  expires, token, attempt, claim = 0, token or 0, 0, ARGV[1]
+  expires, token, attempt, claim = 0, token or 0, 0, asker
   free()
-elseif state == 1 and claim == ARGV[1] then
+elseif state == 1 and claim == asker then
   if after == 1 then
     write(1, math.min(expires, now), keep, token, attempt, after, claim, fingerprint, holder, '')
   else
@@ -134,30 +133,31 @@ local left = math.ceil(((state == 1 and not over and expires or keep) - now) / 1
 return { over and 4 or state, fingerprint, holder, number(token), attempt, number(left), string.sub(v, at) }
 `
 
-/** How many arguments an operation has for each key. */
-const RECORD_ARGUMENTS = { begin: 7, extend: 3, finish: 4, withdraw: 1, inspect: 0 } as const
-type Kind = keyof typeof RECORD_ARGUMENTS
-
 /**
- * Runs an operation on several keys, each with its own arguments. For a single key, the reply is not wrapped in a list.
+ * Runs an operation on several keys. The arguments that all keys share come first, and `setUp` reads them. The arguments
+ * of each key follow, and `own` names them. For a single key, the reply is not wrapped in a list.
  */
-const batched = (kind: Kind, body: string): Script =>
-  scriptOf(`local time = redis.call('TIME')
+function batched(body: string, own: readonly string[], setUp = ''): Script {
+  const values = own.map((_, n) => `, ARGV[at + ${n + 1}]`).join('')
+  return scriptOf(`local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
-local function one(key, a)
-${body.replaceAll(/ARGV\[(\d)\]/g, 'ARGV[a + $1]')}
+${setUp}
+local function one(${['key', ...own].join(', ')})
+${body}
 end
-if #KEYS == 1 then return one(KEYS[1], 0) end
+local at = #ARGV - #KEYS * ${own.length}
+if #KEYS == 1 then return one(KEYS[1]${values}) end
 local out = {}
-for i = 1, #KEYS do out[i] = one(KEYS[i], (i - 1) * ${RECORD_ARGUMENTS[kind]}) end
+for i = 1, #KEYS do out[i], at = one(KEYS[i]${values}), at + ${own.length} end
 return out
 `)
+}
 
-/** One script for each operation. */
-export const recordScripts: Readonly<Record<Kind, Script>> = {
-  begin: batched('begin', BEGIN),
-  extend: batched('extend', EXTEND),
-  finish: batched('finish', FINISH),
-  withdraw: batched('withdraw', WITHDRAW),
-  inspect: batched('inspect', INSPECT),
+/** One script for each operation. `asked` is the caller's fingerprint. */
+export const recordScripts: Readonly<Record<'begin' | 'extend' | 'finish' | 'withdraw' | 'inspect', Script>> = {
+  begin: batched(BEGIN, ['asker', 'asked'], BEFORE_BEGIN),
+  extend: batched(EXTEND, ['asker'], BEFORE_EXTEND),
+  finish: batched(FINISH, ['asker', 'result'], BEFORE_FINISH),
+  withdraw: batched(WITHDRAW, ['asker']),
+  inspect: batched(INSPECT, []),
 }

@@ -6,11 +6,12 @@ import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
-import type { Begun, End, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
+import type { Begun, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
-import { Batcher } from '../leases/batches.js'
+import { Batcher, type ScriptCall } from '../leases/batches.js'
+import { isForeign } from '../leases/reply.js'
 import { recordScripts } from './lua.js'
 
 /** Options of `redisRecords`. */
@@ -37,6 +38,13 @@ type Kind = keyof typeof recordScripts
 /** A result with more characters than this is sent alone. */
 const LARGE = 4_096
 
+const LABELS: Readonly<Record<Kind, string>> = {
+  begin: 'a claim',
+  extend: 'a renewal',
+  finish: 'a record',
+  withdraw: 'a withdrawal',
+  inspect: 'an inspection',
+}
 const ENDS = { forgotten: '0', unknown: '1', returned: '2', threw: '3' } as const
 const STATES = ['free', 'running', 'done', 'done', 'unknown'] as const
 
@@ -67,25 +75,16 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   const batcher = new Batcher(server)
   let large = 0
 
-  async function run(
-    what: string,
-    kind: Kind,
-    key: string,
-    args: readonly (string | number)[],
-    confirm = false,
-  ): Promise<unknown> {
-    if (closed) throw recordsClosedError()
-    // A large result is not put in a batch, where other operations would wait for its bytes.
-    const id = String(args[3] ?? '').length > LARGE ? `large ${++large}` : kind
-    const call = { id, label: what, script: recordScripts[kind], args: [], confirm }
-    const reply = await batcher.run(call, prefix + key, args.map(String))
-    if (Array.isArray(reply) && Number(reply[0]) === -9) {
+  /** `read` converts the reply, which saves the caller a promise. */
+  function run<T>(call: ScriptCall, key: string, args: readonly string[], read: (reply: unknown) => T): Promise<T> {
+    if (closed) return Promise.reject(recordsClosedError())
+    return batcher.run(call, prefix + key, args).then((reply) => {
+      if (!isForeign(reply)) return read(reply)
       throw new StoreError(
         `"${prefix}${key}" has a value in Redis that Holdfast did not write, and leaves alone: give redisRecords another prefix, or remove it`,
         { outcome: 'none' },
       )
-    }
-    return reply
+    })
   }
 
   return {
@@ -93,25 +92,26 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
     contract: 1,
     capabilities: redisRecordsCapabilities,
 
-    async begin({ key, claim, fingerprint, holder, ttlMs, retentionMs, takeOver }) {
-      const args = [claim, fingerprint, holder, ttlMs, retentionMs, ttlMs + retentionMs, takeOver ? 1 : 0]
-      return readBegun(await run('a claim', 'begin', key, args, true))
+    begin({ key, claim, fingerprint, holder, ttlMs, retentionMs, takeOver }) {
+      const call = callOf('begin', [holder, `${ttlMs}`, `${ttlMs + retentionMs}`, takeOver ? '1' : '0'])
+      return run(call, key, [claim, fingerprint], readBegun)
     },
 
-    async extend({ key, claim }, ttlMs, retentionMs) {
-      return Number(await run('a renewal', 'extend', key, [claim, ttlMs, retentionMs])) === 1 ? 'extended' : 'lost'
+    extend: ({ key, claim }, ttlMs, retentionMs) =>
+      run(callOf('extend', [`${ttlMs}`, `${retentionMs}`]), key, [claim], (reply) =>
+        Number(reply) === 1 ? 'extended' : 'lost',
+      ),
+
+    finish({ key, claim }, end, retentionMs) {
+      const text = 'text' in end ? end.text : ''
+      const call = callOf('finish', [ENDS[end.is], `${retentionMs}`])
+      // A large result is not put in a batch, where other operations would wait for its bytes.
+      return run(text.length > LARGE ? { ...call, id: `large ${++large}` } : call, key, [claim, text], readFinished)
     },
 
-    async finish({ key, claim }, end, retentionMs) {
-      const args = [claim, ENDS[end.is], retentionMs, textOf(end)]
-      return Number(await run('a record', 'finish', key, args, true)) === 1 ? 'recorded' : 'lost'
-    },
+    withdraw: ({ key, claim }) => run(callOf('withdraw', []), key, [claim], () => {}),
 
-    async withdraw({ key, claim }) {
-      await run('a withdrawal', 'withdraw', key, [claim])
-    },
-
-    inspect: async (key) => readView(key, await run('an inspection', 'inspect', key, [])),
+    inspect: (key) => run(callOf('inspect', []), key, [], (reply) => readView(key, reply)),
 
     /** Redis deletes records by their ttl. */
     prune: async () => 0,
@@ -123,7 +123,21 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   }
 }
 
-const textOf = (end: End) => ('text' in end ? end.text : '')
+/** Nearly all operations of a kind have the same call, so the last one is reused. */
+const lastCalls: Partial<Record<Kind, ScriptCall>> = {}
+
+/** `args` are the arguments that a batch shares. A run waits for its claim and its result, and so do the replicas. */
+function callOf(kind: Kind, args: readonly string[]): ScriptCall {
+  const last = lastCalls[kind]
+  if (last?.args.every((arg, i) => arg === args[i])) return last
+  const isAwaited = kind === 'begin' || kind === 'finish'
+  const id = `${kind} ${args.join(' ')}`
+  const call = { id, label: LABELS[kind], script: recordScripts[kind], args, confirm: isAwaited, urgent: isAwaited }
+  lastCalls[kind] = call
+  return call
+}
+
+const readFinished = (reply: unknown) => (Number(reply) === 1 ? 'recorded' : 'lost')
 
 /** The reply is only the token for a new key, and otherwise a list. */
 function readBegun(reply: unknown): Begun {

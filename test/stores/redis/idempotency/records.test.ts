@@ -142,6 +142,32 @@ describe('redis records', () => {
     expect(await cli(server.port, 'get', 'holdfast-record:foreign')).toBe('mine')
   })
 
+  it('keep the holder and the times of each claim when the claims are concurrent', async () => {
+    const records = redisRecords(connected.client)
+    const requests = [1, 1, 2, 2, 1, 3].map((hours, i) =>
+      asks({ key: `together ${i}`, holder: `holder ${i % 2}`, fingerprint: `f${i}`, ttlMs: hours * 3_600_000 }),
+    )
+    await Promise.all(requests.map((request) => ran(records, request)))
+    for (const { key, holder, fingerprint, ttlMs } of requests) {
+      const remainingMs = expect.closeTo(ttlMs, -6)
+      expect(await records.inspect(key)).toMatchObject({ holder, fingerprint, remainingMs })
+    }
+  })
+
+  it('replay a result when the server has no free memory, and refuse a new key', async () => {
+    const records = redisRecords(connected.client)
+    const request = asks({ key: 'before full' })
+    await ran(records, request)
+    await records.finish(request, { is: 'returned', text: '1' }, 60_000)
+    await cli(server.port, 'config', 'set', 'maxmemory', '1')
+    try {
+      expect(await records.begin(asks({ key: 'before full' }))).toMatchObject({ is: 'done' })
+      await expect(records.begin(asks({ key: 'when full' }))).rejects.toMatchObject({ outcome: 'none' })
+    } finally {
+      await cli(server.port, 'config', 'set', 'maxmemory', '0')
+    }
+  })
+
   it('go by themselves when their retention is over, and not before', async () => {
     const records = redisRecords(connected.client)
     const request = asks({ key: 'kept', ttlMs: 1_000, retentionMs: 50_000 })
