@@ -14,29 +14,29 @@
 // When the room is used up, the record is written anew with room for as many changes as it has entries. An older
 // version rewrites the record without the indexes. Offsets count from 0.
 
-/** Finds and decodes the stored entries of a list. A cell is the place of an entry or a gap. */
-export const READ_INDEXED = String.raw`
+const FORMATS = String.raw`
 -- Only this layout begins its tail with a 32-bit array. The gap is ['', 0, 0, 0, 0, '', 0, 0, 1, padding].
 local ARRAY, TEXT, DOUBLE, GAP, GAP_SIZE = 0xDD, 0xDB, 0xCB, '\154\160\0\0\0\0\160\0\0\1\219', 15
 local BUCKET, BUCKET_SIZE, ITEM, ITEM_SIZE = '>I4I4', 8, '>dI4', 12
 local FRONT, OF_RECORD, OF_LIST = '>BI4BBI4c0BdB', '>dI4', '>I4I4I4I4I4I4I4I4I4I4I4I4I4dd'
+`
 
-local rangesRead = 0
-local function range(key, at, size)
+/** Finds and decodes the stored entries of a list. A cell is the place of an entry or a gap. */
+const READ_INDEXED = `
+function range(key, at, size)
   rangesRead = rangesRead + 1
   return redis.call('GETRANGE', key, at, at + size - 1)
 end
 
 local function hashOf(claim) return tonumber(string.sub(redis.sha1hex(claim), 1, 7), 16) end
-local function limitOf(list, entry) return entry[list.limit] or 1 end
 
 -- Counts the stored entries for each limit.
-local function tally(list, limit, change)
+function tally(list, limit, change)
   local count = (list.limits[limit] or 0) + change
   list.limits[limit] = count > 0 and count or nil
 end
 
-local function decode(list, at, bytes, from)
+function decode(list, at, bytes, from)
   local cell
   if string.sub(bytes, from + 1, from + #GAP) == GAP then
     cell = { at = at, size = GAP_SIZE + struct.unpack('>I4', bytes, from + #GAP + 1) }
@@ -51,7 +51,7 @@ local function decode(list, at, bytes, from)
 end
 
 -- The size of an entry is not stored, so more bytes are read until they decode.
-local function cellAt(list, at)
+function cellAt(list, at)
   local size = 256
   while not list.cells[at] do
     local bytes = range(list.key, at, size)
@@ -62,7 +62,7 @@ local function cellAt(list, at)
 end
 
 -- Returns the cell of the claim. Otherwise returns nil, the offset of a free bucket, and the hash.
-local function lookUp(list, claim)
+function lookUp(list, claim)
   local hash = hashOf(claim)
   for i = hash, hash + list.bucketCount do
     local bucket = list.buckets + i % list.bucketCount * BUCKET_SIZE
@@ -74,7 +74,7 @@ local function lookUp(list, claim)
 end
 
 -- The stored entry that expires first. Until this is called, list.soonest is only a lower bound.
-local function firstToExpire(list)
+function firstToExpire(list)
   while list.count > 0 and list.logFirst < list.logStop do
     local time, at = struct.unpack(ITEM, range(list.key, list.logFirst, ITEM_SIZE))
     local entry = cellAt(list, at).entry
@@ -86,7 +86,7 @@ local function firstToExpire(list)
 end
 
 -- Reads the rest of the front, and the directory. v is the beginning of the record, and its tail begins at v[at].
-local function readDirectory(s, v, at)
+function readDirectory(s, v, at)
   local function need(size) if #v < size then v = range(s.key, 0, size) end end
   need(at + 10)
   need(at + 40 + struct.unpack('>I4', v, at + 7))
@@ -106,7 +106,7 @@ end
 `
 
 /** `patch` applies the changes of a call in place. `writeIndexed` writes all entries anew. */
-export const WRITE_INDEXED = `
+const WRITE_INDEXED = `
 -- The bytes of the front and the directory without the fixed part, the meta and the limits.
 local FRONT_NUMBERS = 21 + 5 + GAP_SIZE + 12 + 3 * 68
 
@@ -177,7 +177,7 @@ local function apply(s, list)
 end
 
 -- Writes nothing and returns false unless all changes fit. The numbers of the directory have a fixed size.
-local function patch(s, fixed)
+function patch(s, fixed)
   for _, list in ipairs(s.lists) do if not prepare(list) then return false end end
   local limits = cmsgpack.pack(s.ended.limits, s.queue.limits, s.shared.limits)
   if #fixed + #s.main[META] + #limits + FRONT_NUMBERS > s.frontSize then return false end
@@ -189,7 +189,7 @@ end
 -- Returns the bytes of the entries, the buckets and the log, for entries that begin at list.start.
 local function layOut(list, changes)
   local entries, buckets, items, at, time = {}, {}, {}, list.start, list.time
-  list.count, list.cellCount, list.changesLeft = #list.added, #list.added, changes
+  list.count, list.cellCount, list.changesLeft, list.latest = #list.added, #list.added, changes, 0
   list.bucketCount = 2 * (list.count + changes)
   for i, entry in ipairs(list.added) do
     local hash = hashOf(entry[CLAIM])
@@ -209,7 +209,7 @@ local function layOut(list, changes)
 end
 
 -- Needs all entries in list.added. Redis fills the room between the parts with zeros.
-local function writeIndexed(s, fixed, total)
+function writeIndexed(s, fixed, total)
   for _, list in ipairs(s.lists) do
     list.limits = {}
     for _, entry in ipairs(list.added) do tally(list, limitOf(list, entry), 1) end
@@ -236,5 +236,16 @@ local function writeIndexed(s, fixed, total)
   redis.call('SET', s.key, frontOf(s, fixed), 'PX', math.ceil((s.keptUntil - now) / 1000))
   put(s.key, at - 1, '\\0')
   for _, part in ipairs(parts) do put(s.key, part[1], part[2]) end
+end
+`
+
+/** The functions for indexed records exist only after `defineIndexed()`, so that a call on a small record saves their cost. */
+export const INDEXED = `${FORMATS}
+local function limitOf(list, entry) return entry[list.limit] or 1 end
+
+local rangesRead, range, tally, decode, cellAt, lookUp, firstToExpire, readDirectory, patch, writeIndexed = 0
+local function defineIndexed()
+if range then return end
+${READ_INDEXED}${WRITE_INDEXED}
 end
 `

@@ -4,10 +4,9 @@
 
 /** The operations on a list. None but `all` takes longer for a longer indexed list. */
 export const LISTS = `
--- time and limit are the fields of an entry with its expiry and its limit.
+-- time and limit are the fields of an entry with its expiry and its limit. A ninth field would double the table.
 local function newList(time, limit)
-  return { added = {}, time = time, limit = limit, count = 0, first = 0, stop = 0, cursor = 0, woken = 0,
-    soonest = math.huge, latest = 0 }
+  return { added = {}, time = time, limit = limit, count = 0, first = 0, cursor = 0, woken = 0, soonest = math.huge }
 end
 
 local function size(list) return list.count + #list.added end
@@ -38,7 +37,7 @@ local function each(list, from)
   end
 end
 
-local function first(list) return (each(list)()) end
+local function first(list) if list.count == 0 then return list.added[1] end return (each(list)()) end
 
 local function all(list)
   if list.count == 0 then return list.added end
@@ -81,10 +80,12 @@ end
 -- Removes the entries whose time has passed.
 local function sweep(list)
   for entry in oneExpired, list do remove(list, entry) end
-  if #list.added == 0 then return end
-  local kept = {}
-  for _, entry in ipairs(list.added) do if entry[list.time] > now then kept[#kept + 1] = entry end end
-  list.added = kept
+  local added, kept = list.added, 0
+  for i = 1, #added do
+    local entry = added[i]
+    added[i] = nil
+    if entry[list.time] > now then added[kept + 1], kept = entry, kept + 1 end
+  end
 end
 
 local function soonest(list)

@@ -15,7 +15,7 @@
 // One string cannot be lost in part, and is in one slot of a Cluster. The cost of a script depends on its number of
 // calls, so the record is packed, and a renewal replaces only the expiry. Scripts compare that expiry with TIME. They
 // ignore the key's PTTL, which any client can change with PERSIST.
-import { READ_INDEXED, WRITE_INDEXED } from './lua-index.js'
+import { INDEXED } from './lua-index.js'
 import { LISTS } from './lua-lists.js'
 
 /** The `struct` format of the record up to the time of the grant. */
@@ -50,7 +50,7 @@ local CLAIM, HOLDER, GRANTED, TOKEN, EXPIRES, REVOKED, LIMIT, META = 1, 2, 3, 4,
 -- A waiter also has HOLDER and EXPIRES. Its limit is absent if it is 1. Older versions use its fields 7 and 8.
 local SINCE, POLL, CHANNEL, WAITER_LIMIT = 3, 4, 6, 9
 local UNTIL, FORCED, ANSWER = 2, 3, 4 -- an ended claim
-${READ_INDEXED}${LISTS}${WRITE_INDEXED}
+${INDEXED}${LISTS}
 local function newLists(s)
   s.ended, s.queue, s.shared = newList(UNTIL, 0), newList(EXPIRES, WAITER_LIMIT), newList(EXPIRES, LIMIT)
   s.lists, s.isIndexed = { s.ended, s.queue, s.shared }, false
@@ -109,6 +109,7 @@ local function read(key, v, isWhole)
   if kind == 0xF1 then return s end
   if s.mayIndex and string.byte(v, at) == ARRAY then
     s.isIndexed, s.writes = true, ${WRITES_BEFORE_INDEX}
+    defineIndexed()
     readDirectory(s, v, at)
   else
     readTail(s, cmsgpack.unpack(string.sub(isCut and redis.call('GET', key) or v, at)))
@@ -136,6 +137,7 @@ local function write(s)
   if isLarge and s.mayIndex and s.writes >= ${WRITES_BEFORE_INDEX} then
     -- A patch leaves the ttl in Redis as it is, so the record gets a minute more than it needs.
     s.keptUntil = keptUntil(s) + 60000000
+    defineIndexed()
     return writeIndexed(s, fixed, total)
   end
   local tail = { main[REVOKED], main[META], s.reserved, s.watched, s.ended.added, s.queue.added }

@@ -135,15 +135,31 @@ const FAST_RELEASE = `
 /** A script with this text. */
 export const scriptOf = (text: string): Script => ({ text, sha: createHash('sha1').update(text).digest('hex') })
 
+/**
+ * Replaces the constants (`local A, B = 1, 2`) by their values. A script defines its functions anew in each call, and
+ * binding the constants to them takes a tenth of a call on a small semaphore.
+ */
+function withConstantsInlined(lua: string): string {
+  const values = new Map<string, string>()
+  const inlined = (text: string) => text.replace(/\b[A-Z_]{3,}\b/g, (name) => values.get(name) ?? name)
+  const rest = lua.replace(/^local ([A-Z_, ]+) = (.*?)(?: --.*)?$/gm, (_, names: string, list: string) => {
+    const texts = inlined(list).split(', ')
+    for (const [i, name] of names.split(', ').entries()) values.set(name, `(${texts[i]})`)
+    return ''
+  })
+  return inlined(rest)
+}
+
 /** The scripts. In a Cluster of Redis 7 they use SPUBLISH, which sends a message only to the shard of its key. */
 export function scriptsFor(publish: 'PUBLISH' | 'SPUBLISH', { retentionMs, endedRetentionMs }: Retention): Scripts {
   const settings = `local retention, keep = ${retentionMs}, ${endedRetentionMs}\n`
   const script = (text: string) => scriptOf(settings + text.replaceAll("'PUBLISH'", `'${publish}'`))
   const general = (body: string) => script(`${START}${GENERAL}${body}`)
+  const frequent = (text: string) => script(withConstantsInlined(text))
   return {
-    acquire: script(batched('acquire', FAST_ACQUIRE, ACQUIRE, BEFORE_ACQUIRES)),
-    renew: script(batched('renew', FAST_RENEW, RENEW)),
-    release: script(batched('release', FAST_RELEASE, RELEASE)),
+    acquire: frequent(batched('acquire', FAST_ACQUIRE, ACQUIRE, BEFORE_ACQUIRES)),
+    renew: frequent(batched('renew', FAST_RENEW, RENEW)),
+    release: frequent(batched('release', FAST_RELEASE, RELEASE)),
     withdraw: general(WITHDRAW),
     revoke: general(REVOKE),
     inspect: general(INSPECT),
