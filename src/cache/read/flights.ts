@@ -15,6 +15,9 @@ import type { Lookup } from './lookup.js'
 import type { Outcome, SharedLoad } from './outcome.js'
 import type { Loader, Source, Target } from './source.js'
 
+/** Most loads are short, so a flight polls for another process's load more often during the first `EARLY_MS`. */
+const EARLY_MS = 200
+const EARLY_POLL_MS = 5
 const POLL_MS = 20
 /** After this many loads of other processes have left no usable value, a flight loads without a ticket. */
 const OTHER_LOADS_MAX = 2
@@ -93,7 +96,8 @@ export class Flights<Key extends CacheKey, Value> {
   async #run(flights: readonly Flight<Key>[], group: Group<Key, Value>): Promise<void> {
     const { connection, time } = this.#context
     const { loadTimeoutMs, longestTtlMs } = this.#source
-    const waitUntilMs = time.now() + Math.min(OTHER_LOADS_MAX * loadTimeoutMs, this.#usableMs(longestTtlMs))
+    const startMs = time.now()
+    const waitUntilMs = startMs + Math.min(OTHER_LOADS_MAX * loadTimeoutMs, this.#usableMs(longestTtlMs))
     let waiting = flights
     while (group.hasStore && connection.failure === undefined) {
       try {
@@ -104,7 +108,7 @@ export class Flights<Key extends CacheKey, Value> {
         break
       }
       if (waiting.length === 0 || time.now() >= waitUntilMs) break
-      await sleep(time.clock, POLL_MS)
+      await sleep(time.clock, time.now() - startMs < EARLY_MS ? EARLY_POLL_MS : POLL_MS)
     }
     this.#startLoads(waiting, group, undefined)
   }

@@ -22,7 +22,7 @@ const RETRY_MS = 1_000
 export interface Answer<Value> {
   readonly value: Value
   /** Present if the store has confirmed this entry since the read began. */
-  readonly entry?: Entry
+  readonly entry?: Entry | undefined
   /** The value is the loader's own object, not a decoded copy. */
   readonly isOriginal?: boolean
 }
@@ -128,7 +128,9 @@ export class Reader<Key extends CacheKey, Value> {
       if (isFresh(hit)) this.#source.verifier?.onHit(target.key)
       if (isFresh(hit)) return
       const list = isUsable ? expired : misses
-      list.push({ ...target, index, hasStale, unusable: startOf(found?.texts.get(target.name)) })
+      // The fields are listed, because a spread would double the time of a crowd that misses one key.
+      const { key, name } = target
+      list.push({ key, name, index, hasStale, unusable: startOf(found?.texts.get(name)) })
     })
     stats.hits += targets.length - expired.length - misses.length
     stats.staleHits += expired.length
@@ -187,15 +189,15 @@ export class Reader<Key extends CacheKey, Value> {
   async #accept({ payload, loadedAfter, stored }: Success, read: Read<Key, Value>): Promise<Answer<Value> | undefined> {
     this.#failing = undefined
     const entry = stored !== undefined && read.number <= stored.confirmedAfter ? stored.entry : undefined
-    if (read.number <= loadedAfter) return { ...this.#answerOf(payload), ...(entry && { entry }) }
+    if (read.number <= loadedAfter) return this.#answerOf(payload, entry)
     if (entry === undefined) return undefined
     const epoch = this.#context.epochOf(this.#source.namespace)
     const status = await epoch.current().catch(() => undefined)
-    return entry.epoch === status?.epoch ? { ...this.#answerOf(payload), entry } : undefined
+    return entry.epoch === status?.epoch ? this.#answerOf(payload, entry) : undefined
   }
 
-  #answerOf(payload: Payload): Answer<Value> {
-    return { value: this.#source.decode(payload), isOriginal: typeof payload !== 'string' }
+  #answerOf(payload: Payload, entry?: Entry): Answer<Value> {
+    return { value: this.#source.decode(payload), entry, isOriginal: typeof payload !== 'string' }
   }
 
   /** Rereads the entry, which may have been invalidated during the load. */

@@ -194,7 +194,7 @@ it('a lock and a ticket that the store grants after their timeout are released',
   ])
 })
 
-it('a process waits for two loads of others, polling every 20 ms, and then loads for itself', async () => {
+it('a process waits for two loads of others, polling meanwhile, and then loads for itself', async () => {
   const { clock, table, network, rows, direct } = setUp()
   let reading: Promise<unknown> | undefined
   for (const _ of range(3)) {
@@ -207,8 +207,28 @@ it('a process waits for two loads of others, polling every 20 ms, and then loads
     await clock.advance(100)
   }
   await reading
-  expect(network.calls).toEqual(['status', 'read', ...range(12).map(() => 'claim')])
+  expect(network.calls).toEqual(['status', 'read', ...range(42).map(() => 'claim')])
   expect(rows.stats.loads).toBe(1)
+})
+
+it('a process polls for the load of another every 5 ms at first, and every 20 ms after 200 ms', async () => {
+  const { clock, table, network, rows, direct } = setUp()
+  const gate = table.holdNextLoad()
+  void direct.get(1)
+  await gate.reached
+  const reading = rows.get(1)
+  const pollsWithin = async (ms: number) => {
+    network.calls.length = 0
+    await clock.advance(ms)
+    return network.calls.filter((call) => call === 'claim').length
+  }
+  await pollsWithin(20)
+  expect(await pollsWithin(80)).toBe(16)
+  await pollsWithin(100)
+  expect(await pollsWithin(1_000)).toBe(50)
+  gate.open()
+  await clock.advanceUntil(reading, 20)
+  expect(rows.stats.loads).toBe(0)
 })
 
 it('of the strong writers of one process, only the first asks the store for the lock', async () => {
