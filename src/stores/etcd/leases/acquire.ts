@@ -1,5 +1,6 @@
 // Acquires a key in etcd. An uncontended acquire is one transaction: if the key has no holder and no waiter and the
-// claim has not ended, it writes the holder's key and the record. The revision of that transaction is the token (G2).
+// claim has not ended, it writes two etcd keys, one with the holder's claim and one with the details of the grant. The
+// revision of that transaction is the token (G2).
 //
 // A refusal needs a second request to read its reason. If the key was refused before, the transaction includes that
 // read.
@@ -140,8 +141,9 @@ class Acquisition {
   }
 
   /**
-   * The transaction for a key without waiters. A comparison of values always fails for a missing key, so "this claim
-   * did not release the key last" is written as the failure branch of the opposite test.
+   * The transaction for a key without waiters. In etcd, a comparison of values always fails for a missing key, even
+   * with "not equal". So "this claim did not release the key last" is written as the failure branch of the opposite
+   * test.
    */
   readonly #unqueuedTxn = () => (lease: string) => {
     const { last, wanted, ended } = this.#names
@@ -171,7 +173,8 @@ class Acquisition {
     const { held, last, queue, ended } = this.#names
     const { claim } = this.#request
     const compare = [hasValue(held, asHeld(replaces)), isAbsent(queue), isAbsent({ key: ended(claim) })]
-    // This read finds the etcd lease of the old claim, which may belong to another process.
+    // A very long etcd lease is revoked after use. This read finds the old claim's etcd lease for that purpose, since
+    // another process may have created it.
     const before = this.#request.ttlMs > LONG_TTL_MS ? [get({ key: held })] : []
     const success = [...before, ...this.#writes(lease), put(last, replaces, retained)]
     return { compare, success, failure: [] }

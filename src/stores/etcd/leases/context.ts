@@ -60,7 +60,10 @@ export function retireLeaseOf({ held }: Context, key: string, claim: string): vo
   if (mine !== undefined) retire(mine.etcdLease)
 }
 
-/** 12 hours. Markers of ended claims take space in etcd, and no network delays a request for longer. */
+/**
+ * 12 hours. An ended claim is remembered so that a delayed acquire for it is refused. That takes space in etcd, and no
+ * network delays a request for longer than this.
+ */
 const RETENTION_MS_MAX = 43_200_000
 
 /** The least time for which an ended claim is remembered: `endedRetentionMs`, or two ttls if that is longer. */

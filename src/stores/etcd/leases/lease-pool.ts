@@ -1,7 +1,8 @@
 // Creates, reuses and keeps alive etcd leases, the server's objects that make keys expire. Automatically renewed keys
 // share an etcd lease (shared-leases.ts). Any other key has its own etcd lease, which returns to the pool on release.
 //
-// Remaining times are measured on the timeline, because the monotonic clock may stop while this machine sleeps (G5).
+// Remaining times are measured on the `Timeline`, a clock that also counts the time in which this machine sleeps. The
+// monotonic clock may stop during sleep, and a holder would then stop too late (guarantee G5).
 
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
@@ -45,7 +46,10 @@ export interface TimeLeft {
 /** Rounds up to whole seconds, the unit of etcd. */
 export const secondsOf = (ms: number): number => Math.max(1, Math.ceil(ms / 1_000))
 
-/** An etcd lease of this age gets no new keys. So it expires, and a very late duplicate of an acquire fails. */
+/**
+ * An etcd lease of this age gets no new keys. So it eventually expires, and a very late duplicate of an acquire that
+ * names it fails.
+ */
 export const AGE_MS_MAX = 600_000
 
 /** Extra seconds, so that an etcd lease can be reused for a while without a keep-alive. */
@@ -145,7 +149,10 @@ export class LeasePool {
     }
   }
 
-  /** Whether the etcd lease was created under the latest known leader. Only then does a keep-alive count. */
+  /**
+   * Whether the etcd lease was created under the latest known leader. Only then can a keep-alive be trusted: see
+   * `isConfirmed`.
+   */
   isOfCurrentLeader(etcdLease: EtcdLease): boolean {
     return etcdLease.raftTerm === this.#gateway.raftTerm
   }
@@ -247,14 +254,14 @@ export class LeasePool {
   }
 }
 
-/** The earliest expiry on this process's timeline. It is reliable only if `isConfirmed`. */
+/** The earliest expiry on this process's timeline. It is reliable only if `isConfirmed` returns true. */
 export const endOf = (etcdLease: EtcdLease): number => etcdLease.sentMs + etcdLease.seconds * 1_000
 
 /**
  * Whether the etcd lease certainly lasts until `endOf` (G1). Only etcd's leader knows of keep-alives. A leader that was
- * paused during an election still accepts keep-alives for a moment. It also revokes etcd leases that were kept alive
- * only at the new leader. So a keep-alive counts only if a later transaction is answered in the raft term that created
- * the etcd lease.
+ * paused during an election still accepts keep-alives for a moment. That former leader also revokes etcd leases that
+ * were kept alive only at the new leader. So a keep-alive counts only if a later transaction is answered in the raft
+ * term that created the etcd lease.
  */
 export const isConfirmed = (etcdLease: EtcdLease, after: Header | undefined): boolean =>
   etcdLease.sentMs === etcdLease.madeMs || etcdLease.raftTerm === after?.raft_term

@@ -1,5 +1,6 @@
-// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. The holder's
-// key has a different value after a revocation, so both values are compared. A release tries the unrevoked value first.
+// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. A revocation
+// changes the value of the holder's key, so both the unrevoked and the revoked value are accepted. A release tries the
+// unrevoked value first.
 
 import type { Deadline } from '../driver/deadline.js'
 import { isLeaseGone } from '../driver/failure.js'

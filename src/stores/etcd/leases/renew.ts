@@ -16,7 +16,7 @@ import { leave, retire, type SharedLease } from './shared-leases.js'
 /** As many operations as a transaction may have by default (--max-txn-ops). */
 const READ_AT_ONCE = 128
 const REQUESTS_AT_ONCE = 16
-/** Each move is a nested transaction, whose operations count towards the same limit. */
+/** Each move is a nested transaction, whose operations count towards --max-txn-ops too. */
 const MOVED_AT_ONCE = 64
 /** How often a renewal is tried if the key keeps moving to other etcd leases. */
 const TRIES = 4
@@ -59,7 +59,8 @@ export async function renew(
     etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
-  // Record all renewals first, so that no claim of this batch looks abandoned and retires its etcd lease.
+  // Record all renewals first, so that no claim of this batch looks abandoned. An abandoned claim would retire its
+  // shared etcd lease, which then gets no more keep-alives.
   for (const { lease, etcdLease } of pending) {
     if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
   }
@@ -154,7 +155,8 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
   }
   const moves = [...moving.values()]
   if (moves.length === 0) return
-  // An unknown etcd lease may last longer than the requested ttl. Only a last renewal may shorten a lease.
+  // An unknown etcd lease may last longer than the requested ttl. The longer time is then kept, because only a renewal
+  // with `last` (the holder will not renew again) may shorten a lease.
   const ttls = await Promise.all(
     moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
       etcdLease === undefined && lease.last !== true

@@ -1,5 +1,6 @@
-// Revokes a lease. The key is moved to a new etcd lease that lasts for the remaining time, so the holder's keep-alives
-// cannot extend it and it does not expire early (G1). With `force` the key is deleted at once.
+// Revokes a lease. The key is moved to a new etcd lease that lasts for the remaining time. So the holder's keep-alives
+// cannot extend the lease. Nor does it expire early, which could allow two holders (guarantee G1). With `force` the key
+// is deleted at once.
 
 import { StoreError } from '../../../core/errors.js'
 import type { LeaseRecord } from '../../../protocol/contract.js'

@@ -92,7 +92,7 @@ export class SharedLeases {
   }
 }
 
-/** Unregisters a claim whose key is certainly not attached to the etcd lease, and never will be. */
+/** Unregisters a claim from the etcd lease. The caller must be sure that the key is not attached and never will be. */
 export function leave({ usage }: EtcdLease, key: string, claim: string): void {
   usage?.renewedMs.delete(`${key}\0${claim}`)
 }

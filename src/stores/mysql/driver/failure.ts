@@ -47,8 +47,9 @@ const ADVICE = new Map<number, string>([
 ])
 
 /**
- * Permanent errors, which end a wait at once: a refused login, a missing database, table or right, a foreign table, a
- * binary log format that MySQL refuses. A read-only server may be promoted, so that error is transient.
+ * Permanent errors, which end a wait at once: a refused login, a missing database, table or right, another
+ * application's table of the same name, a binary log format that MySQL refuses. A read-only server may become the
+ * primary, so that error is transient.
  */
 const PERMANENT = new Set([1044, 1045, 1046, 1049, 1054, 1142, 1143, 1146, 1227, 1305, 1370, 1665, 1698])
 

@@ -19,8 +19,9 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
 const IDLE_SECONDS_MAX = 30
 
 /**
- * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is off: a
- * deadlock ends the transaction, and if the application catches it, later statements would commit without the fence.
+ * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is turned
+ * off because a deadlock ends the transaction. With autocommit, an application that catches the deadlock error would
+ * commit its later statements without the fence.
  */
 export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
   pool: MysqlFencePool<Connection>,
@@ -48,7 +49,8 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
 /** Runs `use` in a new transaction, and commits if it resolves. */
 export async function inTransaction<T>(connection: MysqlFencePoolConnection, use: () => Promise<T>): Promise<T> {
   await connection.query('START TRANSACTION')
-  // If this transaction ends early, the next statement opens another. The lost savepoint reveals the early end.
+  // If this transaction ends early, the next statement opens another. The savepoint is then gone, which reveals the
+  // early end.
   await connection.query('SAVEPOINT holdfast_fence')
   const result = await use()
   await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {
@@ -66,7 +68,8 @@ function connectionOf<Connection extends MysqlFencePoolConnection>(
   pool: MysqlFencePool<Connection>,
 ): Promise<Connection> {
   refuseOrmAsOpener('pool', pool)
-  // A pool with callbacks has the method `promise`. Called without a callback, it would end the process.
+  // A pool with callbacks has the method `promise`. Such a pool is refused, because calling its `getConnection` without
+  // a callback would crash the process.
   const taken: unknown =
     typeof pool?.getConnection === 'function' && !('promise' in pool) ? pool.getConnection() : undefined
   if (taken instanceof Promise) return taken

@@ -151,8 +151,9 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   PRIMARY KEY (resource)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`
 
-  // Parameters: resource, token, claim. An admission raises the counter, so the server reports 2 affected rows under
-  // any connection flags. Fewer mean a new row or a refusal, and `read` tells them apart.
+  // Parameters: resource, token, claim. An admission to an existing row raises `admissions`, so the row always changes.
+  // The server then reports 2 affected rows, whatever the connection's flags. A lower count means a new row or a
+  // refusal, and `readText` tells these two apart.
   const raiseText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE
   admissions = admissions + (VALUES(token) > token OR (VALUES(token) = token AND VALUES(claim) = claim)),
   claim = IF(VALUES(token) > token, VALUES(claim), claim), token = GREATEST(token, VALUES(token))`
@@ -167,8 +168,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   // Parameters: those of `readText`, and the token. It returns no row if the token has to be raised.
   const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
 
-  // Parameters: key, token. It locks only the index entry. A new grant has to replace that entry, and renewals
-  // change only the row.
+  // Parameters: key, token. The query locks only the lease's entry in the index `by_token`. A new grant has to replace
+  // that entry, so it waits. Renewals change only the row, so they do not wait.
   const heldText = `SELECT token INTO @holdfast_token FROM ${names.leases} FORCE INDEX (by_token)
   WHERE lease_key = ? AND token = ? AND ${IS_NEW_CALL} LOCK IN SHARE MODE`
 
@@ -185,7 +186,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   const transactions = new FencedTransactions()
   let hasSeenTable = false
 
-  /** Creates the table, and reports a loss if it existed before. */
+  /** Creates the table, and warns if it had existed before and was lost. */
   async function install(connection: MysqlFenceConnection): Promise<void> {
     const hadSeenTable = hasSeenTable
     const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
@@ -239,7 +240,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         {
           transact: (grants, use) =>
             withIdleLimit(pool, async (tx) => {
-              // Within the transaction these reads would fix its snapshot before the previous holder has committed.
+              // These reads run before the transaction. Inside it, they would fix its snapshot too early, possibly
+              // before the previous holder has committed.
               const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
               hasSeenTable = true
               return inTransaction(tx, async () => {

@@ -1,5 +1,5 @@
-// Deletes expired records, and skips those that a transaction has locked. Tables of earlier releases lack the index on
-// the expiry: they are pruned in the order of their keys until a background pass has added it.
+// Deletes expired records, and skips those that a transaction has locked. Tables created by earlier versions of
+// Holdfast lack the index on the expiry. They are pruned in key order until a background pass has added the index.
 import type { Clock } from '../../../core/clock.js'
 import type { Pass, Prunable } from '../../shared/pruning.js'
 import type { Database } from '../../shared/sql/database.js'
@@ -63,7 +63,8 @@ async function passByKey(
 }
 
 /**
- * Adds the index and the marker while the table stays in use. Never rejects, since the table works without them.
+ * Adds the index and the marker (which records that the table was installed) while the table stays in use. Never
+ * rejects, since the table works without them.
  *
  * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the wait is as short as the server
  * allows: none in MariaDB, and one second in MySQL.

@@ -1,9 +1,9 @@
-// Acquires and releases up to 64 keys with one UPDATE, which gives 1.7 times as many uncontended pairs as procedures.
-// The UPDATE is tried for keys that this process released while no client was waiting, since their row is probably free.
-// Its WHERE admits only the common case. Operations that it leaves unchanged go to the procedure.
+// Acquires and releases up to 64 keys with one UPDATE, which for uncontended keys is 1.7 times as fast as the stored
+// procedures. The UPDATE is tried for keys that this process released while no client was waiting, since their row is
+// probably free. Its WHERE admits only the common case. Operations that it leaves unchanged go to the procedure.
 //
-// The UPDATE reads the clock when it starts, so it must not wait for a row lock. Only MariaDB can set that for one
-// statement.
+// The UPDATE reads the clock when it starts, so after a wait for a row lock its time would be out of date. Only MariaDB
+// can forbid that wait for a single statement, so this path is used only there.
 import type { Clock } from '../../../core/clock.js'
 import type { AcquireRequest, CallOptions } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'
@@ -141,7 +141,7 @@ export class FastPath {
     return this.#isSupported
   }
 
-  /** `read` gets no answer if nothing was applied and the procedure has to be called. */
+  /** After an error in FOR_PROCEDURE, nothing was applied, and `read` is called with undefined. */
   #run(text: string, values: Value[], call: Call, read: (answer: Answer | undefined) => Applied[]): Promise<Applied[]> {
     return this.#driver.run({ text, values }, call).then(read, (error: unknown) => {
       const errno = errnoOf(error)

@@ -7,8 +7,9 @@ import { SHARED } from '../../shared/sql/shared-rows.js'
 export const IS_SHARED = `v_claim = '${SHARED}' AND v_us < v_expires`
 
 /**
- * The waiters with their limits. A limit applies only to the request with the same `fresh_us`. Limits have their own
- * table, because a new column would make the upgrade from version 1 need the right ALTER.
+ * The waiters with their limits. A stored limit counts only if its `fresh_us` (the expiry of the queue entry) equals
+ * the waiter's, which shows that the same request wrote both rows. Limits have their own table, because a new column
+ * would require the ALTER privilege for the upgrade from schema version 1.
  */
 export const WAITERS =
   '{waiters} w LEFT JOIN {waiterLimits} q ON q.lease_key = w.lease_key AND q.claim = w.claim AND q.fresh_us = w.fresh_us'
@@ -48,7 +49,7 @@ export const unshare = (
       UPDATE {leases} SET claim = v_claim, revoked = v_revoked, expires_us = v_expires, last_ended = v_last_ended WHERE lease_key = p_key;
     END IF;`
 
-/** Renews the lease of p_claim. A last renewal may shorten it. */
+/** Renews the lease of p_claim. With p_is_last (the holder will not renew again), the lease may become shorter. */
 export const RENEW_SHARED = `UPDATE {holders} SET expires_us = GREATEST(IF(p_is_last, 0, expires_us), v_us + p_ttl * 1000)
         WHERE lease_key = p_key AND claim = p_claim;
       IF p_is_last THEN SELECT MAX(expires_us) INTO v_expires FROM {holders} WHERE lease_key = p_key; END IF;

@@ -1,6 +1,6 @@
 // Stored procedures that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before it
 // reads the clock, so that an expired lease never counts as held. That lock also guards the key's rows in other tables.
-// A procedure never waits for a row lock: it answers -7, and the store calls again.
+// A procedure never waits for a row lock: it answers with the code -7 (locked), and the store calls again.
 //
 // schema.ts replaces the names in braces. A database keeps its procedures, so a change of their behaviour needs a new
 // version: see `stores/shared/sql/schema-version.ts`.
@@ -52,8 +52,8 @@ const LOCK_OR_CREATE = `WHILE v_token IS NULL DO
   SET v_us = ${NOW};`
 
 /**
- * Another transaction is inserting the same row. Error 1205 has rolled back this statement only, unless the server is
- * configured to roll back the transaction.
+ * Handles a lock timeout (error 1205), which means that another transaction is inserting the same row. The error has
+ * rolled back this statement only, unless the server is configured to roll back the transaction.
  */
 const ON_LOCK_TIMEOUT = `DECLARE EXIT HANDLER FOR 1205 BEGIN
     IF @@innodb_rollback_on_timeout THEN RESIGNAL; END IF;

@@ -8,15 +8,16 @@ import { hasRoom, WAITERS } from './limit-sql.js'
 import { IS_THERE } from './one-key-sql.js'
 
 /**
- * A statement for all keys reads the clock before it locks the rows. So it skips leases that expire within this time.
- * If the statement takes longer than this time, it is rolled back, and each key is decided alone.
+ * A statement for all keys reads the clock before it locks the rows. A lease could expire in between, so the statement
+ * skips leases that expire within SLACK_US. If it takes longer than SLACK_US, it is rolled back, and each key is
+ * decided alone.
  */
 const SLACK_US = 250_000
 
 /**
  * Wraps a procedure in a transaction at READ COMMITTED, which locks no gaps, and restores the session's settings.
  * The procedure waits for a lock only while another transaction inserts the same row. That wait ends after one second,
- * which is MySQL's minimum. With a limit of 0, MariaDB 10.11 would answer SKIP LOCKED with error 1180.
+ * which is MySQL's minimum. With a lock timeout of 0, MariaDB 10.11 would answer SKIP LOCKED with error 1180.
  * If the session has an open transaction, SET TRANSACTION fails before anything is changed.
  */
 const transaction = (declare: string, body: string) => `BEGIN
@@ -301,7 +302,7 @@ ${transaction(
     ${END}`,
 )}`
 
-/** The limit of a watching claim. It is known only if the claim is queued. */
+/** The `limit` (most holders at once) that a waiting claim asked for. It is known only if the claim is queued. */
 const OWN_LIMIT = `(SELECT COALESCE(MIN(COALESCE(q.max_holders, 1)), ${LIMIT_MAX}) FROM ${WAITERS}
         WHERE w.lease_key = l.lease_key AND w.claim = UNHEX(o.c))`
 
@@ -320,7 +321,8 @@ ${transaction(
 
 /**
  * (after, limit, age) → how many of the next keys were deleted, and the last key of this page; NULL at the end. A row
- * whose token is ahead of the clock stays. As `pruned_token`, that token would raise the tokens of all keys.
+ * whose token is ahead of the clock is kept. Otherwise its token would become `pruned_token`, above which every new row
+ * starts, and so raise the tokens of other keys.
  */
 const PRUNE = `PROCEDURE {procedure:prune}(IN p_after VARBINARY(512), IN p_limit INT, IN p_older_ms BIGINT)
 ${transaction(

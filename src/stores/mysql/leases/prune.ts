@@ -29,10 +29,12 @@ export const pruningOf = (procedures: Procedures, olderThanMs: number, call?: Ca
 })
 
 /**
- * Background passes of all processes share one position. It is stored as the `holder` of a waiter for the empty key,
- * which no lease can have. So it needs no migration and no further rights.
+ * Background passes of all processes share one position: the key at which the next pass continues. It is stored as the
+ * `holder` of a waiter for the empty key, which no lease can have. So storing the position needs no migration and no
+ * further rights.
  *
- * The statement names every table, so that the first pass of a process also finds a dropped table that is rarely used.
+ * The statement names every table, so that the first pass of a process notices a dropped table, even one that is rarely
+ * used.
  */
 function loadPositionSql(names: Names, version: number): string {
   const others = version === VERSION ? [names.ended, names.holders, names.waiterLimits] : [names.ended]
