@@ -32,7 +32,7 @@ import {
   upgradeSql,
 } from './sql.js'
 
-/** The application's writes queue behind a statement that waits for a table lock. */
+/** Keeps the wait for a table lock short, because the application's writes queue behind the waiting statement. */
 const LIMIT_WAIT = "set local lock_timeout = '200ms';"
 
 export interface Wanted {
@@ -100,7 +100,8 @@ export class Installation {
 
   async inspect(): Promise<Inspection> {
     const { structure, partitions, isRecorded } = await this.#describe(await this.#findTables())
-    // A trigger takes this lock before it counts a write as missed, so the lock is read after the count.
+    // A trigger that cannot record a write takes this lock, and then raises a counter that `#describe` has just read.
+    // Reading in the opposite order ensures that a counted write whose transaction is still open is seen here.
     const [open] = await this.#own.catalog(
       `select 1 from pg_locks join pg_database d on d.oid = database where datname = current_database()
       and locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = ${this.#own.lockKey('missed')} limit 1`,
@@ -145,7 +146,9 @@ export class Installation {
     )
   }
 
-  /** The `xmin` of a row of the catalog changes with each statement that alters it, even if a later one undoes that. */
+  /**
+   * Digests the tables' definitions. It uses the `xmin` of catalog rows, which reveals even a change that was undone.
+   */
   async #describe(tables: readonly FoundTable[]): Promise<Omit<Inspection, 'isBlind'> & { isRecorded: boolean }> {
     const own = this.#own
     const triggers = (oid: string): string => `array(select xmin::text from pg_trigger where tgrelid = ${oid}
@@ -174,7 +177,7 @@ export class Installation {
     }
   }
 
-  /** Leaves out the names that are no table. */
+  /** Leaves out the names that do not refer to a table. */
   async #findTables(): Promise<FoundTable[]> {
     const { globalName } = this.#own
     const quote = (name: string): string =>

@@ -20,7 +20,7 @@ type Row = Record<string, unknown>
 /** The name of a table, followed by its changed rows or by null. */
 export type ChangeRecord = readonly [table: string, ...rows: (Row | null)[]]
 
-/** A value whose JSON only the server knows. `value` is its text until it is replaced. */
+/** A value that only the server can convert to JSON. Until that conversion, `value` holds the value's text. */
 export interface TypedText {
   readonly type: number
   value: unknown

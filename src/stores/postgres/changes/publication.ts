@@ -8,7 +8,7 @@ import { type FollowedTable, recordGap } from './sql.js'
 export const refusal = (reason: string): InvalidArgumentError =>
   new InvalidArgumentError('from', 'replication', `${reason}; or use 'triggers'`)
 
-/** SQL for the name of the slot. All databases of a server share these names. */
+/** SQL for the name of the slot. It includes the database's oid, because slot names are global to the server. */
 export const slotNameSql = (own: CacheTables): string =>
   `(select '${own.globalName}_' || oid from pg_database where datname = current_database())::name`
 
@@ -21,7 +21,10 @@ export const memberSql = (publication: string, oid: string): string =>
 const hasColumnListSql = (oid: string): string =>
   `exists (select from pg_publication_rel r where prrelid = ${oid} and to_json(r)->>'prattrs' <> '')`
 
-/** A condition: with `replica identity full`, Postgres refuses updates, because a publication leaves out a column. */
+/**
+ * SQL condition: a publication would leave out a column of the table. With `replica identity full`, Postgres refuses
+ * updates of such a table.
+ */
 export const isIncompleteSql = (oid: string): string =>
   `(exists (select from pg_attribute where attrelid = ${oid} and attgenerated = 'v') or ${hasColumnListSql(oid)})`
 
@@ -69,7 +72,9 @@ export function unpublishSql(own: CacheTables, table: FollowedTable): string {
 end if;`
 }
 
-/** Also replaces a slot that was lost in a failover or to `max_slot_wal_keep_size`. The followers then clear. */
+/**
+ * Also replaces a slot that was lost in a failover or to `max_slot_wal_keep_size`. Following caches are then cleared.
+ */
 export async function createSlot(own: CacheTables): Promise<void> {
   // A slot whose log the server has deleted has no restart_lsn.
   const usable = `select 1 ${slotSql(own)} and restart_lsn is not null and confirmed_flush_lsn is not null`

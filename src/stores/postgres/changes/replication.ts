@@ -1,6 +1,7 @@
-// Copies changes from a logical replication slot into the change log's inbox. A slot has one reader and cannot go back.
-// The log serves any number of caches, including one that was restored from a backup. The slot is streamed if a
-// replication connection can be opened, and is otherwise polled through the pool.
+// Copies changes from a logical replication slot into the change log's inbox table. Caches do not read the slot
+// directly, because a slot has one reader and cannot go back. The change log serves any number of caches, including one
+// that was restored from a backup.
+// The slot is streamed if a replication connection can be opened, and is otherwise polled through the pool.
 import { Buffer } from 'node:buffer'
 import { parseExactly } from '../../../cache/follow/exact-json.js'
 import type { Feed } from '../../../cache/follow/sql-log.js'
@@ -21,12 +22,18 @@ import { replicationClient, SlotStream } from './stream.js'
 const MESSAGES_MAX = 50_000
 const FETCH_MAX = 500
 const VISIBILITY_POLLS_MAX = 100
-/** Each poll decodes open transactions again. A pause of this many times its duration bounds the server's load. */
+/**
+ * Each poll decodes open transactions again. To bound the server's load, the pause after a poll is this many times as
+ * long as the poll.
+ */
 const PAUSE_FACTOR = 9
 const PAUSE_MAX_MS = 30_000
-/** The server logs each start of a decoding. A role that may not mute this pauses after each move of the slot. */
+/**
+ * The server logs each start of a decoding. If the role may not mute these lines, polling pauses this long after each
+ * move of the slot.
+ */
 const LOGGED_PAUSE_MS = 1_500
-/** Lasts until the end of the transaction. Errors still reach the client. */
+/** Mutes the server's log until the transaction ends. Errors still reach the client. */
 const MUTE = "set_config('log_min_messages', 'fatal', true)"
 const STREAM_RETRY_MS = 60_000
 const BUSY_RETRY_MS = 500
@@ -73,7 +80,8 @@ export class Replication implements Feed {
     const { end, confirmed } = parseState(state)
     const atMs = this.#clock.monoMs()
     const behindMs = atMs - this.#completeAtMs
-    // During an open transaction the log is flushed by pages, and a stream cannot pass a record that is cut off.
+    // During an open transaction the write-ahead log is flushed in whole pages, which can cut off its last record. A
+    // stream cannot pass that record, so at a page boundary the goal is set two pages earlier.
     const lsn = end % PAGE_BYTES === 0n ? end - 2n * PAGE_BYTES : end
     if (confirmed >= lsn) this.#goal = { lsn, atMs }
     if (this.#goal !== undefined && confirmed >= this.#goal.lsn) {
@@ -115,7 +123,7 @@ export class Replication implements Feed {
     await this.#streaming?.stream.close()
   }
 
-  /** Returns false if no replication connection can be had. If another process has the slot, it returns true. */
+  /** Returns whether streaming is possible. That includes the case that another process is using the slot. */
   async #openStream(): Promise<boolean> {
     const client = replicationClient(this.#client)
     const stream = client && new SlotStream(client, this.#clock)

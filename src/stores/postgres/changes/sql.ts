@@ -51,7 +51,8 @@ end if;`
 
 /** Brings the trigger function up to date, and creates the sequence that counts unrecorded writes. */
 export function upgradeSql(own: CacheTables): string {
-  // An earlier release kept default privileges. A role that may insert can be a running follower, and keeps its rights.
+  // Earlier versions of Holdfast left the default privileges on these tables, so they are revoked here. A role that may
+  // insert keeps its rights, because a running cache may be using it to follow the log.
   const isReaderByDefault = `case grantee when 0 then true else not has_table_privilege(grantee, oid, 'insert')
       and acl.grantee in (select given.grantee from pg_default_acl, aclexplode(defaclacl) given where defaclobjtype = 'r') end`
   return `if ${isOutdatedSql(own)} then
@@ -86,9 +87,11 @@ revoke all on function ${functionName(own, columns)}() from public;`
 }
 
 /**
- * The first row of a transaction locks and tries the inbox, and a setting remembers the success. No exception block
- * writes a row, because that would use up a transaction id. If the inbox is missing or locked, the write goes on
- * unrecorded: the sequence tells the followers, and the advisory lock shows them that the transaction is still open.
+ * At the first changed row of a transaction, the trigger locks the inbox table and tests it with an empty insert. A
+ * setting remembers the success. The real insert is outside the exception block, where it needs no extra transaction
+ * id.
+ * If the inbox is missing or locked, the application's write goes on unrecorded. The trigger then advances the sequence
+ * `_missed` to tell the following caches. Its advisory lock shows them that the transaction is still open.
  */
 function functionBody(own: CacheTables, columns?: readonly string[]): string {
   const inbox = own.name()
@@ -153,8 +156,8 @@ export function hasTriggersSql(own: CacheTables, table: FollowedTable): string {
 }
 
 /**
- * Only a starting process narrows the columns. Later, a trigger with other columns is widened to whole rows, so that two
- * releases do not undo each other's work again and again.
+ * Only a starting process narrows the recorded columns. A later repair that finds a trigger with other columns widens
+ * it to whole rows. Otherwise two versions of the application would undo each other's work again and again.
  */
 export function triggersSql(own: CacheTables, table: FollowedTable, when: 'start' | 'later'): string {
   const trigger = (name: string, events: string, each: string, columns?: readonly string[]): string => {

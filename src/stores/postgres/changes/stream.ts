@@ -1,4 +1,5 @@
-// A replication connection of pg that reads the slot. It holds the slot's advisory lock, so polling processes stand back.
+// A replication connection of pg that reads the slot. It holds the slot's advisory lock, so other processes do not
+// poll.
 // Messages are buffered until the follower takes them, and the slot moves only when the follower confirms them.
 import { Buffer } from 'node:buffer'
 import type { Clock, Timer } from '../../../core/clock.js'
@@ -10,10 +11,10 @@ import { slotNameSql } from './publication.js'
 
 const BUFFER_BYTES = 2 ** 20
 const CONNECT_MS = 5_000
-/** Below the time after which another process takes over from a reader without progress. */
+/** Must be shorter than the time after which another process replaces a reader that makes no progress. */
 const WAIT_MS = 1_000
 const STATUS_MS = 1_000
-/** The slot is freed if the follower takes no messages for this long: by this class, or by the server. */
+/** If the follower takes no messages for this long, this class or the server frees the slot. */
 const ABANDONED_MS = 10_000
 
 interface Protocol {
@@ -79,7 +80,8 @@ export class SlotStream {
       await first('IDENTIFY_SYSTEM')
       const slot = await first(`select ${slotNameSql(own)}::text as value where pg_try_advisory_lock(${key})`)
       if (slot === undefined) return false
-      // A polling process frees the lock between its copy and its move of the slot, and would wait for it in vain.
+      // A polling process frees the lock between copying changes and moving the slot. If a process is waiting for the
+      // lock, this stream gives way, since it would otherwise keep the lock indefinitely.
       await first(`select pg_sleep(0.05), set_config('wal_sender_timeout', '${ABANDONED_MS}', false)`)
       const waiter = `select 1 as value from pg_locks where not granted and (classid::bigint << 32 | objid::bigint) = ${key}`
       if ((await first(waiter)) !== undefined) return false

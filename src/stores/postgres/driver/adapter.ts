@@ -9,7 +9,7 @@ export const cellsOf = (row: object): Cells => Object.values(row).map((cell: unk
 export interface RunOptions {
   /** Names the statement in error messages: "an acquire". */
   readonly label: string
-  /** The limits of `Call`. */
+  /** The time limits, as `Call` in shared/sql/driver.ts describes them. */
   readonly timeoutMs: number
   readonly spareMs?: number | undefined
   /** Wraps the statement in a READ COMMITTED, READ WRITE transaction, whatever the session's defaults are. */

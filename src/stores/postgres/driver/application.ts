@@ -60,7 +60,9 @@ const unsupported = (tx: unknown): InvalidArgumentError =>
     "must be a client of pg inside a transaction, the tx of postgres.js's sql.begin, or the transaction of a supported ORM; with other libraries use the fence's statement",
   )
 
-/** Saves a round trip. Clients of pg before 8.21, and most wrappers, do not know their state. */
+/**
+ * Asks the client whether a transaction is open, to save a round trip. pg before 8.21 and most wrappers cannot tell.
+ */
 function isKnownToBeOpen(tx: unknown): boolean {
   if (typeof tx === 'function') return 'savepoint' in tx && 'unsafe' in tx
   const { getTransactionStatus } = Object(tx) as { getTransactionStatus?: () => string | null }

@@ -1,5 +1,5 @@
-// Creates and inspects the tables of a feature. Migration tools that drop all tables leave functions alone, so a
-// function of the feature tells a repair from a first installation.
+// Creates and inspects the tables of a feature. Migration tools that drop all tables leave functions alone. So if a
+// function of the feature exists without its tables, the tables were lost, and this is not a first installation.
 import { type Executor, INSTALL_TIMEOUT_MS } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
 import type { PostgresDriver } from './driver.js'
@@ -24,7 +24,9 @@ export const beginInstallSql = (schema: string, lock: string): string =>
   if to_regnamespace(${literal(schema)}) is null then create schema ${schema}; end if;
 end`)}`
 
-/** An empty function for a table that has no function of its own. `sql` creates it, if the role has the right. */
+/**
+ * An empty function that proves that the table was once installed. `sql` creates the function if the role may do so.
+ */
 export function markerOf(schema: string, table: string): { readonly name: string; readonly sql: string } {
   const name = `${schema}.${hashed(table)}_installed`
   const sql = `do ${literal(`begin
@@ -57,8 +59,9 @@ export async function inspectTables(executor: Executor, objects: Objects): Promi
 }
 
 /**
- * Returns a function that runs `sql` in the background at its first call, to update tables of an earlier release. The
- * SQL must be optional and must not wait for locks. After a failure, the next process tries again.
+ * Returns a function that runs `sql` in the background at its first call, to update tables of an earlier version. The
+ * tables must work without this SQL, and the SQL must not wait for locks. After a failure, the next process tries
+ * again.
  */
 export function migrateOnce(driver: PostgresDriver, sql: string): () => void {
   let hasStarted = false

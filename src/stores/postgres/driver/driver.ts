@@ -11,7 +11,7 @@ import { classify, codeOf } from './failure.js'
 import { viaPrimary } from './proxies.js'
 import { inTransaction } from './transaction.js'
 
-/** A failover takes one attempt for each connection of the pool at most. These attempts come on top. */
+/** After a failover, a statement may need one attempt per pooled connection. It gets this many more. */
 const SPARE_ATTEMPTS = 5
 
 /** A proxy has sent a prepared statement over a connection that has not parsed it. */
@@ -54,7 +54,10 @@ export class PostgresDriver implements Driver {
     return inTransaction(this.#client, use, signal)
   }
 
-  /** Takes an error of `transaction`. If a standby caused it, ends old connections and returns whether that helped. */
+  /**
+   * Takes an error of `transaction`. If a standby caused it, ends old connections and returns whether the pool reaches
+   * the primary.
+   */
   async failOver(error: unknown): Promise<boolean> {
     if (!isReadOnly(codeOf(error) ?? '', false)) return false
     const sinceMonoMs = this.#clock.monoMs()

@@ -11,8 +11,9 @@ export const isReadOnly = (code: string, isolated: boolean): boolean =>
 
 /**
  * `$1` is an age in ms. Returns `primary`, `read-only` for a primary whose sessions are read-only by default, or
- * `standby`. A connection to a standby that is older than `$1` ends itself instead. The sleep keeps it from sending a
- * row before it ends: postgres.js would take that row for part of the next answer.
+ * `standby`. A connection to a standby that is older than `$1` ends itself instead. The sleep keeps that connection
+ * from
+ * sending a row first. Otherwise postgres.js would treat the row as part of the next answer.
  */
 const CHECK = `select case
   when not pg_is_in_recovery() then case current_setting('default_transaction_read_only') when 'on' then 'read-only' else 'primary' end

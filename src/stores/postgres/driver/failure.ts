@@ -39,8 +39,9 @@ const ADVICE: readonly (readonly [string, string])[] = [
 ]
 
 /**
- * Permanent errors, which end a wait at once: a refused login, a missing database, schema, table or right, a foreign
- * table, a name that the encoding cannot carry. A standby is not among them, since it may be promoted.
+ * Permanent errors, which end a wait at once: a refused login, a missing database, schema, table or right, another
+ * program's table of the same name, a name that the encoding cannot carry. A standby is not among them, since it may be
+ * promoted.
  */
 const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|4270[34]|22021|22P05)/
 
@@ -50,7 +51,7 @@ const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|4270[34]|22021|22P05)/
  */
 const UNKNOWN_OUTCOME = /^(08|57P0[1245]|58|XX|F0)/
 
-/** The SQLSTATE of an error that the server reported, also when a StoreError was made of it. */
+/** The SQLSTATE of an error that the server reported, even if a StoreError wraps that error. */
 export function codeOf(error: unknown): string | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   if (error instanceof HoldfastError) return codeOf((error as Error).cause)

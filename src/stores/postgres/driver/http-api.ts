@@ -1,5 +1,6 @@
 // Revokes the access of HTTP API roles to Holdfast's tables. Supabase and Neon offer all tables of `public` over HTTP,
-// and grant these roles all rights on new tables. A client that reads a claim could release its lease.
+// and grant these roles all rights on new tables. An HTTP client could then read a lease's claim and use it to release
+// the lease.
 import { literal } from './names.js'
 
 const ROLES = "('anon', 'anonymous', 'authenticated')"

@@ -1,5 +1,5 @@
-// The connection of pg that listens for wake-ups. All stores on a pool share one, opened outside the pool; each has its
-// own channel.
+// The connection of pg that listens for wake-ups. All stores on a pool share this connection, which is opened
+// outside the pool. Each store has its own channel.
 import type { Clock } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ListenEvents, Subscription } from './adapter.js'
@@ -16,7 +16,8 @@ interface Subscriber {
 }
 
 /**
- * The listening connection of a pool, which other copies of this library share. Raise the number in the name when the
+ * The listening connection of a pool, which other copies of this library share. Raise the number in
+ * 'postgres.listener.1' when the
  * methods of SharedConnection change.
  */
 const connectionOf = (pool: PgPool) =>

@@ -39,7 +39,7 @@ type ConnectCallback = (error: unknown, connection: PooledConnection | undefined
 
 /**
  * Takes a connection from the pool, by callback where the pool supports it. A server that shuts down can send its error
- * right behind the greeting, and a promise would resolve only after that error had been emitted without a listener.
+ * right after the handshake. A promise would resolve too late to attach a listener for that error.
  */
 export function connected(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {

@@ -56,7 +56,7 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
               tx.unsafe(text, values as never[], options),
             ) as Promise<readonly Row[]>
         : () => sql.unsafe(text, values as never[], options)
-      // postgres.js does not say when a statement gets its connection, so the wait and the statement share one limit.
+      // postgres.js does not say when a statement gets its connection, so the wait and the statement share one timeout.
       const limitMs = spareMs > 0 ? 2 * timeoutMs + spareMs : timeoutMs
       return (await run(label, limitMs, send)).map(cellsOf)
     },
@@ -91,7 +91,8 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
 
 /**
  * postgres.js remembers a LISTEN that failed on a standby, and rejects later ones with that error even after a
- * promotion. After this removal, another store on the same channel gets no notifications until its next probe.
+ * promotion. So the channel is removed from its memory. As a side effect, another store on the same channel gets no
+ * notifications until it next tests its subscription.
  */
 function removeFailedChannel({ listen }: { listen: unknown }, channel: string): void {
   delete (listen as { channels?: Record<string, unknown> }).channels?.[channel]

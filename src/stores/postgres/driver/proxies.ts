@@ -10,7 +10,7 @@ export const isQuery = (text: string): boolean => /^(select|with|insert|update|d
 export const withCte = (cte: string, query: string): string =>
   query.startsWith('with ') ? `with ${cte}, ${query.slice('with '.length)}` : `with ${cte} ${query}`
 
-/** Adds the comment and a unique parameter to a query. The planner drops the unused expression of that parameter. */
+/** Adds the comment and a unique parameter to a query. The parameter is in an unused CTE, which the planner drops. */
 export function viaPrimary(statement: Statement): Statement {
   const { text, values } = statement
   if (!isQuery(text)) return statement

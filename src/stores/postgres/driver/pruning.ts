@@ -1,5 +1,6 @@
-// Finds the keys for a background pass of pruning, with no memory of earlier passes. An index on the expiry would make
-// every renewal write index entries. So a pass samples a few pages for an expired row, and walks the primary key there.
+// Finds the keys for a background pass of pruning, with no memory of earlier passes. The expiry has no index, because
+// every renewal would have to update it. Instead, a pass samples a few pages to find one expired row, and then examines
+// the keys around that row.
 import { literal } from './names.js'
 
 /** A pass samples one page for this many of its keys. A page has about 40 rows. */

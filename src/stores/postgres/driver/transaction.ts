@@ -1,5 +1,5 @@
-// Opens transactions on the application's pool. The server ends one that sends no statement for 30 s, since a frozen
-// process would otherwise keep its locks.
+// Opens transactions on the application's pool. The server ends a transaction that sends no statement for 30 s.
+// Otherwise a frozen process would keep its locks.
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { sleep } from '../../../core/sleep.js'
@@ -11,7 +11,7 @@ import type { PostgresJs } from './postgres-js.js'
 
 const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
 
-/** What the function of `fence.transaction` receives: a client of pg, or the `tx` of postgres.js. */
+/** The argument of the callback of `fence.transaction`: a client of pg, or the `tx` of postgres.js. */
 export type PostgresTransactionOf<Client> = Client extends {
   begin(options: string, use: (tx: infer Transaction) => never): unknown
 }

@@ -75,8 +75,8 @@ export interface PostgresFence {
   /**
    * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
    * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
-   * table if it is missing. Transactions of one holder run side by side, except that one which starts while the
-   * holder's very first `work` runs waits for it. Give several grants as a list. The server ends a transaction that
+   * table if it is missing. Transactions of one holder run side by side, but they wait while the holder's very
+   * first `work` is running. Give several grants as a list. The server ends a transaction that
    * sends no statement for 30 seconds.
    */
   transaction<Client extends PostgresClient, Result = undefined>(
@@ -192,8 +192,8 @@ from admitted f, asked`
   const sharedText = `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
 from ${name} where resource = $1 and token >= $2::bigint for share`
 
-  // Above READ COMMITTED the expiry is that of the transaction's snapshot, and may have been renewed since: so it is
-  // not compared.
+  // Above READ COMMITTED, the transaction sees the expiry as of its snapshot. The lease may have been renewed since,
+  // so the expiry is not checked at those levels.
   const heldText = `with lease as materialized (
   select claim, expires_us, revoked from ${leases} where key = $1 and token = $2 for key share
 ), timed as materialized (
@@ -297,8 +297,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       checkOptions(triggerOptions, ['table', 'schema', 'column'])
       const { table: guarded, schema: guardedSchema = 'public', column = 'fence' } = triggerOptions
       const on = `${identifier('schema', guardedSchema)}.${identifier('table', guarded)}`
-      // `create or replace trigger` needs Postgres 14. The statement reads the column to catch a misspelt name, with which
-      // the trigger would admit every update.
+      // `create or replace trigger` needs Postgres 14. The statement reads the column to catch a misspelt name.
+      // With a wrong name, the trigger would admit every update.
       return `do ${literal(`begin
   if to_regproc(${literal(trigger)}) is null then
     raise exception 'the function of this trigger is missing: run fence.install() once, before' using errcode = '42883';

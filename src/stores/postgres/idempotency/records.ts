@@ -66,7 +66,7 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** How often a claim is repeated when other clients change the record at the same time. */
+/** How often `begin` is repeated when other clients change the record at the same time. */
 const ATTEMPTS_MAX = 20
 
 /**
@@ -99,7 +99,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     return (await database.run({ ...statement, prepared: true }, { label, ...limitsOf(call) })).rows
   }
 
-  /** Starts the background work that follows a claim. */
+  /** Starts the background work that follows each `begin`. */
   function countClaim(): void {
     pruning.countWrite()
     if (migrate) migrateTable()
@@ -201,11 +201,12 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     },
 
     inTransaction: {
-      // The claim's own statement checks that the transaction is open, which saves the round trip of `join`.
+      // The statement `beginInside` itself checks that the transaction is open, which saves the round trip of `join`.
       async begin(tx, request) {
         ormOfTransaction(tx)
         const executor = executorOf(tx)
-        // An error for a missing table would abort the transaction. The pool may have no second connection to create it.
+        // An error for a missing table would abort the transaction, so `mark` checks for the table first. A missing
+        // table is created in this transaction, because the pool may have no second connection.
         const { rows } = await executor.query(sql.mark, [request.claim])
         if (Number(rows[0]?.[0]) !== 1) await database.repair(executor)
         const begun = await begin(within(executor), sql.beginInside, request)
@@ -267,7 +268,7 @@ function recordOf(row: Found): { record: protocol.RecordState; nowMs: number } {
   return { record, nowMs: Number(row.us) / 1000 }
 }
 
-/** Returns undefined if the claim has to be sent again, since another client changed the row during the statement. */
+/** Returns undefined if the request has to be sent again, since another client changed the row during the statement. */
 function readBegun(found: unknown, request: BeginRequest): Begun | undefined {
   if (typeof found !== 'string') return undefined
   const row = JSON.parse(found) as Found

@@ -25,7 +25,7 @@ export const RECORDS_OPTIONS = ['schema', 'table', 'migrate', 'prepare', 'clock'
 export interface RecordsSql {
   /** Creates the table, as one transaction. It can run again. */
   readonly schema: readonly string[]
-  /** Updates a table of an earlier release. */
+  /** Updates a table of an earlier version of Holdfast. */
   readonly migration: string
   readonly objects: Objects
   /**
@@ -33,8 +33,8 @@ export interface RecordsSql {
    */
   readonly mark: string
   /**
-   * (key, claim, fingerprint, holder, ttl, retention, take over) → the row as JSON, `ran` if this claim may run; null:
-   * try again.
+   * (key, claim, fingerprint, holder, ttl, retention, take over) → the row as JSON. It has `ran: true` if the caller
+   * may run its work. Null means: try again.
    */
   readonly begin: string
   /** The same in the application's transaction, with a second column: 1 if a transaction is open, else 0. */
@@ -100,7 +100,9 @@ const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknow
  */
 const IN_TRANSACTION = "coalesce(current_setting('holdfast.run', true), '') = $2"
 
-/** Whether the running claim repeats its request. After its ttl it is treated like any other claim. */
+/**
+ * Whether the request repeats the claim that is running. With `takeOver` ($7), that holds only until the ttl is over.
+ */
 const REPEATED = `r.state = 1 and r.claim = excluded.claim
       and ${NOW} < case when $7::boolean then r.term_us else r.keep_us end`
 
@@ -108,7 +110,7 @@ const REPEATED = `r.state = 1 and r.claim = excluded.claim
 const ENDED_US = 60_000_000
 
 /**
- * The row and the time, as one column. Each further column would double the client's work on the answer.
+ * The row and the time, as one column. Separate columns would cost the client more time to parse.
  */
 const ROW = `json_build_object(${COLUMNS.split(', ')
   .map((column) => `'${column}', ${column}`)
@@ -154,7 +156,8 @@ select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as ins
 
   return {
     schema: [beginInstallSql(inSchema, `holdfast ${name}`), tableText(name), ...additions],
-    // The cast fails while the table's creation is uncommitted. After a rollback, a marker would report a lost table.
+    // The cast stops the migration while the table's creation is uncommitted. Otherwise the marker function could
+    // outlive a rollback of that creation, and the table would be reported as lost.
     migration: [`select ${literal(name)}::regclass`, ...additions].join(';\n'),
     objects: { tables: [name], functions: [marker.name] },
     mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,

@@ -22,8 +22,9 @@ import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql 
 
 /**
  * A transaction of the journal waits this long for a lock of the application. That is far below Postgres's
- * `deadlock_timeout` of 1 s, so the journal's transaction ends first. Postgres looks for a deadlock once per wait, and
- * can still choose the application's statement if that moment falls into this time.
+ * `deadlock_timeout` of 1 s, so in a deadlock the journal's transaction usually gives up first. Postgres can still
+ * abort
+ * the application's statement, if its one deadlock check for that statement happens during the journal's wait.
  */
 const LOCK_TIMEOUT_MS = 50
 /** A lock timeout, and a deadlock. */
@@ -109,13 +110,16 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
 
   const ownerOf = ({ prefix }: JournalScope): string => ownerSql(options.owner, prefix)
 
-  /** Runs `use` in a transaction that has the lock of the scope. Returns undefined if it has not waited for the lock. */
+  /**
+   * Runs `use` in a transaction that has the lock of the scope. Returns undefined if the lock is taken and `wait` is
+   * false.
+   */
   function whileLocked<T>(
     scope: JournalScope & { readonly wait: boolean; readonly signal: AbortSignal },
     use: (tx: never, executor: Executor) => Promise<T>,
   ): Promise<T | undefined> {
     const { wait, signal } = scope
-    // Processes of version 0.2 take the first lock exclusively, and know no owners.
+    // Version 0.2 has no owners, and locks the whole namespace exclusively. The shared lock keeps such processes out.
     const namespaceKey = own.lockKey(`save ${scope.namespace}`)
     const ownerKey = `hashtextextended(${ownerOf(scope)}, ${namespaceKey})`
     const lock = wait
@@ -123,7 +127,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
       : `select 1 where pg_try_advisory_xact_lock_shared(${namespaceKey}) and pg_try_advisory_xact_lock(${ownerKey})`
     const work = async (tx: never): Promise<T | undefined> => {
       const executor = executorOf(tx)
-      // The server goes on with a statement after its client has gone.
+      // The server needs its own timeout, because it goes on with a statement after the client has gone.
       await executor.query(`set local statement_timeout = ${saveTimeoutMs}`)
       if ((await textRows(executor, lock)).length === 0) return undefined
       await executor.query(`set local lock_timeout = ${LOCK_TIMEOUT_MS}`)

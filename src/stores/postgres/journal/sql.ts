@@ -1,6 +1,7 @@
 // The table of the journal and its statements. An entry is the JSON array `[key, value, addedAtMs, [owner]]`, with the
 // owner in hex digits. Version 0.2 reads and writes only the first two elements, and its entries belong to any owner.
-// The owner is no column because adding one needs a lock and rights that the application's role may lack.
+// The owner names the cache that wrote the entry. It has no column of its own, because adding a column needs a lock and
+// rights that the application's role may lack.
 import { linesOf } from '../driver/cache-tables.js'
 import { literal } from '../driver/names.js'
 
@@ -9,7 +10,7 @@ const NOW_MS = '(extract(epoch from clock_timestamp()) * 1000)::bigint'
 /** The index has the hash of a name, because a long name would not fit. */
 const IS_WANTED = 'hashtextextended(name, 0) = hashtextextended(wanted, 0) and name = wanted'
 
-/** SQL for the end of an owner's entries. The other functions take it as `owner`. */
+/** SQL for the text that each entry of this owner ends with. The other functions take this SQL as `owner`. */
 export function ownerSql(given: string | undefined, prefix: string): string {
   const name = given === undefined ? `${literal(`${prefix}@`)} || coalesce(current_schema(), '')` : literal(given)
   return `(select ',["' || encode(convert_to(${name}, 'UTF8'), 'hex') || '"]]')`
@@ -51,8 +52,8 @@ export function backlogSql(table: string, owner: string): string {
 }
 
 /**
- * The statistics of a queue are often wrong. So rows are deleted by their address and not by a join, and the limit is
- * hidden in a subquery: a planner that expects fewer rows than the limit reads and sorts the whole journal.
+ * The planner's statistics for a queue table are often wrong. So rows are deleted by `ctid` instead of by a join.
+ * The limit is hidden in a subquery. Otherwise a planner that expects fewer rows would read and sort the whole journal.
  */
 export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
   const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`

@@ -1,4 +1,4 @@
-// Calls the functions of the store of leases, in the version that the database has.
+// Calls the lease store's PL/pgSQL functions, in the schema version that is installed in the database.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { Database } from '../../shared/sql/database.js'
