@@ -24,10 +24,13 @@ export interface RecordState {
   readonly end: StoredEnd | null
 }
 
-/** How long an ended or withdrawn claim is refused after its run would have expired. */
+/**
+ * How long an ended or withdrawn claim is refused. Counts from when its run would have expired, if that is in the
+ * future.
+ */
 export const ENDED_RETENTION_MS = 60_000
 
-/** The answer and the next record, which is the same object if nothing changed. */
+/** The answer and the next record. If nothing changed, `record` is the object that was passed in. */
 export interface RecordStep<Answer> {
   readonly record: RecordState | undefined
   readonly answer: Answer

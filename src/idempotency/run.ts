@@ -1,5 +1,6 @@
-// Renews a run while its work goes on, and aborts its signal before another run could take over. As for a lease, the
-// deadline counts from when the last confirmed request was sent (G5).
+// Renews a run (one execution of the work for an idempotency key) while the work goes on. Aborts the run's signal
+// before another run could take over. As with a lease, the deadline counts from when the last confirmed request was
+// sent (guarantee G5).
 
 import { backoffMs } from '../core/backoff.js'
 import type { Clock } from '../core/clock.js'
@@ -30,7 +31,10 @@ export function timeOf(clock: Clock): Time {
   return time
 }
 
-/** Separate limits for the requests in flight of each kind, so that renewals never wait behind claims. */
+/**
+ * Each kind of request has its own limit on requests in flight, so that renewals never wait behind the requests that
+ * begin runs.
+ */
 export interface RequestLimits {
   readonly claims: RequestLimit
   readonly renewals: RequestLimit
@@ -83,7 +87,9 @@ export class RunLease {
     if (signal?.aborted) this.#forward()
   }
 
-  /** The signal of the work. It is created lazily, because it costs more CPU time than the rest of a short run. */
+  /**
+   * The signal of the work. It is created lazily, because creating it costs more CPU time than the rest of a short run.
+   */
   get signal(): AbortSignal {
     if (this.#controller === undefined) {
       this.#controller = new AbortController()

@@ -1,5 +1,6 @@
-// The page's memory: the latest record of each key, and its earlier holders. A store does not say how a lease ended, so
-// that is worked out from the last poll that saw the lease and the first that did not.
+// The history that the dashboard shows: the latest record of each key, and its terms. Here, a term is the time for
+// which one holder had the key. A store does not say how a lease ended. The ending is inferred from the last poll that
+// saw the lease and the first poll that did not.
 import { isLeaderClaim } from '../client/task-kinds.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { Ending, Term } from './views.js'
@@ -9,11 +10,14 @@ const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
 /** A holder renews when half of its ttl is left. With less than this share, a renewal is overdue. */
 const OVERDUE_SHARE = 0.4
-/** With less than this share of the ttl left, a renewal is late. The alert has the same limit. */
+/** With less than this share of the ttl left, a renewal is late. The alert for late renewals has the same threshold. */
 const LATE_SHARE = 0.25
-/** etcd counts in seconds, and NATS and Kubernetes count from the poll that saw a renewal. */
+/**
+ * How inexact the reported time to expiry can be. etcd counts in whole seconds. With NATS and Kubernetes, the time
+ * counts from the poll that saw a renewal.
+ */
 const EXPIRY_ERROR_MS = 1_000
-/** A caller that gives up and tries again within this time has waited without a break. */
+/** If a caller gives up and tries again within this time, the two attempts count as one wait. */
 const BREAK_MS = 10_000
 
 export interface SeenTerm extends Term {
@@ -24,7 +28,7 @@ export interface SeenTerm extends Term {
   /** False for a lease that was never renewed, or only extended by `minHoldMs`. Such a lease may be meant to run out. */
   isRenewed: boolean
   isRevoked: boolean
-  /** The last poll at which a renewal was late, and the time since the renewal before. */
+  /** The last poll at which a renewal was late, and how long the lease had then gone without a renewal. */
   late?: { readonly atMs: number; readonly unrenewedMs: number }
 }
 
@@ -47,7 +51,10 @@ export class KeyHistory {
     return this.#waiting?.sinceMs
   }
 
-  /** Takes in a record that was read at `atMs`. A listing may be older than an inspection of one key, and is ignored. */
+  /**
+   * Applies a record that was read at `atMs`, unless a newer record is known. That happens when a listing is older than
+   * an inspection of this key.
+   */
   see(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
     const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
@@ -65,7 +72,8 @@ export class KeyHistory {
         const facts = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
         const term = open.get(token) ?? this.#begin({ holder, token, startMs, unseen, end: undefined, ...facts })
         if (!open.has(token)) unseen = 0
-        // The last renewal of `minHoldMs` sets another ttl, and comes earlier than a regular one if the work is short.
+        // The extension for `minHoldMs` must not count as a renewal. It is recognised by its different ttl, or, if the
+        // work is short, by coming earlier than a regular renewal.
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
@@ -79,7 +87,10 @@ export class KeyHistory {
     this.seenMs = atMs
   }
 
-  /** A quorum can omit a live lease from one listing. Its term then goes on. */
+  /**
+   * Adds a term. A quorum can omit a live lease from one listing, which ends its term by mistake. So an earlier term
+   * with the same token is replaced.
+   */
   #begin(term: SeenTerm): SeenTerm {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
     const oldest = this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
@@ -107,7 +118,7 @@ export class KeyHistory {
   }
 }
 
-/** How a lease ended that is gone `gapMs` after the last poll that saw it. */
+/** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
 function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs: number): Ending {
   if (isRevoked) return 'revoked'
   const isOverdue = remainingMs < ttlMs * OVERDUE_SHARE
@@ -124,7 +135,10 @@ export class History {
     this.keys.get(key)?.see(record, atMs)
   }
 
-  /** Ends a listing that began at `startMs`: the keys that it lacked are free. Drops terms beyond the limits. */
+  /**
+   * Ends a listing that began at `startMs`, and marks the keys that were not listed as free. Drops ended terms that are
+   * older than `KEPT_MS` or exceed `TERMS_MAX`.
+   */
   finishListing(listed: ReadonlySet<string>, startMs: number): void {
     const ends: number[] = []
     let count = 0

@@ -1,4 +1,4 @@
-// Reads the store for all browsers together, so that fifty of them cost the store what one costs.
+// Polls the store once for all browsers, so that more browsers do not put more load on the store.
 import type { Context } from '../client/context.js'
 import { describeCauses } from '../core/causes.js'
 import { hidePasswords } from '../core/passwords.js'
@@ -12,13 +12,13 @@ const POLL_MS = 1_000
 const UNWATCHED_POLL_MS = 10_000
 /** Without a request for this long, the page counts as closed. */
 const WATCHED_MS = 10_000
-/** The pause after a listing is this many times as long as the listing, so that it takes 5 % of the time. */
+/** The pause after a listing is this many times as long as the listing took. So listings fill 5 % of the time. */
 const PAUSE_FACTOR = 19
 const LIST_TIMEOUT_MS = 120_000
 const CALL_TIMEOUT_MS = 5_000
 /** A request waits this long for a poll, and then gets the previous state. */
 const WAIT_MS = 2_000
-/** The first visit of a large store is answered with this many keys, while the listing goes on. */
+/** With a large store, the first request is answered once this many keys are read. The listing goes on. */
 const FIRST_KEYS = 1_000
 
 export class Poller {
@@ -28,7 +28,10 @@ export class Poller {
   error: string | undefined
   readonly #context: Context
   readonly #lingerMs: number
-  /** The pause follows the fastest of the last three listings. A single slow one is a hiccup, not a large store. */
+  /**
+   * The durations of the last three listings. The pause is computed from the shortest, because a single slow listing
+   * does not mean that the store is large.
+   */
   #durationsMs = [0, 0, 0]
   #visitedMs = Number.NEGATIVE_INFINITY
   #dueMs = Number.NEGATIVE_INFINITY

@@ -1,7 +1,8 @@
-// A change log in two tables of Postgres or MySQL. Triggers write to the inbox. Its ids are not in the order of the
-// commits, so a reader that remembered the highest id would skip a transaction that commits late. Instead, a reader at
-// the end of the log moves the visible records of the inbox into the next numbered batch. No step holds a lock between
-// statements, and a reader that dies in the middle only causes duplicates.
+// A change log in two tables of Postgres or MySQL: the inbox and the log. Triggers write records to the inbox. The
+// inbox's ids are not in commit order, so a reader that remembered the highest id would skip a transaction that commits
+// late. Instead, a reader that has reached the end of the log moves the committed records from the inbox into the log,
+// as the next numbered batch. No step holds a lock between statements. A reader that dies between two steps only causes
+// duplicates.
 import { parseExactly } from './exact-json.js'
 import type { ChangeBatch, ChangeDatabase, ChangedRow, ChangeLog, Inspection, RowChange } from './types.js'
 
@@ -28,7 +29,10 @@ export interface ChangeTables {
   recordedName(table: string): string | undefined
   inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
-  /** Whether this batch is the last one and the inbox is empty. For a driver that needs two statements to get rows. */
+  /**
+   * Whether this batch is the last one and the inbox is empty. It makes idle polls cheaper with a driver that needs two
+   * statements to get rows.
+   */
   isIdleAt?(number: number, atUs: number): Promise<boolean>
   /** Returns false if the log has this number already. */
   append(number: number, atUs: string, records: string): Promise<boolean>
@@ -40,7 +44,7 @@ export interface ChangeTables {
 export interface Feed {
   /** An SQL expression that each poll evaluates for `observe` and `refill`. */
   readonly stateSql: string
-  /** Returns an age in ms. All older changes were in the inbox before this poll began. */
+  /** Returns an age in ms. All changes older than that age were in the inbox before this poll began. */
   observe(state: string): number
   /** Returns whether it has added records. */
   refill(state: string): Promise<boolean>
@@ -59,7 +63,10 @@ export function sqlChanges(databaseFor: (tables: readonly string[]) => ChangeTab
   }
 }
 
-/** A position is the number and the time of a batch. After a restore of the database, a number can be used again. */
+/**
+ * A position is the number and the time of a batch. The time is needed because a number can be used again after the
+ * database is restored from a backup.
+ */
 function partsOf(position: string): [number: number, atUs: number] {
   const [, number = 0, atUs = 0] = /^(\d+)@(\d+)$/.exec(position) ?? []
   return [Number(number), Number(atUs)]
@@ -81,7 +88,8 @@ class SqlLog implements ChangeLog {
     const readLast = async () => (await query(`select number, at_us from ${log} order by number desc limit 1`))[0]
     // The log is empty only if something has emptied it. The repair restores batch 0.
     const last = (await readLast()) ?? (await this.#database.repair('later').then(readLast)) ?? []
-    // A new trigger leaves a record that clears the cache. The caller clears the cache anyway, so it is skipped.
+    // Creating a trigger leaves a record in the inbox that clears the cache. The caller clears the cache anyway, so the
+    // returned position is after that record.
     return (await this.#collect(Number(last[0]) + 1))?.position ?? last.join('@')
   }
 
@@ -153,7 +161,8 @@ class SqlLog implements ChangeLog {
     const [atUs, ageUs = ''] = [rows.at(-1)?.[1], rows[0]?.[2]]
     const records = `[${rows.map((row) => row[3]).join()}]`
     if (atUs === undefined || !(await append(number, atUs, records))) return undefined
-    // A reader that has stalled can reuse the number of a pruned batch, which the other readers have passed.
+    // If this reader has stalled, it may have reused the number of a pruned batch. The other readers are past that
+    // number and would never see the batch, so the records must stay in the inbox.
     const [latest] = await query(`select max(number) from ${log}`)
     if (Number(latest) !== number) return undefined
     await deleteFromInbox(rows.map(([id = '']) => id))

@@ -1,6 +1,7 @@
-// The reads and writes of a namespace with `owners`. The owner of a key answers from its memory, and other processes
-// read the database. A copy is valid only while the lease from before its load is still held. During a gap in the
-// ownership, another process may have written the row.
+// The reads and writes of a namespace with `owners`. The owner of a key answers from a copy in its memory, and other
+// processes read the database. A copy is valid only while the process still holds the partition's lease that it held
+// before the load. A later lease does not count, because another process may have written the row between the two
+// leases.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
@@ -14,7 +15,10 @@ import type { Cached } from '../read/verifier.js'
 import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
-/** The commit of a failed write can still be applied, until the database ends the idle `fence.transaction`. */
+/**
+ * How long an entry stays uncached after a failed write. The commit may still take effect until the database ends the
+ * idle transaction of `fence.transaction`.
+ */
 const FAILED_WRITE_MS = 30_000
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
@@ -29,7 +33,7 @@ interface Copy {
 }
 
 interface OwnedWrite {
-  /** Aborts when this process is to give up any of the keys. */
+  /** Aborts when this process must give up the ownership of any of the keys. */
   readonly signal: AbortSignal
   readonly end: () => void
 }
@@ -95,7 +99,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     try {
       for (const id of keys.map(idOf)) {
         const take = () => this.#owners.leaseForWrite(id, ended)
-        // Without a lease `run` rejects, and its error names the owner.
+        // If this process lacks the lease, `owners.run` rejects with an error that names the owner.
         signals.add((take() ?? (await this.#owners.run(id, (lease) => take() ?? lease))).signal)
       }
     } catch (error) {
@@ -105,7 +109,10 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return { signal: signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals]), end }
   }
 
-  /** Stops caching these entries until the caller's transaction ends: other processes see the commit at once. */
+  /**
+   * Stops caching these entries until the caller's transaction ends. Other processes see the commit at once, so a copy
+   * in this process could be older than the row that they read.
+   */
   suspend(names: readonly string[]): void {
     const { copies, time, transactions } = this.#context
     const count = (change: number): void => {
@@ -130,7 +137,10 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return copy.payload
   }
 
-  /** A load that began before this read is used only if it produced a valid copy. Later loads are shared. */
+  /**
+   * Waits for loads that began before this read, but uses their values only if they became valid copies. A load that
+   * began after this read is shared directly.
+   */
   async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
     if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
     await Promise.allSettled(misses.map(({ name }) => this.#loads.get(name)))
@@ -147,7 +157,10 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return Promise.all(misses.map(({ name }) => payloads.get(name) as Payload | Promise<Payload>))
   }
 
-  /** The load is registered like a copy, so that reads after an invalidation do not wait for it. */
+  /**
+   * Lets other reads share the load. The load is registered in `copies`, so an invalidation removes it and later reads
+   * do not wait for it.
+   */
   #share(name: string, payload: Promise<Payload>): Promise<Payload> {
     const { copies } = this.#context
     const item = copies.add([name], copies.generation, 0, () => this.#loads.delete(name))

@@ -13,7 +13,10 @@ import type { LoadLimit } from './load-limit.js'
 
 export interface Status {
   readonly epoch: string
-  /** The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs` of this process. */
+  /**
+   * The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs`. Those two times come from
+   * the clock of this process.
+   */
   readonly storeMs: number
   readonly askedMs: number
   readonly answeredMs: number
@@ -49,12 +52,12 @@ export class Epoch {
     return status
   }
 
-  /** The status by which an answer that has just arrived from the store is judged. */
+  /** Returns a trusted status. Entries that have just arrived from the store are checked against it. */
   async current(): Promise<Status> {
     return this.known(this.#context.time.now()) ?? this.ask()
   }
 
-  /** Fetches the status from the store. Joins a running request if that is recent enough to be trusted. */
+  /** Fetches the status from the store. Shares a running request if that request is recent enough to be trusted. */
   ask(): Promise<Status> {
     const askedMs = this.#context.time.now()
     const { breaks } = this.#context.connection.link

@@ -24,7 +24,7 @@ const OTHER_LOADS_MAX = 2
 const UNSTORABLE_MAX = 10_000
 
 export interface Miss<Key> extends Target<Key> {
-  /** The start of the stored text that could not be used, if there is one. */
+  /** If the store has a text for this key that could not be used, the first characters of that text. */
   unusable: string
 }
 
@@ -45,7 +45,7 @@ export interface Starter<Key, Value> {
   readonly loader: Loader<Key, Value>
   /** False if the store failed when the read began. */
   readonly hasStore: boolean
-  /** Whether the read has already waited for a flight in vain. */
+  /** Whether the read has already waited for a flight whose outcome it could not use. */
   isRetry: boolean
 }
 
@@ -58,7 +58,10 @@ export class Flights<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>
   readonly #lookup: Lookup<Key, Value>
-  /** The entries whose last load took longer than their ttl. Waiting for the running load of such an entry is futile. */
+  /**
+   * The entries whose last load took so long that the value had expired when it arrived. The next load will probably
+   * end the same way, so reads do not wait for a load of such an entry that is already running.
+   */
   readonly #unstorable = new Set<string>()
 
   constructor(context: Context, source: Source<Key, Value>, lookup: Lookup<Key, Value>) {
@@ -103,7 +106,8 @@ export class Flights<Key extends CacheKey, Value> {
       try {
         waiting = await this.#claim(waiting, group)
       } catch {
-        // The store may still carry out the claim, and other processes would wait for its tickets.
+        // The store may still grant the tickets although the call failed. Give them up, because other processes would
+        // otherwise wait for loads that store nothing.
         connection.abandon(namesOf(waiting), group.token)
         break
       }
@@ -113,7 +117,7 @@ export class Flights<Key extends CacheKey, Value> {
     this.#startLoads(waiting, group, undefined)
   }
 
-  /** For how long after the start of its load an entry answers reads. */
+  /** How long an entry can answer reads, counted from the start of its load. */
   #usableMs(ttlMs: number): number {
     return ttlMs + (this.#source.options.staleWhileRevalidateMs ?? 0)
   }
@@ -154,7 +158,8 @@ export class Flights<Key extends CacheKey, Value> {
     const { connection, loadLimit, time } = this.#context
     const source = this.#source
     const { loader, token } = group
-    // A load that the limit refuses has not read the database, so its error is valid for all reads.
+    // If `loadLimit` refuses the load, the database was not read. That error cannot be out of date, so it is valid for
+    // all reads.
     let loadedAfter = Number.POSITIVE_INFINITY
     let startMs = 0
     const load = () => {
@@ -165,7 +170,8 @@ export class Flights<Key extends CacheKey, Value> {
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
-      // A second timeout reaches all reads. Otherwise a loader that reads its own key would start loads for ever.
+      // If a retry times out, all waiting reads get the error, even those that began after the load. Otherwise a loader
+      // that reads its own key would start loads for ever.
       const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
       const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
       for (const flight of failed) flight.resolve(failure)

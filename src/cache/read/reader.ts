@@ -1,4 +1,5 @@
-// Answers reads from the store, and misses from flights. Applies stale-while-revalidate and stale-if-error.
+// Answers reads from the store. A miss is answered by a flight: a load that all reads of the key in this process share.
+// Applies stale-while-revalidate and stale-if-error.
 
 import { HoldfastError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
@@ -14,9 +15,9 @@ import type { Cached } from './verifier.js'
 
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
-/** With `staleIfErrorMs`, the loader counts as failing for this long after a failure, plus `loadTimeoutMs`. */
+/** With `staleIfErrorMs`, a failure marks the loader as failing. The mark lasts this long plus `loadTimeoutMs`. */
 const FAILING_MS = 10_000
-/** While the loader is failing, expired values start one load in this time. */
+/** While the loader is failing, expired values are reloaded at most once in this interval. */
 const RETRY_MS = 1_000
 
 export interface Answer<Value> {
@@ -39,7 +40,10 @@ export class Reader<Key extends CacheKey, Value> {
   readonly #source: Source<Key, Value>
   readonly #lookup: Lookup<Key, Value>
   readonly #flights: Flights<Key, Value>
-  /** Set from a failed load until the next successful one. Meanwhile, `staleIfErrorMs` answers without waiting. */
+  /**
+   * Set when a load fails, and cleared when a load succeeds or at `untilMs`. While it is set, reads get the expired
+   * values that `staleIfErrorMs` allows, without waiting for a load.
+   */
   #failing: { readonly untilMs: number; retryAtMs: number } | undefined
 
   constructor(context: Context, source: Source<Key, Value>) {
@@ -73,7 +77,9 @@ export class Reader<Key extends CacheKey, Value> {
     })
   }
 
-  /** A transaction sees uncommitted rows. Its loads therefore stay out of the cache and away from other callers. */
+  /**
+   * A transaction sees uncommitted rows. So the values that it loads are neither cached nor shared with other callers.
+   */
   readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const mayHit = this.#source.options.hitsInTransactions === true && !this.#context.freshness.isBehind()
     return this.readUncached(targets, loader, mayHit)
@@ -141,8 +147,8 @@ export class Reader<Key extends CacheKey, Value> {
   }
 
   async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<void> {
-    // If a flight began too early for this read, the read joins the next flight. That one begins later, so the loop
-    // ends.
+    // A flight that began before this read may return an outdated value. The read then joins the next flight. That
+    // flight begins after the read, so the loop ends.
     read.isRetry = false
     for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
       const outcomes = this.#flights.join(left, read)
@@ -174,7 +180,10 @@ export class Reader<Key extends CacheKey, Value> {
     return stale
   }
 
-  /** A flight can wait for other processes before it loads, and so take several times `loadTimeoutMs`. */
+  /**
+   * Whether the flight ends within `loadTimeoutMs`. A flight can take several times as long, because it may wait for
+   * other processes before it loads.
+   */
   #endsInTime(flight: Promise<Outcome>): Promise<boolean> {
     return new Promise((resolve) => {
       const timer = this.#context.time.clock.setTimer(this.#source.loadTimeoutMs, () => resolve(false))
@@ -200,7 +209,10 @@ export class Reader<Key extends CacheKey, Value> {
     return { value: this.#source.decode(payload), entry, isOriginal: typeof payload !== 'string' }
   }
 
-  /** Rereads the entry, which may have been invalidated during the load. */
+  /**
+   * Returns the stored value if `staleIfErrorMs` allows it. Reads the entry again, because it may have been invalidated
+   * during the load.
+   */
   async #staleInsteadOf(error: unknown, target: Target<Key>): Promise<Answer<Value> | undefined> {
     const { staleIfErrorMs = 0 } = this.#source.options
     const hit = staleIfErrorMs > 0 ? (await this.#lookup.find([target]).catch(() => undefined))?.hits[0] : undefined

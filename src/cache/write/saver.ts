@@ -1,5 +1,5 @@
-// Saves the entries of a journal in batches. A key whose save fails, hangs or meets a lock is set aside and retried
-// later, so that it holds up no other key.
+// Saves the entries of a write-behind journal to the database, in batches. If the save of a key fails, hangs or hits a
+// database lock, the key is set aside and retried later. That way it does not delay other keys.
 import { StoreError } from '../../core/errors.js'
 import type { Events } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
@@ -15,7 +15,10 @@ import type { Transactions } from './transactions.js'
 
 /** An entry that `save` rejected is retried after this many intervals of `everyMs`. */
 const RETRY_ROUNDS = 10
-/** A slow failure is retried after this many times its duration, because other keys wait during the attempt. */
+/**
+ * After a failed save, the pause is at least this many times as long as the attempt took. Other keys wait during each
+ * attempt, so slow attempts must be rare.
+ */
 const RETRY_FACTOR = 5
 const FAILURES_PER_ROUND = 100
 /** Shorter lock conflicts are normal on a busy database, and are not reported. */
@@ -57,7 +60,10 @@ export class Saver<Key extends CacheKey, Value> {
   #limit: number
   /** How many entries are still to be saved one at a time, to find the entry that made a batch time out. */
   #singles = 0
-  /** True after a full or a last batch. Failed entries are the oldest, so constant retries would starve the others. */
+  /**
+   * Whether the next batch may retry failed entries. True after a batch that had the maximum size or was the last.
+   * Failed entries are the oldest and are taken first, so retrying them in every batch would starve the other entries.
+   */
   #mayRetry = true
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
   #oldestMs: number | undefined
@@ -83,7 +89,7 @@ export class Saver<Key extends CacheKey, Value> {
     return [{ is: 'unsaved-age', name: this.#scope.namespace, ms }]
   }
 
-  /** Saves what it can after `appended` resolves, until `timeUp` aborts. Unsaved entries stay in the journal. */
+  /** Waits for `appended`, then saves entries until `timeUp` aborts. Unsaved entries stay in the journal. */
   async close(appended: Promise<void>, timeUp: AbortSignal): Promise<void> {
     timeUp.addEventListener('abort', () => this.#closed.abort(timeUp.reason))
     const locked = (): Failure<Key>[] => [...this.#failures.values()].filter(({ cause }) => this.#isLocked(cause))
@@ -129,7 +135,7 @@ export class Saver<Key extends CacheKey, Value> {
         hadLock = true
         taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.keyOf(entry) }))
         await this.#save(tx, entries)
-        // The row can differ from the value, for example if the application has deleted it.
+        // The saved row can differ from the cached value, for example if the application has deleted the row.
         await this.#invalidate(taken)
       })
     try {
@@ -137,7 +143,7 @@ export class Saver<Key extends CacheKey, Value> {
         withTimeLimit(time.clock, { ms: saveTimeoutMs, timedOut, signal: this.#closed.signal }, take),
       )
       for (const { name } of taken) this.#failures.delete(name)
-      // A key that was due and has not appeared was saved by another process, or deleted.
+      // If a key was due for a retry and no batch contained it, another process has saved it or it was deleted.
       if (hadLock && !hasMore) this.#forgetDue()
       this.#singles = Math.max(0, this.#singles - taken.length)
       this.#mayRetry = !hasMore || limit === maxEntries
@@ -148,7 +154,8 @@ export class Saver<Key extends CacheKey, Value> {
       if (first === undefined || this.#closed.signal.aborted) throw cause
       const tookMs = time.now() - startMs
       this.#limit = Math.ceil(taken.length / 2)
-      // Halving would wait for the timeout again at each step.
+      // After a slow failure, save the entries one at a time. Halving the batch instead would wait for the timeout
+      // again at each step.
       this.#singles = taken.length > 1 && tookMs >= saveTimeoutMs / 2 ? taken.length : 0
       if (taken.length > 1) return 'more'
       this.#setAside(first, cause, tookMs)
@@ -163,7 +170,8 @@ export class Saver<Key extends CacheKey, Value> {
     const due = failures.filter(({ retryAtMs }) => this.#mayRetry && retryAtMs !== undefined && retryAtMs <= nowMs)
     this.#mayRetry = false
     for (const failure of due) failure.retryAtMs = undefined
-    // Failed entries are the oldest. Alone in their batch, they cannot fail a batch of other keys again.
+    // Failed entries are the oldest, so they are taken first. Limit the next batch to one entry, so that another
+    // failure does not affect other keys.
     if (due.length > 0) this.#singles = Math.max(this.#singles, 1)
     // An operator may have deleted a failed entry from the journal, and its value must not stay cached.
     await this.#invalidate(due)
@@ -191,7 +199,10 @@ export class Saver<Key extends CacheKey, Value> {
     if (!isLocked || nowMs - sinceMs >= LOCKED_MS) this.#report(target.key, cause)
   }
 
-  /** No call of `save` gets a key twice, because `update … from unnest(…)` would write either of the two values. */
+  /**
+   * Splits the entries so that no call of `save` gets a key twice. Otherwise a statement such as `update … from
+   * unnest(…)` could write the older of the two values.
+   */
   async #save(tx: never, entries: readonly JournalEntry[]): Promise<void> {
     const pairs = new Map<string, readonly [Key, Value]>()
     for (const [i, entry] of entries.entries()) {
