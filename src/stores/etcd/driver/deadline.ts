@@ -2,7 +2,7 @@
 
 export interface Deadline {
   readonly untilMonoMs: number
-  /** A request that takes this long runs on, but later requests go to the next endpoint. Default: never. */
+  /** If a request takes this long, it keeps running, but later requests go to the next endpoint. Default: never. */
   readonly overdueMs?: number | undefined
   /** Ends the operation before `untilMonoMs`. */
   readonly signal: AbortSignal | undefined

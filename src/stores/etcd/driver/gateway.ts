@@ -47,9 +47,11 @@ export class Gateway {
   }
 
   deadline(call: CallOptions | undefined): Deadline {
-    // The client creates signals lazily in a getter. Only a plain property is read, to avoid that cost.
+    // Holdfast's own callers provide `signal` through an inherited getter, which creates it on first use. To avoid that
+    // cost, `signal` is read only if it is an own property.
     const signal = call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
-    // The caller repeats the call at its timeout. By then the endpoint must have changed.
+    // With `lateMs`, the caller repeats the call at its timeout while the first request is still running. The repeat
+    // should go to another endpoint, so the endpoint is switched after half the timeout.
     const overdueMs = call?.lateMs && call.timeoutMs !== undefined ? call.timeoutMs / 2 : undefined
     return { untilMonoMs: this.#clock.monoMs() + (giveUpMsOf(call) ?? TIMEOUT_MS), overdueMs, signal }
   }
@@ -232,7 +234,10 @@ export class Gateway {
     }
   }
 
-  /** Starts with an endpoint that answers. A short-lived process has no time to find a silent one by its timeout. */
+  /**
+   * Chooses an endpoint that answers, before the first request. Otherwise an unresponsive endpoint would be noticed
+   * only by a timeout, for which a short-lived process has no time.
+   */
   #choose({ untilMonoMs }: Deadline): Promise<void> {
     const withinMs = (untilMonoMs - this.#clock.monoMs()) / 2
     this.#choice ??= firstToAnswer(this.#connection, this.#clock, withinMs, this.#closing.signal).then((index) => {

@@ -4,7 +4,10 @@
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Connection } from './client.js'
 
-/** The share of the time within which all endpoints are asked. With the defaults, each of three has a head start of 250 ms. */
+/**
+ * All endpoints are asked within this fraction of `withinMs`. With the defaults and three endpoints, each is asked 250
+ * ms before the next.
+ */
 const ASKING_SHARE = 0.1
 
 /** A linearizable read, which a member answers only if it reaches a majority. A refusal also shows that it is alive. */
@@ -14,7 +17,10 @@ const PROBE = {
   body: '{"key":"AA==","count_only":true}',
 } as const
 
-/** Returns the index of the first endpoint to answer. Returns undefined if all fail, after `withinMs`, or at `signal`. */
+/**
+ * Returns the index of the first endpoint to answer. Returns undefined if all fail, after `withinMs`, or when `signal`
+ * aborts.
+ */
 export async function firstToAnswer(
   connection: Connection,
   clock: Clock,

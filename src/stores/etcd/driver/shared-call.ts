@@ -25,7 +25,7 @@ export class SharedCall<Value> {
     )
   }
 
-  /** Waits for the result. Rejects with `late()` at the caller's deadline or when its signal aborts. */
+  /** Waits for the result. Rejects with `timeoutError()` at the caller's deadline or when its signal aborts. */
   within({ untilMonoMs, overdueMs, signal }: Deadline, clock: Clock, timeoutError: () => StoreError): Promise<Value> {
     return new Promise((resolve, reject) => {
       const end = () => {

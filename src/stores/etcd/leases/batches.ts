@@ -2,10 +2,11 @@
 // transactions are nested in an unconditional transaction, so each keeps its own conditions and response. They share a
 // revision, which is safe because tokens are compared per key.
 //
-// While a request is in flight, a batch is collected until the end of the event loop's turn; otherwise for a microtask.
+// If a request is in flight, the next batch collects transactions until the end of the event loop's turn. Otherwise the
+// batch is sent in the next microtask.
 //
-// The shared batcher does not fit etcd, which needs a timeout for each member, failover between endpoints, and a size
-// limit that is learnt from the server.
+// The batcher that other stores use does not fit etcd, which needs a timeout for each transaction of a batch, failover
+// between endpoints, and a size limit that is learnt from the server.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -18,7 +19,7 @@ import { run, TXN } from './key.js'
 /** The largest batch. With small batches the server works on one while this process builds the next. */
 const BATCH_MAX = 32
 
-/** The server's --max-txn-ops limits the size of the batch plus the operations of its largest member. */
+/** The server's --max-txn-ops limits the size of the batch plus the operations of its largest transaction. */
 const TOO_MANY = /too many operations/
 const TOO_LARGE = /too many operations|too large|larger than max/
 

@@ -1,4 +1,5 @@
-// Lists and prunes keys. Records are read in pages sorted by name, and one transaction adds holders and waiters.
+// Lists and prunes keys. Records are read in pages sorted by name, and one transaction per page reads their holders and
+// waiters.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { inParallel } from '../../shared/versioned/parallel.js'
 import type { RangeAnswer } from '../driver/wire.js'

@@ -3,8 +3,8 @@
 //   <prefix>h/<key>              the holder, on its etcd lease: 'c' ('r' if revoked), then the claim
 //   <prefix>h/<key> NUL <claim>  a waiter; the queue is ordered by create revision
 //   <prefix>r/<key>              the last grant; its revision is the token, and its version counts the grants
-//   <prefix>l/<key>              the last claim that released the key, for the retention
-//   <prefix>t/<key> NUL <claim>  a claim that was withdrawn or revoked by force, for the retention
+//   <prefix>l/<key>              the last claim that released the key; kept for a limited time
+//   <prefix>t/<key> NUL <claim>  a claim that was withdrawn or revoked by force; kept for a limited time
 //
 // The holder and the waiters are adjacent, so that one comparison of a range covers both.
 import { encode, type Range } from '../driver/wire.js'

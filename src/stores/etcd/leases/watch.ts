@@ -1,8 +1,8 @@
 // Wakes a waiting claim. Each waiter watches only the waiter ahead of it, or the holder, so a release wakes one client.
-// It also watches its own queue entry, which changes on a reservation and on expiry.
+// A waiter also watches its own queue entry, which changes on a reservation and on expiry.
 //
-// Whenever the stream ends, the key is read again to catch missed events (G8). Streams that keep ending at once, as
-// behind a proxy without streaming, are reopened with backoff.
+// Whenever the stream ends, the key is read again to catch missed events (G8). If streams keep ending immediately, as
+// they do behind a proxy without streaming, they are reopened with backoff.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'

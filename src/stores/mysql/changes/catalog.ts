@@ -50,7 +50,10 @@ export function knownAccounts(executor: Executor): Promise<string[] | undefined>
   )
 }
 
-/** Reads in the reverse order of the creation, so that a concurrent first installation is not taken for a loss. */
+/**
+ * Reads the triggers before the tables, the reverse of the order of creation. Otherwise a first installation between
+ * the reads would look like lost tables.
+ */
 export async function inspectLog(executor: Executor, { name, log }: Omit<OwnTables, 'inbox'>): Promise<Condition> {
   const triggers = await namesIn(executor, 'triggers', undefined, name)
   const logName = `${name}_log`

@@ -54,7 +54,7 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
       inspect: () => installation.inspect(),
-      // With INTO, the answer has the session's status, for which the driver would otherwise send a second statement.
+      // INTO makes the answer include the session's status. Otherwise the driver would send a second statement for it.
       async isIdleAt(number, atUs) {
         const { changed } = await executor.query(
           `SELECT 1 INTO @holdfast_idle FROM ${log} WHERE number = ${number} AND at_us = ${atUs}
@@ -67,7 +67,8 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
           () => true,
           (error) => (errnoOf(error) === DUPLICATE_KEY ? false : Promise.reject(error)),
         ),
-      // With `WHERE id IN (…)` the server may scan the table, and then waits for the records of open transactions.
+      // The join forces a lookup by id. With `WHERE id IN (…)` the server might scan the table, and would then wait for
+      // rows that open transactions have inserted.
       deleteFromInbox: (ids) =>
         query(`DELETE inbox FROM (${ids.map((id) => `SELECT ${id} AS id`).join(' UNION ALL ')}) ids
         STRAIGHT_JOIN ${inbox} inbox FORCE INDEX (PRIMARY) ON inbox.id = ids.id`),

@@ -59,9 +59,11 @@ export class Installation {
       inspect: (executor) => inspectLog(executor, own),
       create: async () => {
         const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
-        // The inbox may have held unread changes. Emptying the log makes every reader clear its cache.
+        // The inbox (the table that the triggers write to) was lost, and may have held unread changes. Emptying the log
+        // makes every reader clear its cache.
         const emptiesLog = wasInstalled && missing.includes(own.name)
-        // An open transaction whose trigger has missed the inbox still has a lock on its name.
+        // If a trigger ran while the inbox was missing, its transaction locks that table name until it ends. So the
+        // creation is retried.
         const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
         await whileLocked(systemClock, isLocked, run)
       },
@@ -94,7 +96,7 @@ export class Installation {
     if (failures.length > 0) {
       const failure = this.#explain(failures[0], script)
       if ((await this.inspect()).isBlind) throw failure
-      // A user who may not replace triggers leaves those of an administrator alone, and that is no trouble.
+      // This user may lack the right to replace an administrator's triggers. So warn only if they are outdated.
       const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
       if (isOutdated && !this.#hasWarned) warnOutdated(systemClock, this.#tables, failure)
     }
@@ -111,18 +113,21 @@ export class Installation {
     return { structure: digest(described), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
   }
 
-  /** Tells the followers if the inbox's ids have started over. The time is above `FIRST_ID`, and raises them again. */
+  /**
+   * If TRUNCATE has reset the inbox's ids, tells the following caches that changes were lost. That record's id is the
+   * current time in µs, which is above `FIRST_ID`, so later ids are above `FIRST_ID` again.
+   */
   async #recordTruncation(): Promise<void> {
     const { inbox } = this.#own
     const { query } = this.#catalog
     const [[, definition = ''] = []] = await textRows(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
     if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_ID) return
-    // Some values of sql_mode hide the next id. A record without rows reveals it.
+    // Some values of sql_mode hide the next id. Inserting a record that holds no change reveals that id.
     const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, '["-"]')`)
     if (insertId < FIRST_ID) await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW}, ${NOW}, ${textSql(LOSS_RECORD)})`)
   }
 
-  /** Leaves out the names that are no table. */
+  /** Returns a plan for each followed table that exists. */
   async #plan(when: 'start' | 'later'): Promise<Plan[]> {
     const catalog = this.#catalog
     const [[database, user, ignoresCase] = []] = await textRows(
@@ -133,7 +138,8 @@ export class Installation {
     const installed = await installedTriggers(catalog, this.#own.name)
     const accounts = installed.some(({ definer }) => definer !== user) ? await knownAccounts(catalog) : undefined
     const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
-    // Few users may list the accounts. A start then takes over the triggers, in case their definer is being retired.
+    // A trigger fails once the account that defined it is dropped. If this user may not list the accounts, it cannot
+    // check that. So a starting process recreates the triggers of other accounts, except root's.
     const isInDoubt = (definer: string): boolean =>
       when === 'start' && accounts === undefined && definer !== user && !definer.startsWith('root@')
 
@@ -151,7 +157,8 @@ export class Installation {
         // A renamed table keeps its triggers, so the name may exist on another table.
         const namesake = installed.find((other) => other.name === trigger.name)
         if (namesake === undefined) return [trigger.sql]
-        // Only a starting process narrows the columns, so that two releases do not undo each other's work.
+        // Only a starting process narrows the recorded columns. A later repair records whole rows instead. Otherwise
+        // two versions of the application with different columns would keep replacing each other's triggers.
         const widened = when === 'later' && namesake.label !== trigger.label ? whole[i] : undefined
         const { label, sql } = widened ?? trigger
         const isSound = triggers.includes(namesake) && !isDropped(namesake.definer) && !isInDoubt(namesake.definer)

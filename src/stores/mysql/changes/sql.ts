@@ -1,5 +1,6 @@
 // The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
-// A trigger has to list its columns. So its name contains their hash, and it is replaced when they change.
+// A trigger has to list its columns. So its name contains a hash of the columns, and the trigger is replaced when the
+// columns change.
 import { createHash } from 'node:crypto'
 import { digest } from '../../../cache/follow/digest.js'
 import { identifier, NOW, textSql } from '../driver/names.js'
@@ -8,7 +9,10 @@ const ROWS = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
 /** Columns of these types could exceed `max_allowed_packet`, and so make the application's write fail. */
 export const LEFT_OUT = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
 const NO_SUCH_TABLE = 1146
-/** The ids of the inbox start here. TRUNCATE resets them to 1, which is the only trace that it leaves. */
+/**
+ * The ids of the inbox (the table that the triggers write to) start here. TRUNCATE resets them to 1, so a lower id
+ * reveals that the inbox was truncated.
+ */
 export const FIRST_ID = 10 ** 15
 
 export interface OwnTables {
@@ -26,7 +30,7 @@ export interface FollowedTable {
 export interface WantedTrigger {
   readonly name: string
   readonly event: string
-  /** The label of its block. The server keeps it in the catalog, where it tells the versions of a trigger apart. */
+  /** The label of the trigger's BEGIN block. The server's catalog keeps the label, so it tells versions apart. */
   readonly label: string
   readonly sql: string
 }
@@ -63,8 +67,9 @@ export function wantedTriggers(
   return Object.entries(ROWS).map(([event, rows]) => {
     const name = `${own.name}_${hash}_${event}`
     const objects = rows.map((row) => `JSON_OBJECT(${columns.map((column) => memberSql(row, column)).join(', ')})`)
-    // After a migration has dropped or altered a column, writes go on and clear the cache until the trigger is replaced.
-    // They also go on while the inbox is missing, because its repair clears the cache.
+    // The handlers keep the application's writes from failing. After a migration has dropped or altered a column, each
+    // write clears the cache until the trigger is replaced. A missing inbox is ignored, because its repair clears the
+    // cache.
     const sql = `CREATE TRIGGER ${identifier('trigger', name)} AFTER ${event} ON ${identifier('table', table.name)} FOR EACH ROW ${label}: BEGIN
   DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN
     DECLARE EXIT HANDLER FOR ${NO_SUCH_TABLE} BEGIN END;
@@ -82,7 +87,7 @@ function memberSql(row: string, [name = '', type = '', definition = '']: readonl
   // MariaDB would write bits as raw bytes, and keep the leading zeros of ZEROFILL. Neither is JSON.
   if (/^(bit|year)$/.test(type) || definition.endsWith('zerofill')) return member(`${column} + 0`)
   if (/int$|decimal|float|double/.test(type)) return member(column)
-  // Columns with different collations cannot be arguments of one function.
+  // Columns with different collations cannot be arguments of one function, so each is converted.
   const text = type.includes('binary') ? `LOWER(HEX(${column}))` : column
   return member(`CONCAT(_utf8mb4'', CONVERT(${text} USING utf8mb4))`)
 }

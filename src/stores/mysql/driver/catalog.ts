@@ -48,7 +48,10 @@ export const markerOf = (table: string): string => `${table.slice(-MARKED_LENGTH
 export const markerSql = (database: string | undefined, table: string): string =>
   `CREATE PROCEDURE ${qualified(database, markerOf(table))}() SQL SECURITY INVOKER BEGIN END`
 
-/** Inspects a single table. The marker is read first, so that a concurrent first installation is not taken for a loss. */
+/**
+ * Inspects a single table. The marker is read before the table. Otherwise a first installation between the two reads
+ * would look like a lost table.
+ */
 export async function inspectMarked(
   executor: Executor,
   database: string | undefined,

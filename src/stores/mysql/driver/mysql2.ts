@@ -65,8 +65,8 @@ export class MysqlDriver implements Driver<Answer> {
   }
 
   /**
-   * Runs statements that create tables, indexes, procedures or triggers. One that exists already is no error. The wait
-   * for a table's lock is short, because the application's queries queue behind it.
+   * Runs statements that create tables, indexes, procedures or triggers. An object that exists already is not an error.
+   * The wait for a table's lock is short, because the application's queries queue behind it.
    */
   async define(label: string, statements: readonly string[], lockWaitSeconds = 5): Promise<void> {
     checkVersion(await this.version(INSTALL_TIMEOUT_MS))
@@ -95,11 +95,12 @@ export class MysqlDriver implements Driver<Answer> {
   }
 
   /**
-   * Lends a connection to `use`. It takes callbacks, which cost less than promises for a short statement.
+   * Lends a connection to `use`. `use` reports through a callback, since callbacks cost less than promises for a short
+   * statement.
    *
    * After a failover the pool still has connections to the old primary, which is read-only. Such a connection is
-   * destroyed and the next is tried, until a newly opened one fails too. A write in a foreign transaction is rolled
-   * back and repeated in the same way.
+   * destroyed and the next is tried, until a newly opened one fails too. The same happens if a write ran in a
+   * transaction that the application had left open: destroying the connection rolls the write back.
    */
   #lend<T>(
     { label, timeoutMs = DEFAULT_TIMEOUT_MS, spareMs = 0 }: Call,
@@ -161,8 +162,9 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
 })
 
 /**
- * Runs one statement, and commits it if the session has no autocommit. With autocommit, an open transaction belongs to
- * the application, so the statement fails with OpenTransactionError. The procedures handle both cases themselves.
+ * Runs one statement, and commits it if the session has no autocommit. If a transaction is open despite autocommit, the
+ * application has left it open, so the statement fails with OpenTransactionError. The procedures handle both cases
+ * themselves.
  */
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement

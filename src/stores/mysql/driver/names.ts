@@ -87,7 +87,8 @@ export function namesOf({ database, table = 'holdfast_lease' }: MysqlNames = {})
 }
 
 /**
- * The current time in µs since 1970. UTC_TIMESTAMP is the start of the statement, so a procedure reads the clock after
- * the statement that locks the row. SYSDATE would use the session's time zone, in which one hour occurs twice a year.
+ * The current time in µs since 1970. UTC_TIMESTAMP is fixed at the start of a statement, so a procedure locks the row
+ * first, and reads the clock in a later statement. SYSDATE is not used, because it follows the session's time zone,
+ * where an hour repeats when daylight saving time ends.
  */
 export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))"

@@ -9,10 +9,15 @@ export interface OrmConnection {
   query(statement: string | MysqlStatement, values?: Values): Promise<[unknown]>
 }
 
-/** MySQL cannot prepare a SAVEPOINT. Prisma prepares every statement, and itself refuses a transaction that has ended. */
+/**
+ * MySQL cannot prepare a SAVEPOINT. Prisma prepares every statement, so the savepoint check in `joinOrm` fails with
+ * this error. The error is ignored, since Prisma itself refuses a transaction that has ended.
+ */
 const CANNOT_PREPARE = 1295
 
-/** Concurrent calls in one transaction share a probe, since each would release the savepoint of the other. */
+/**
+ * Concurrent calls in one transaction share one savepoint check. Otherwise one call would release another's savepoint.
+ */
 const probes = new WeakMap<object, Promise<void>>()
 
 export const connectionThrough = (orm: Orm, object: unknown): OrmConnection => ({
@@ -31,7 +36,8 @@ export async function joinOrm(tx: unknown): Promise<OrmConnection | undefined> {
   const orm = ormOfTransaction(tx)
   if (orm === undefined) return undefined
   const connection = connectionThrough(orm, tx)
-  // ORMs hide the server's status. Outside a transaction a savepoint lasts for its own statement only.
+  // ORMs hide the server's status, so a savepoint serves as the test. Outside a transaction, the savepoint is gone
+  // after its own statement, and the RELEASE fails.
   const probe = async (): Promise<void> => {
     await connection.query('SAVEPOINT holdfast_check')
     await connection.query('RELEASE SAVEPOINT holdfast_check')

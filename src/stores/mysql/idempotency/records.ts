@@ -1,5 +1,5 @@
 // Idempotency records in MySQL and MariaDB, for `once` through the application's pool and for `onceInTransaction` in
-// its transaction. The server's clock decides.
+// its transaction. Expiry is decided by the server's clock.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -66,7 +66,10 @@ export const mysqlRecordsCapabilities: RecordsCapabilities = {
 
 const ATTEMPTS_MAX = 20
 
-/** How long a transaction waits for the creation of the table. It may hold the pool's only connection itself. */
+/**
+ * How long a transaction waits for the creation of the table. The wait is limited because the transaction may hold the
+ * pool's only connection, which the creation needs.
+ */
 const INSTALL_WAIT_MS = 5_000
 
 /**

@@ -1,4 +1,4 @@
-// The table of idempotency records and its statements. The common cases (a new key, a run that is done) take one
+// The table of idempotency records and its statements. The common cases (a new key, storing the outcome) take one
 // statement each. In other cases the client reads the row, and idempotency/protocol.ts decides. The client then writes
 // the row, unless another client has changed it.
 
@@ -26,7 +26,7 @@ export const RECORDS_OPTIONS = ['database', 'table', 'migrate', 'clock', 'random
 /** The statements on one table, with their parameters in parentheses. Times are in µs of the server's clock. */
 export interface RecordsSql {
   readonly schema: readonly string[]
-  /** Adds the index on the expiry to a table of an earlier release. */
+  /** Adds the index on the expiry to a table that an earlier version of Holdfast created. */
   readonly addIndex: string
   readonly addMarker: string
   /** Fails if the table lacks the index on the expiry. */
@@ -185,7 +185,10 @@ export const saveValues = (key: string, before: RecordState, after: RecordState)
   usOf(before.keepMs),
 ]
 
-/** Whether a write would change nothing. The server answers such a write as if the row were missing. */
+/**
+ * Whether a write would change nothing. Such a write is skipped, because the server may report 0 affected rows for it,
+ * which looks like a conflict.
+ */
 export const isSame = (before: RecordState, after: RecordState): boolean =>
   before === after ||
   (before.token === after.token &&

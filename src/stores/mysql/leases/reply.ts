@@ -1,6 +1,6 @@
 // How requests are encoded for the procedures, and how their answers are read. Texts travel as hex digits within JSON,
-// so that neither the connection's character set nor its sql_mode can change them. Numbers come back as text, in which
-// tokens are exact.
+// so that neither the connection's character set nor its sql_mode can change them. Numbers come back as text, so that
+// no token is rounded.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type {
   AcquireRequest,

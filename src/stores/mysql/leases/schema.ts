@@ -83,7 +83,7 @@ const TABLES: readonly string[] = [
   `INSERT INTO {meta} (id, version, name) VALUES (1, ${VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`,
 ]
 
-/** Comes last, so that other processes stay with version 1 until all procedures exist. */
+/** Raises the schema version. It runs last, so that other processes use version 1 until all new procedures exist. */
 const UPGRADE = [`UPDATE {meta} SET version = ${VERSION} WHERE id = 1 AND version < ${VERSION}`, 'COMMIT']
 
 /** A procedure keeps the sql_mode and the character set of the session that created it. */
@@ -120,7 +120,10 @@ export async function storedVersion({ query }: Executor, { meta }: Names): Promi
   }
 }
 
-/** Reads in the reverse order of the creation, so that a concurrent first installation is not taken for a loss. */
+/**
+ * Reads the procedures before the tables, the reverse of the order of creation. Otherwise a first installation between
+ * the reads would look like lost tables.
+ */
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
   const { database, table } = names
   const routines = await namesIn(executor, 'routines', database, `${table}_v`)

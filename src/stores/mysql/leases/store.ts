@@ -105,7 +105,10 @@ const ROWS_PER_PAGE = 200
 
 const asItIs = (reply: Reply): Reply => reply
 
-/** A key that is still locked at this retry makes the store check its meta table. Contention rarely lasts so long. */
+/**
+ * If a key's row still appears locked at this attempt, the store checks its meta table. Contention rarely lasts so
+ * long, but with an empty meta table every new key appears locked.
+ */
 const META_CHECK_ATTEMPT = 5
 
 /**
@@ -188,8 +191,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   }
 
   /**
-   * Sends a last renewal, which may shorten the lease. The procedures of version 1 cannot do that. Returns false if the
-   * lease is lost or has a limit; the procedure handles both cases.
+   * Sends the renewal after which the holder will not renew again. It may shorten the lease, which the procedures of
+   * schema version 1 cannot do, so it is a plain UPDATE. Returns false if the lease is lost or has a limit; the
+   * procedure handles both cases.
    */
   async function renewLast({ key, claim, ttlMs }: RenewRequest, call: CallOptions | undefined): Promise<boolean> {
     const text = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
@@ -199,8 +203,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   }
 
   /**
-   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. After a
-   * fast path that did succeed, the procedure names no waiter. Then `wake` is the waiter to wake.
+   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. The fast path
+   * is a plain UPDATE for uncontended keys. If that UPDATE was in fact applied, the procedure only confirms it and
+   * names no waiter to wake. The parameter `wake` is used instead.
    */
   async function afterFastPath(
     applied: Applied,
@@ -228,7 +233,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     contract: 1,
     capabilities: mysqlCapabilities,
 
-    // `acquire` and `release` are not async functions, which would cost garbage for each operation.
+    // `acquire` and `release` are not async functions, to save allocations in each operation.
     acquire(request, call): Promise<Granted | Refused> {
       try {
         check()
