@@ -12,7 +12,7 @@ import type { RunInfo } from './options.js'
 import { type RecordOptions, type RecordSettings, recordSettingsOf } from './options.js'
 import { decodeEnd, encodeResult } from './stored.js'
 
-/** The argument of the work in a transaction. */
+/** The argument that `onceInTransaction` passes to `work`. */
 export type TransactionRun = Omit<RunInfo, 'signal'>
 
 /** Longer than any transaction. Other sessions never see this ttl, since the run finishes before the commit. */

@@ -1,5 +1,6 @@
-// `once` runs the work of a key once and replays its outcome. One store call claims the key and another records the
-// outcome; in between, the claim is renewed like a lease. A run that ends without a record is reported as unknown.
+// `once` runs the work of a key once and replays its outcome. One store call begins the run, and another records the
+// outcome. In between, the run is renewed like a lease. If a run ends without recording its outcome, the outcome is
+// reported as unknown.
 
 import { backoffMs } from '../core/backoff.js'
 import { checkFunction } from '../core/checks.js'
@@ -114,7 +115,10 @@ export async function onceResult<T>(
   }
 }
 
-/** Claims the key, with one retry after a lost response. If that fails too, withdraws the possibly orphaned claim. */
+/**
+ * Asks the store to begin a run, with one retry after a lost response. If the retry fails too, withdraws the claim,
+ * because the store may have begun a run that no process executes.
+ */
 async function begin<T>(
   records: Records,
   settings: OnceSettings<T>,
@@ -173,7 +177,7 @@ async function withdraw(records: Records, times: CallTimes, request: BeginReques
 
 const isUnknown = (error: unknown) => error instanceof StoreError && error.outcome === 'unknown'
 
-/** A run, from its claim to its record. */
+/** One execution of the work, from the start of the run until its outcome is recorded. */
 class OneRun<T> {
   readonly #records: Records
   readonly #settings: OnceSettings<T>
@@ -276,7 +280,8 @@ class OneRun<T> {
       if (end.is === 'forgotten' || end.is === 'unknown') return
       throw new NotRecordedError(key, outcome, cause)
     }
-    // If there is no result to store, `lost` is harmless: an earlier attempt may have freed the key for another run.
+    // If there is no result to store, `lost` is harmless. An earlier try of the same request may have freed the key,
+    // and another run may have taken it since.
     if (answer === 'recorded' || !('text' in end)) return
     const lost = new LeaseLostError(key, this.#begun.token, 'taken')
     lost.outcome = outcome

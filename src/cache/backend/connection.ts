@@ -16,7 +16,7 @@ import { Watchdog } from './watchdog.js'
 const RETRY_MS = 100
 /** How long `close` tries to deliver the queued invalidations. */
 const CLOSE_MS = 10_000
-/** The maximum number of names in one call, so that one timeout suits all calls. */
+/** The maximum number of names in one call. It bounds how long a call takes, so all calls can have the same timeout. */
 export const BATCH_MAX = 1_000
 /** At this size, the queued invalidations are replaced by a single one that clears the whole cache. */
 const DELAYED_MAX = 100_000
@@ -26,7 +26,7 @@ type Texts = Map<string, string | undefined>
 interface Outage {
   readonly sinceMs: number
   readonly error: StoreError
-  /** Whether the error has the reason that the server or the client gave. A timeout alone has none. */
+  /** Whether the error includes a reason from the server or the client. False for a plain timeout. */
   readonly isExplained: boolean
 }
 
@@ -65,7 +65,10 @@ export class Connection {
     return this.call(() => this.#history.status(epochNames))
   }
 
-  /** Batches the reads of one tick. A read never joins a command that was sent, whose answer could be too old. */
+  /**
+   * Batches the reads of one tick. A read never joins a command that was already sent, because the answer to that
+   * command could be too old.
+   */
   read(names: readonly string[]): Promise<ReadonlyMap<string, string | undefined>> {
     if (this.#nextRead === undefined || this.#nextRead.texts.size >= BATCH_MAX) {
       const texts: Texts = new Map()
@@ -84,7 +87,8 @@ export class Connection {
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
     this.#history.watch()
     try {
-      // Other processes may still read from the store, so invalidations are sent during an outage too.
+      // Other processes may still read from the store, so invalidations are sent during an outage too. The exception is
+      // a store that has stopped answering.
       if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
       for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
     } catch (error) {
@@ -177,7 +181,10 @@ export class Connection {
     }
   }
 
-  /** A client that cannot connect keeps its commands waiting. Their timeout would hide the reason. */
+  /**
+   * A client that cannot connect keeps its commands waiting until they time out. The timeout does not say why, so
+   * report the connection error instead.
+   */
   #explain(error: unknown): unknown {
     const cause = this.link.error
     if (cause === undefined || messageOf(error).includes(messageOf(cause))) return error

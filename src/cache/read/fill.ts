@@ -1,6 +1,7 @@
-// Stores loaded values, unless they were invalidated during their load. For a key, the store detects that by the
-// ticket. Tags come from the value, so they are unknown before the load. Their versions are therefore compared with the
-// global tag counter, which is read before the load.
+// Stores loaded values, unless they were invalidated during their load. If a key was invalidated, the store refuses the
+// load's ticket. Tags need another check, because they come from the value and are unknown before the load. The store
+// has one counter from which all tags get their versions, and that counter is read before the load. A tag whose version
+// was issued after that read may have been invalidated during the load.
 
 import { isSameCounter } from '../backend/contract.js'
 import { type Entry, formatEntry } from '../backend/entry.js'
@@ -12,7 +13,10 @@ import type { Prepared, Source } from './source.js'
 
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
 const JITTER = 0.1
-/** A tag outlives its entries by this long. A reload then finds its version, however often other tags change. */
+/**
+ * The store keeps a tag this much longer than its entries. So a reload still finds the version of the tag, and can tell
+ * that the tag is unchanged even if other tags have changed.
+ */
 const TAG_EXTRA_MS = 600_000
 
 export interface Loaded extends Prepared<Payload> {

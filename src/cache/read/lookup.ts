@@ -1,5 +1,6 @@
 // Reads entries from the store and validates them. An entry is valid if it has the current epoch, if the versions of
-// its tags are unchanged, and if it fits the options of this process. Another release may have written it.
+// its tags are unchanged, and if it fits the options of this process. The options are checked because another version
+// of the application may have written the entry.
 
 import { type Entry, parseEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
@@ -65,7 +66,10 @@ export class Lookup<Key extends CacheKey, Value> {
     return this.#context.connection.read(unread).then((later) => this.#withStatus(targets, entries, texts, later))
   }
 
-  /** The status has to be trusted after the last answer, because the store may have restarted before that answer. */
+  /**
+   * Checks that the epoch's status is still trusted after the last read has returned. The store may have restarted
+   * during the reads, which begins a new epoch.
+   */
   #withStatus(
     targets: readonly Target<Key>[],
     entries: readonly (Entry | undefined)[],
@@ -115,7 +119,7 @@ export class Lookup<Key extends CacheKey, Value> {
     return excessMs > 0 && typeof source.options.ttlMs !== 'function' ? Number.NaN : excessMs
   }
 
-  /** Spares most hits the calls of the user's functions. */
+  /** Remembers the result of `#judge` for each entry, so that most hits do not call the user's functions. */
   #judgeOnce(target: Target<Key>, entry: Entry, value: Value): number {
     const { freshUntilMs, tags } = entry
     const known = this.#judged.get(target.name)

@@ -56,7 +56,10 @@ export class Invalidator {
     if (clears && isDelivered && this.#context.isShared) await sleep(this.#context.time.clock, CLEAR_MS)
   }
 
-  /** Sends a follower's invalidations with its checkpoint. Rejects if the store fails: the follower tries again. */
+  /**
+   * Sends the invalidations of a follower (a reader of database changes), together with its new position. Rejects if
+   * the store fails, so that the follower tries again.
+   */
   async advance(changes: readonly Change[], move: CheckpointMove): Promise<void> {
     const invalidations = changes.map(({ invalidation }) => invalidation)
     await this.markCached(changes)
@@ -85,7 +88,7 @@ export class Invalidator {
     this.#repeats.set(timer, changes)
   }
 
-  /** Whether a failed write has left an invalidation for later that can concern this namespace. */
+  /** Whether an invalidation that may affect this namespace is scheduled to be repeated after a failed write. */
   willRepeat(namespace: string): boolean {
     for (const changes of this.#repeats.values())
       if (changes.some((change) => change.namespace === namespace || change.namespace === '')) return true

@@ -109,7 +109,10 @@ export class Transactions {
     await this.#context.invalidator.reload(changes)
   }
 
-  /** Marks or locks entries until the outermost scope has ended. Does nothing outside of a scope. */
+  /**
+   * Marks or locks entries until the outermost scope has ended. Reads of such entries go to the database, and a lock
+   * also excludes other locks. Does nothing outside of a scope.
+   */
   async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
     const tree = this.#scope()?.tree
     if (tree === undefined) return []
@@ -154,7 +157,7 @@ function nearestOpen(scope: Scope | undefined): Scope | undefined {
   return scope === undefined || scope.isOpen ? scope : nearestOpen(scope.parent)
 }
 
-/** A later change of a name replaces an earlier change, unless the earlier change asks for a reload. */
+/** For each name, the latest change is kept. But a change that asks for a reload is never replaced. */
 function addTo(scope: Collection, changes: readonly Change[]): void {
   for (const change of changes) {
     const { name } = change.invalidation

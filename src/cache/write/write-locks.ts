@@ -50,7 +50,8 @@ export class WriteLocks {
         void this.release(holds)
         throw error
       }
-      // The first lock ages while later keys are awaited. Start over unless half of the timeout is left for the write.
+      // The timeout of the first lock runs while this call waits for later keys. If less than half of the timeout is
+      // left for the write, release the locks and start over.
       const nowMs = this.#context.time.now()
       if (holds.every(({ sinceMs }) => nowMs - sinceMs <= timeoutMs / 2)) return holds
       await this.release(holds)
@@ -59,7 +60,7 @@ export class WriteLocks {
     throw new StoreError(message, { outcome: 'none' })
   }
 
-  /** Releases markers and locks. The same call to the store carries the invalidations of their write. */
+  /** Releases markers and locks. The same call to the store sends `changes`, the invalidations of the write. */
   async release(holds: readonly Hold[], changes: readonly Change[] = [], keepMarker = false): Promise<void> {
     await this.#context.invalidator.send([...changes, ...holds.map((hold) => endOf(hold, keepMarker))])
     for (const hold of holds) hold.leaveQueue()
@@ -105,7 +106,7 @@ export class WriteLocks {
     return { ...write, sinceMs, signal: controller.signal, leaveQueue }
   }
 
-  /** Waits for the earlier writers of this process. Returns the function that admits the next one. */
+  /** Waits for the earlier writers of this process. Returns a function that lets the next writer proceed. */
   async #queue(name: string): Promise<() => void> {
     const earlier = this.#queues.get(name)
     let admitNext: () => void
