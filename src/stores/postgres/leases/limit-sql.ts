@@ -1,5 +1,6 @@
-// PL/pgSQL functions for keys that are held with a `limit`, by the rule of `protocol/limit.ts`. Their callers in
-// one-key-sql.ts have locked the key's row `r`, and write it back. `stores/shared/sql/shared-rows.ts` describes the rows.
+// PL/pgSQL functions for keys that are held with a `limit`, which allows several holders at once. They follow the rule
+// of `protocol/limit.ts`. Their callers in one-key-sql.ts have locked the key's row `r`, and write it back.
+// `stores/shared/sql/shared-rows.ts` describes the rows.
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { literal, type Sql } from '../driver/names.js'
 
@@ -10,7 +11,10 @@ const countHolders = (holders: string): string => `if ${IS_SHARED} then
     select count(*), min(max_holders) into taken, places from ${holders} where key = r.key and us < expires_us;
   end if;`
 
-/** Whether a claim may enter a key that has no exclusive holder. Waiters ahead of the claim count as holders. */
+/**
+ * For a key without an exclusive holder: whether the claim may become one more holder. Waiters ahead of the claim count
+ * as holders.
+ */
 const HAS_ROOM: Sql = ({ leases, waiters, holders, fn }) => `
 create or replace function ${fn('has_room')}(r ${leases}, c text, lim int, us bigint) returns boolean language plpgsql as $body$
 declare
@@ -24,7 +28,7 @@ begin
 end $body$;
 `
 
-/** Notifies all waiters that have room in a key without an exclusive holder. */
+/** For a key without an exclusive holder: notifies as many waiters as the limit has room for. */
 const WAKE: Sql = ({ leases, waiters, holders, channel, fn }) => `
 create or replace function ${fn('wake')}(r ${leases}, us bigint) returns void language plpgsql as $body$
 declare
@@ -43,8 +47,8 @@ end $body$;
 `
 
 /**
- * Adds the grant that `granted` describes to the holders of `r`, and returns the key's new row. A revocation marks only
- * the key's row, so the mark moves to the earlier holders here.
+ * Adds the grant that `granted` describes to the holders of `r`, and returns the key's new row. `revoke` sets `revoked`
+ * only in the key's row. That flag is copied to the earlier holders here, so that it does not affect the new holder.
  */
 const SHARE: Sql = ({ leases, holders, fn }) => `
 create or replace function ${fn('share')}(r ${leases}, inout granted ${leases}, lim int, us bigint) language plpgsql as $body$
@@ -58,7 +62,7 @@ begin
 end $body$;
 `
 
-/** Removes a holder. The key is free when it was the last one. */
+/** Removes a holder. If no other holder remains, the key becomes free. */
 const UNSHARE: Sql = ({ leases, holders, fn }) => `
 create or replace function ${fn('unshare')}(inout r ${leases}, c text, us bigint) language plpgsql as $body$
 begin
@@ -82,7 +86,7 @@ begin
 end $body$;
 `
 
-/** Returns 1 when renewed, else why the lease is lost. A last renewal may shorten the lease. */
+/** Returns 1 when renewed, else why the lease is lost. A holder's final renewal (`is_last`) may shorten the lease. */
 const RENEW: Sql = ({ leases, waiters, holders, channel, fn }) => `
 create or replace function ${fn('renew_shared')}(r ${leases}, c text, ttl bigint, is_last boolean, us bigint) returns int language plpgsql as $body$
 declare own ${holders} := ${fn('holder')}(r, c, us);

@@ -6,7 +6,7 @@
 //
 // Times are in µs of the server's clock, as tokens are; `ttl` and `poll` are in ms. A key is free when `claim` is empty
 // or `expires_us` has passed, and has been free since `expires_us`. `more` is true if the key may have waiters, ended
-// claims or watchers, so that the common case reads one table only.
+// claims or watchers (clients that want a wake-up without being queued). If it is false, only one table is read.
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { literal, NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
@@ -96,7 +96,10 @@ begin
 end $body$;
 `
 
-/** After a claim has ended: reserves a free key, and notifies the waiters that have room, or else the watchers. */
+/**
+ * Runs after a claim has ended. Reserves a free key for the first waiter, and notifies the waiters that could acquire
+ * it. If the queue is empty, it notifies the watchers.
+ */
 const FREED: Sql = ({ leases, waiters, channel, fn }) => `
 create or replace function ${fn('freed')}(inout r ${leases}, us bigint) language plpgsql as $body$
 declare head ${waiters};
@@ -128,8 +131,8 @@ end $body$;
 `
 
 /**
- * The answer to a refused acquire: the code `because`, the holder or first waiter, its token, and for how many ms it
- * keeps the key.
+ * The answer to a refused acquire: the code `because`, the name of the holder or first waiter, the key's token, and the
+ * ms until the lease or reservation ends.
  */
 const REFUSAL: Sql = ({ leases, waiters, holders, fn }) => `
 create or replace function ${fn('refusal')}(r ${leases}, because int, us bigint, replaced int) returns jsonb language plpgsql as $body$
@@ -177,8 +180,8 @@ end $body$;
 
 /**
  * An acquire with all its cases. Returns [1, token, replaced] when granted, [-8] when no token is left, else a
- * refusal. Returns null if the row is locked and `waits` is false. `replaced` says whether the
- * replaced claim held the key, and is -1 without such a claim.
+ * refusal. Returns null if the row is locked and `waits` is false. `replaced` is about the claim that
+ * the request names in `replaces`: 1 if that claim held the key, 0 if not, and -1 if the request names none.
  */
 const ACQUIRE_ONE: Sql = ({ leases, waiters, holders, ended, fn }) => `
 create or replace function ${fn('acquire_one')}(k text, c text, h text, ttl bigint, poll bigint, other jsonb, waits boolean)

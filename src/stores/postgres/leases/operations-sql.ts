@@ -2,13 +2,17 @@
 // lease that is held) are decided for all keys by one statement; the functions of one-key-sql.ts decide the others, key
 // by key.
 //
-// A batch never waits for a row lock while it has others: it skips locked rows and answers -7, and the store sends
+// A batch never waits for a row lock while it holds other locks: it skips locked rows and answers -7, and the store
+// sends
 // those keys again, one at a time. A call with one key does wait, for up to `wait` ms.
 //
 // `ops` is a JSON object with an array for each field: k keys, c claims, h holders, t ttls, p poll intervals, l whether
-// a renewal is the last, o the rest (replaces, floor, meta, limit). The answer has two columns: `plain`, a JSON array
-// with a number for each common case and null for the others, and `rest`, a JSON object with the answers to those, by
-// index. Both are null if the transaction is not READ COMMITTED, and then nothing was changed.
+// a renewal is the holder's final one, o the rest (replaces, meta, limit, and floor: the lowest acceptable token).
+//
+// The answer has two columns. `plain` is a JSON array with a number for each operation, or null if the answer needs
+// more
+// than a number. `rest` is a JSON object with those longer answers, by index. If the transaction is not READ COMMITTED,
+// both columns are null and nothing was changed.
 
 import { NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
@@ -22,19 +26,24 @@ const INDEX_PLANS =
 const NOT_READ_COMMITTED = `if current_setting('transaction_isolation') <> 'read committed' then return; end if;`
 
 /**
- * Joins the leases by key, with one index lookup for each requested key. For `l.key = ...` the planner may read the whole
- * index instead, and does if it plans while the table is small.
+ * Joins the leases by key, with one index lookup for each requested key. With a plain `l.key = ...`, a plan that was
+ * made while the table was small would read the whole index.
  */
 const keyIs = (key: string) => `l.key = any(array[${key}])`
 
 /**
- * Whether the row's header shows no lock, which is cheaper than taking one. If another transaction locks the row just
- * afterwards, the update waits with an outdated time. Only a release can accept that. A renewal could revive a lease
- * that expired during the wait, and an acquire must take the lock that conflicts with the fence's `whileHeld`.
+ * Whether the row's header shows no lock. This check is cheaper than locking the row. But if another transaction locks
+ * the row just afterwards, the update waits, and then uses the time from before the wait. That is safe only for a
+ * release.
+ * A renewal could revive a lease that expired during the wait. An acquire must take the lock that conflicts with the
+ * fence's `whileHeld`.
  */
 const UNLOCKED = '(l.xmax = 0 or l.xmax = l.xmin)'
 
-/** Whether all operations are for one key, which happens with a limit. Such a batch waits for the key's row. */
+/**
+ * Whether all operations are for one key, which happens if the key has several holders. Such a batch waits for the
+ * key's row.
+ */
 const ONE_KEY = `jsonb_build_array(j->'k'->0) @> (j->'k')`
 
 /** The last token that leaves room for another one below 2^53. */

@@ -11,7 +11,7 @@ const KEYS_PER_PASS = 1_000
 export function pruningOf(database: LeaseDatabase, olderThanMs: number): Prunable<string> {
   const { leases, meta, fn } = database.names
   const isOld = `expires_us <= (select ${NOW} - $1::bigint * 1000) and token <= (select ${NOW})`
-  // Without its row in the meta table the statement returns no row, and deletes nothing.
+  // If the meta table is empty, the statement returns no row, and deletes nothing.
   const text = (version: number) => `with start as materialized (
     select coalesce($3::text, ${passStartSql(leases, isOld, '$2::int')}) as after
   )

@@ -77,8 +77,9 @@ insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
 `
 
 /**
- * Upgrades version 1, which it recognizes by the columns, since the meta table may have been lost. It comes last and
- * waits only briefly for its table lock, since acquires queue behind it.
+ * Upgrades the tables of schema version 1. It recognizes them by their columns, since the meta table may have been
+ * lost.
+ * Acquires queue behind its table lock, so this step comes last and waits only briefly for that lock.
  */
 const UPGRADE: Sql = ({ waiters, meta }) => `
 do $do$ begin
@@ -106,7 +107,10 @@ export function postgresSchema(options: PostgresNames = {}): string {
   return `-- Holdfast: leases, version ${VERSION}\nbegin;\n${schemaText(namesOf(options))}\ncommit;\n`
 }
 
-/** The SQL without `begin` and `commit`. Sent as one query it is one transaction, which a failure does not leave open. */
+/**
+ * The SQL without `begin` and `commit`. Sent as one query, it still is one transaction. With an explicit `begin`, a
+ * failure would leave that transaction open.
+ */
 export function schemaText(names: Names): string {
   const parts = [TABLES, ...LIMIT_FUNCTIONS, ...ONE_KEY_FUNCTIONS, ...OPERATION_FUNCTIONS, UPGRADE]
   const body = parts.map((sql) => sql(names).trim()).join('\n\n')
@@ -118,7 +122,7 @@ export const tablesOf = ({ leases, waiters, holders, ended, meta }: Names, versi
   version === 1 ? [leases, waiters, ended, meta] : [leases, waiters, holders, ended, meta]
 
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
-  // This function has no table in its signature, so it survives `drop table ... cascade`.
+  // The SQL function `withdraw` has no table in its signature, so it survives `drop table ... cascade`.
   const functions = [1, VERSION].map((version) => names.fn('withdraw', version))
   const found = await existing(executor, { tables: [], functions })
   const tables = tablesOf(names, found.length === 1 && found[0] === functions[0] ? 1 : VERSION)

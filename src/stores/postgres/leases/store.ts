@@ -75,7 +75,7 @@ export interface PostgresStore extends LeaseStore {
    * their number.
    */
   prune(options?: { olderThanMs?: number }): Promise<number>
-  /** The server's system identifier and the database. A server and its standby have the same. */
+  /** The server's system identifier and the database. A server and its standby have the same id. */
   serverId(): Promise<string>
 }
 
@@ -158,7 +158,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     if (lease.last === true) {
       const { rows } = await database.run(lastRenewal(names, lease), { label: 'a renewal', ...limitsOf(call) })
       if (rows.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
-      // The lease is lost or has a limit. The function handles both.
+      // The lease is lost, or the key has a `limit` of several holders. The SQL function `renew` handles both cases.
     }
     return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
   }
@@ -271,7 +271,8 @@ function rareFieldsOf({ replaces, tokenFloor, meta = null, limit = 1 }: AcquireR
 }
 
 /**
- * The last renewal may shorten the lease. The functions of version 1 cannot do that, so this is a plain statement.
+ * A holder's final renewal (`last: true`) may shorten the lease. The SQL functions of schema version 1 cannot do that,
+ * so this is a plain statement.
  * It wakes the first waiter, whose next poll may come after the new expiry.
  */
 const lastRenewal = ({ leases, waiters, channel }: Names, { key, claim, ttlMs }: RenewRequest): Statement => ({

@@ -37,7 +37,7 @@ function inTransaction(db: SqliteTransactionDatabase): boolean {
   return false
 }
 
-/** Throws InvalidArgumentError outside a transaction. `what` must be atomic with the application's writes. */
+/** Throws InvalidArgumentError outside a transaction. `what` names the operation in the error message. */
 export function checkInTransaction(db: SqliteTransactionDatabase, what: string): void {
   if (!inTransaction(db)) {
     const expected = `must be inside a transaction, so that ${what} and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)`
@@ -59,7 +59,10 @@ type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => R
 
 /** Returns a function that calls `run`. If the table is missing, it creates the table and calls `run` again. */
 export function creatingTable({ name, create, loss, clock }: ApplicationTable): WithTable {
-  /** A schema version at which the table existed. A DROP raises the version; a rollback of the CREATE lowers it. */
+  /**
+   * SQLite's `schema_version` at a time when the table existed. If the table is missing later, a higher version means
+   * that it was dropped. A lower version means that its creation was rolled back, which needs no warning.
+   */
   const existedAt = new WeakMap<SqliteTransactionDatabase, number>()
   const schemaVersion = (db: SqliteTransactionDatabase) =>
     Number(prepareReader(db, 'PRAGMA schema_version').first()?.[0])

@@ -6,7 +6,10 @@ import { statSync } from 'node:fs'
 import { LOG_BYTES } from '../leases/schema.js'
 import { closeQuietly, rollbackQuietly, type SqliteDatabase, type SqliteDatabaseClass } from './client.js'
 
-/** Twice the size that starts an automatic checkpoint, so that processes with a fixed SQLite checkpoint first. */
+/**
+ * Twice the size that starts an automatic checkpoint, so that processes whose SQLite has the bug fix get to checkpoint
+ * first.
+ */
 const DUE_BYTES = 2 * LOG_BYTES
 
 /** Turns automatic checkpoints off. Returns a function that makes a checkpoint if one is due. */

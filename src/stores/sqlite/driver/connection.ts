@@ -139,10 +139,11 @@ export class Connection {
 
   /**
    * Applies one operation to one key, inside a transaction. The clock is read under the write lock, so the operations
-   * on a key have rising times (G1, G4).
+   * on a key have rising times (guarantees G1 and G4).
    *
-   * If the machine's clock was set back, the file's offset is raised for all processes, and time continues from the
-   * key's last write. A lease that was taken over stays lost, and a held lease expires at most one ttl late.
+   * If the machine's clock was set back, the offset that all processes add to that clock is raised. Time then
+   * continues from the key's last write.
+   * A lease that was taken over stays lost, and a held lease expires at most one ttl late.
    */
   step<Answer>(key: string, run: (state: KeyState, nowMs: number) => Step<Answer>): Step<Answer> {
     const { state, atMs, offsetMs } = this.#read(key)
@@ -190,7 +191,9 @@ export class Connection {
     return row[0] as number
   }
 
-  /** The file's time by the cached offset. The statements of the fast path check that the offset is still current. */
+  /**
+   * The machine's clock plus the cached offset. The statements of the fast path check that the offset is still current.
+   */
   fastPathTime(): FastPathTime {
     return { nowMs: this.#wallMs() + this.#offsetMs, offsetMs: this.#offsetMs }
   }

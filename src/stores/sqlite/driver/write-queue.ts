@@ -1,5 +1,5 @@
 // Queues the writes of this process for SQLite's write lock. SQLite's own busy handler blocks the event loop and is
-// unfair: with four processes, one committed 27,172 transactions and another only a single one.
+// unfair: one process can commit thousands of transactions while another commits only one.
 //
 // Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
 // 2 ms. It never backs off, because the process that polls more slowly would starve. A process that writes continuously
@@ -161,7 +161,8 @@ export class WriteQueue {
     const connection = this.#connection(nowMonoMs)
     if (connection === undefined) return
     const [first, second] = this.#jobs
-    // Under contention BUSY is likely, and only `begin` can fail with BUSY and leave the connection usable.
+    // The fast path is skipped under contention. It would probably fail with BUSY, and the connection would have to be
+    // reopened. Only `begin` leaves the connection usable after BUSY.
     const alone = second === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? first : undefined
     if (alone === undefined || !this.#fastPath(connection, alone, nowMonoMs)) {
       if (!this.#begin(connection, nowMonoMs)) return

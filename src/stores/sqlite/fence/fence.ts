@@ -1,5 +1,6 @@
-// A fence for the application's own SQLite database. The check runs in the transaction of the writes, so both are one
-// atomic step (G7). It is synchronous like the drivers, whose transactions would commit at the first `await`.
+// A fence for the application's own SQLite database. The check runs in the transaction of the writes, so the check and
+// the writes are one atomic step (guarantee G7).
+// The fence is synchronous like the drivers, whose transactions would commit at the first `await`.
 
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'

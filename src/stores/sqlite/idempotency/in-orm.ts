@@ -22,14 +22,20 @@ type OrmStep = <Answer>(tx: unknown, key: string, rule: Rule<Answer>) => Answer 
 
 /** Returns a function that reads a record, applies a rule and writes the result. */
 export function ormStepOn({ name, sql, loss, clock, prunedMax }: RecordsTable): OrmStep {
-  /** A schema version at which the table existed. A DROP raises the version; a rollback of the CREATE lowers it. */
+  /**
+   * SQLite's `schema_version` at a time when the table existed. If the table is missing later, a higher version means
+   * that it was dropped. A lower version means that its creation was rolled back, which needs no warning.
+   */
   let existedAt: number | undefined
 
   function* schemaVersion(): Steps<number> {
     return Number((yield ['SELECT schema_version FROM pragma_schema_version'])[0]?.[0])
   }
 
-  /** As a write it takes the database's lock first: a repeat then waits, where a read would get an outdated snapshot. */
+  /**
+   * Runs first, because a write takes the database's lock. A concurrent request with the same key then waits. If it
+   * began with a read, it would get an outdated snapshot.
+   */
   function* deleteExpired(): Steps<void> {
     try {
       yield [sql.deleteExpired, Math.floor(clock.wallMs()), prunedMax]

@@ -173,7 +173,7 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
   }
 }
 
-/** The index finds the expired records, so a position only says whether more may be left. */
+/** The index finds the expired records, so a pass needs no cursor. `last: true` only says that more may be left. */
 const pruningOf = (writes: WriteQueue, call?: CallOptions): Prunable<true> => ({
   start: true,
   rowsPerPass: RECORDS_PER_PASS,

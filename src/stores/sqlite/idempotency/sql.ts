@@ -25,7 +25,7 @@ const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknow
 /** The statements for one table of records. Each comment lists the parameters, then the result. */
 export interface RecordsSql {
   readonly table: string
-  /** Creates the index for pruning. Tables of earlier releases lack it. */
+  /** Creates the index for pruning. Tables created by earlier versions of Holdfast lack it. */
   readonly index: string
   /** (key) → the record. */
   readonly load: string

@@ -37,7 +37,7 @@ export interface FastAcquire {
   readonly ttlMs: number
 }
 
-/** The file's time, and the cached offset from which it was computed. */
+/** `nowMs` is the machine's clock plus `offsetMs`, a cached value that makes up for a clock that was set back. */
 export interface FastPathTime {
   readonly nowMs: number
   readonly offsetMs: number

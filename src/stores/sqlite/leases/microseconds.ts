@@ -1,4 +1,4 @@
-// Derives the time in µs, which tokens follow, from a clock that counts in ms.
+// Tokens are based on the time in µs. This file derives that time from a clock that counts in ms.
 
 /** Counts the calls within one ms, so that the fast path gets a higher token without reading the previous token. */
 export function microsecondClock(): (nowMs: number) => number {

@@ -24,7 +24,10 @@ export const pruningOf = (writes: WriteQueue, olderThanMs: number, call?: CallOp
   },
 })
 
-/** Continues at the position in the file. An index on the time of use would slow down every write instead. */
+/**
+ * Walks the keys, from the position that the previous pass saved in the file. An index on the time of last use would
+ * avoid the walk, but would slow down every write.
+ */
 function pruneNextPage(connection: Connection, limit: number, olderThanMs: number): Pass<string> {
   connection.ensureSchema(META_TABLE)
   const after = String(connection.read(sql.LOAD_POSITION)[0]?.[0] ?? '')

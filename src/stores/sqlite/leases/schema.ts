@@ -56,8 +56,8 @@ PRAGMA user_version = ${FORMAT_VERSION};
 `
 
 /**
- * `holdfast_meta` is created on demand, so files of earlier releases need no migration. The row `pruned_up_to` is the
- * key after which the next background pass starts. The row `has_records` says that `holdfast_record` should exist.
+ * `holdfast_meta` is created on demand, so files of earlier versions need no migration. The row `pruned_up_to` is the
+ * key after which the next pruning pass starts. The row `has_records` says that `holdfast_record` should exist.
  */
 export const META_TABLE = 'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
 export const MARK_HAS_RECORDS = `${META_TABLE}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
@@ -72,7 +72,10 @@ const LOSSES: Readonly<Record<string, string>> = {
 
 export const lossOf = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
 
-/** Returns the tables that were dropped or lack their required row. A file that Holdfast never used has none. */
+/**
+ * Returns the tables that were dropped or lack their required row. For a file that Holdfast never used, the list is
+ * empty.
+ */
 export function findLostTables(db: SqliteDatabase): string[] {
   if (pragma(db, 'application_id') !== APPLICATION_ID) return []
   const hasRow = (from: string) => prepareReader(db, `SELECT 1 ${from}`).all().length > 0
@@ -80,7 +83,8 @@ export function findLostTables(db: SqliteDatabase): string[] {
   const lost: string[] = []
   if (!exists('holdfast_lease')) lost.push('holdfast_lease')
   if (!exists('holdfast_file') || !hasRow('FROM holdfast_file')) lost.push('holdfast_file')
-  // The marker is read first, because it is written after its table.
+  // The row `has_records` is written after its table, so it is read first. Otherwise a table that another process is
+  // just creating could look lost.
   if (exists('holdfast_meta') && hasRow(HAS_RECORDS) && !exists('holdfast_record')) lost.push('holdfast_record')
   return lost
 }

@@ -15,7 +15,7 @@ export function packShared(state: KeyState): KeyState {
 export function unpackShared(row: KeyState): KeyState {
   if (row.claim !== SHARED_CLAIM) return row
   const { meta, shared } = row.meta as Pick<KeyState, 'meta' | 'shared'>
-  // A version without `limit` revokes by marking the row.
+  // A version of Holdfast without `limit` sets `revoked` only on the row, so that flag applies to all holders.
   const holders = row.revoked ? shared.map((holder) => ({ ...holder, revoked: true })) : shared
   return { ...row, claim: '', expiresMs: 0, revoked: false, meta, shared: holders }
 }
