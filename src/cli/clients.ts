@@ -1,4 +1,5 @@
-// Finds the user's database clients: first in the project of the working directory, then beside the command.
+// Finds the user's database clients: first in the project of the working directory, then where holdfast itself is
+// installed.
 
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire, isBuiltin } from 'node:module'
@@ -32,7 +33,7 @@ type Found<Name extends keyof Packages> = {
 /** The scripts from whose locations packages are resolved. */
 const beside = [import.meta.url]
 
-/** Adds a script, given as a file URL, to these locations. */
+/** Adds a script, given as a file URL, to the locations from which packages are resolved. */
 export function lookBeside(script: string): void {
   beside.push(script)
 }

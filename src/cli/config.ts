@@ -7,7 +7,7 @@ import { quote } from './text.js'
 
 const EXAMPLE = '{ "store": "postgres://user:password@host/database" }'
 
-/** XDG_CONFIG_HOME is ignored: cron does not set it, and must find the same store as the user's shell. */
+/** XDG_CONFIG_HOME is ignored: cron does not set it, and a cron job must find the same store as the user's shell. */
 export function configFiles(): string[] {
   const home = homeDirectory()
   return [...(home === undefined ? [] : [join(home, '.config', 'holdfast.json')]), '/etc/holdfast.json']

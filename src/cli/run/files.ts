@@ -4,7 +4,8 @@ import { existsSync, readdirSync, readlinkSync } from 'node:fs'
 
 /**
  * Lists the inherited descriptors (Linux only). Call it before this process opens a file. Node's own descriptors are
- * excluded: the first is an epoll instance, and the others are anonymous inodes, or pipes with both ends here.
+ * excluded. The first that Node opens is an epoll instance. The later ones are anonymous inodes, or pipes with both
+ * ends in this process.
  */
 export function inheritedFiles(): number[] {
   if (!existsSync('/proc/self/fd')) return []

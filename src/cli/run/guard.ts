@@ -1,4 +1,5 @@
-// The holder's side of the watchdog: starts it, sends it deadlines, and stops the command if the watchdog is killed.
+// The holder's side of the watchdog, a separate process that stops the command at the deadline. This file starts the
+// watchdog, sends it deadlines, and stops the command if the watchdog is killed.
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -116,13 +117,13 @@ export class Guard {
     this.#lastResort = setTimeout(() => signalGroup(pgid, 'SIGKILL'), Math.max(0, untilMs(killAt, now())))
   }
 
-  /** Lets a watchdog without a command exit. */
+  /** Lets the watchdog exit if it has not started a command. */
   abandon(): void {
     if (this.#watchdog.connected) this.#watchdog.disconnect()
     this.#watchdog.unref()
   }
 
-  /** The watchdog was killed, and the command must not run without one. */
+  /** Stops the command after the watchdog was killed, because nothing else would enforce the deadline. */
   async #endWithoutWatchdog(pgid: number): Promise<CommandExit> {
     const from = now()
     const killAt = later(
@@ -161,7 +162,8 @@ export class Guard {
       }
       const timer = timeoutMs === undefined ? undefined : setTimeout(done, timeoutMs, undefined)
       this.#watchdog.on('message', listener)
-      // Node can report the exit before it has read the last message. It polls the channel between two immediates.
+      // Node can report the exit before it has read the last message. So wait for two `setImmediate` callbacks: Node
+      // reads the IPC channel between them.
       void this.#exit.then(() => setImmediate(() => setImmediate(done, undefined)))
     })
   }

@@ -83,7 +83,7 @@ export function startError({ why, message }: Started & { is: 'not started' }, { 
 
 function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
   if (endedBy === 'watchdog') throw new CliError(EXIT.internal, 'the watchdog process was killed, so COMMAND was ended')
-  // Reading `held` compares the deadline, and sets the signal's reason if that has passed.
+  // Reading `held` checks the deadline. If the deadline has passed, this also sets `lease.signal.reason`.
   if (!lease.held || endedBy !== null) {
     const why = messageOf(lease.signal.reason ?? `the lease on ${quote(lease.key)} was not renewed in time`)
     throw new CliError(EXIT.lost, `${why}; COMMAND ${endedBy === null ? 'has exited' : 'was ended'}`)
@@ -91,5 +91,8 @@ function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
   return signal === null ? (code ?? EXIT.internal) : exitCodeOf(signal)
 }
 
-/** The clocks are read before the remaining time, so a freeze between the two can only make the deadline earlier. */
+/**
+ * The clocks are read before the remaining time, so a freeze between the two readings can only make the deadline
+ * earlier.
+ */
 const deadlineOf = (lease: Lease): Instant => later(now(), lease.remainingMs)

@@ -1,4 +1,5 @@
-// The common part of `elect` and `schedule`: runs a job each time a task of the library calls for it, until a signal.
+// The common part of `elect` and `schedule`: runs a job each time this process becomes leader or a scheduled run is
+// due, until a signal asks holdfast to exit.
 
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
@@ -21,7 +22,10 @@ export interface Ended {
 
 export type RunCommand = (lease: Lease, env?: Readonly<Record<string, string>>) => Promise<Ended>
 
-/** The library's warnings for these name its options, so the command words them itself. */
+/**
+ * The library's warnings for these events mention options of the API, not of the command line. So holdfast prints its
+ * own messages for them.
+ */
 const TASK_EVENTS = ['work-failed', 'run-skipped', 'run-interrupted'] as const
 
 /** Resolves after a signal has asked holdfast to exit, the command has ended, and its lease is released. */
@@ -80,7 +84,10 @@ export async function serve(
   }
 }
 
-/** Reports a mistyped command at the start. Otherwise it would show only at a failover, or at the scheduled time. */
+/**
+ * Reports a mistyped command at the start. Otherwise the mistake would show only at a failover, or at the scheduled
+ * time.
+ */
 function checkExecutable(job: Job): void {
   const folders = (process.env.PATH ?? '/usr/bin:/bin').split(delimiter)
   const paths = job.file.includes('/') ? [job.file] : folders.map((folder) => join(folder, job.file))

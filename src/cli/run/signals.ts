@@ -1,4 +1,4 @@
-// Forwards signals to the command. It runs in its own process group, which Ctrl-C and Ctrl-Z do not reach.
+// Forwards signals to the command. The command runs in its own process group, which Ctrl-C and Ctrl-Z do not reach.
 import { constants } from 'node:os'
 import { EXIT } from '../exit.js'
 import { signalGroup } from './group.js'
@@ -33,7 +33,10 @@ export class Signals {
     return this.#ended.signal
   }
 
-  /** Keeps the signals that arrive while a command starts, and drops earlier ones, which were not meant for it. */
+  /**
+   * Drops the signals received so far, which were not meant for this command. Later signals are kept until `forwardTo`
+   * is called.
+   */
   commandStarts(): void {
     this.#early = []
   }
@@ -69,7 +72,10 @@ export class Signals {
     if (ENDING.has(signal)) this.#ended.abort(signal)
   }
 
-  /** Ctrl-Z: the group stops, then this process. Its group has no terminal, so SIGTSTP alone would not stop it. */
+  /**
+   * Handles Ctrl-Z: stops the command's group, then this process. That group has no terminal, so SIGTSTP alone would
+   * not stop it, and SIGSTOP follows.
+   */
   #stop(): void {
     const pgid = this.#pgid
     if (pgid === undefined) return void process.kill(process.pid, 'SIGSTOP')

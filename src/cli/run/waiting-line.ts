@@ -48,7 +48,7 @@ export class WaitingLine {
         const record = await this.#store.inspect(key)
         if (record?.state === 'held') holders = holderNames(record)
       } catch {
-        // The acquire reports a failure of the store.
+        // Ignored here, because the waiting `acquire` call reports failures of the store.
       }
     }
   }

@@ -1,10 +1,11 @@
 // The watchdog process. It starts the command in a new process group, and ends that group when the deadline passes (the
 // holder is frozen or cannot renew), when the IPC channel closes (the holder was killed), or on request.
 //
-// It sends SIGTERM, then SIGKILL after `graceMs`, and at the latest `graceMs` after the deadline, which is before the
-// lease expires. The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
+// It sends SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline, which is before
+// the lease expires. The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
 //
-// If the holder started the command itself and died before it had notified the watchdog, the command would keep running.
+// The watchdog, not the holder, starts the command. Otherwise the holder could die before it has told the watchdog
+// about the command, and the command would keep running.
 
 import { type ChildProcess, spawn } from 'node:child_process'
 import { messageOf } from '../../core/causes.js'
@@ -39,7 +40,7 @@ let watched: Watched | null = null
 let timer: NodeJS.Timeout | undefined
 let holderLives = true
 
-// The holder handles signals. The watchdog must live as long as the command.
+// Signals are ignored here, and handled by the holder. The watchdog must live as long as the command.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'] as const)
   process.on(signal, () => {})
 // A closed terminal must not crash the watchdog.

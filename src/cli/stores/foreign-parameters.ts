@@ -26,12 +26,13 @@ export function skipParameter(name: string, scheme: string, { ignored, guarded }
   return true
 }
 
-/** The two spellings of parameters that `placeParameter` reads. */
+/** Returns both spellings that `placeParameter` reads for each name: `NAME` and `holdfast.NAME`. */
 export const placeNames = (...names: string[]): string[] => names.flatMap((name) => [name, `holdfast.${name}`])
 
 /**
- * Reads a parameter that says where the leases are, and that drivers ignore. Prints a warning if an application with the
- * same URL would lock in `usual` instead. The spelling `holdfast.NAME` confirms the place.
+ * Reads a parameter that says where the leases are stored, such as a key prefix. Drivers ignore it, so an application
+ * with the same URL uses the default, `usual`. If the value differs from `usual`, a warning is printed, unless the
+ * parameter is spelled `holdfast.NAME`.
  */
 export function placeParameter(
   query: Readonly<Record<string, string>>,

@@ -40,7 +40,7 @@ export interface Connection {
    * keeps reconnecting in the background.
    */
   ready?(): Promise<void>
-  /** Creates the demo's two registers in this database. Missing if the demo has no fence for it. */
+  /** Creates the two values (registers) that the demo writes to. Missing if the demo has no fence for this database. */
   registers?(place: RegisterPlace): Promise<Registers>
   /** Checks the server's configuration. Call it after `ready`, unless `doctorWhenDown` is set. */
   doctor(): Promise<Finding[]>

@@ -17,7 +17,10 @@ export const GREETINGS = {
   postgres: Uint8Array.of(0, 0, 0, 8, 4, 210, 22, 48),
 }
 
-/** Splits the hosts, and keeps their order. A host that refuses the connection costs no time, so it is not silent. */
+/**
+ * Splits the hosts into the silent ones and the others, and keeps their order. A host that refuses the connection costs
+ * no time, so it is not silent.
+ */
 export async function findSilent(
   hosts: readonly Host[],
   greeting: Uint8Array,

@@ -1,5 +1,5 @@
-// Tells a slow server from a silent one while the command logs in. A login takes several round trips, so a server that
-// answers gets more time than `CONNECT_MS`.
+// Distinguishes a slow server from one that never answers while the command logs in. A login takes several round trips,
+// so a server that answers gets more time than `CONNECT_MS`.
 import { connect, type Socket } from 'node:net'
 import { CONNECT_MS } from './unreachable.js'
 import type { Host } from './url.js'
@@ -10,8 +10,8 @@ export const LOGIN_MS = 20_000
 const PROBE_AFTER_MS = 1_000
 
 /**
- * Settles like `login`, but rejects with ETIMEDOUT if the host has not answered `greeting` within `CONNECT_MS`. The
- * client has to end the login after `LOGIN_MS`.
+ * Settles like `login`, but rejects with ETIMEDOUT if the host has not answered `greeting` within `CONNECT_MS`. This
+ * function does not enforce `LOGIN_MS`: the database client must do that.
  */
 export function unlessSilent<T>(login: Promise<T>, host: Host, greeting: Uint8Array): Promise<T> {
   return new Promise((resolve, reject) => {

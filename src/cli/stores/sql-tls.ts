@@ -43,10 +43,10 @@ export function readSqlTls(url: Pick<ServerUrl, 'scheme' | 'query'>): SqlTls | u
   const named = modeOf(url)
   if (named === 'disable') return { mode: named, options: { rejectUnauthorized: false } }
   const [authority, cert, key] = [fileOf(CA), fileOf(CERT), fileOf(KEY)]
-  // Prisma names the authority in `sslcert`, without a key.
+  // Prisma gives the CA certificate in `sslcert`. So without a key, `sslcert` is read as the CA certificate.
   const files = key === undefined ? { ca: authority ?? cert } : { ca: authority, cert, key }
   if (named === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
-  // As in libpq, an authority makes `require` check the certificate.
+  // As in libpq, `require` checks the server's certificate if a CA certificate is given.
   const isChecked = query.sslmode === 'require' && authority !== undefined
   const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
   const mode = isStrict ? 'verify-full' : isChecked ? 'verify-ca' : (named ?? 'verify-full')

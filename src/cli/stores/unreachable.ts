@@ -5,7 +5,7 @@ import { CliError, EXIT } from '../exit.js'
 /** How long a server may take for the first answer. */
 export const CONNECT_MS = 5_000
 
-/** Advice for errors that match the pattern. With `instead` it replaces the driver's message. */
+/** Advice for errors that match the pattern. With `instead`, the advice replaces the driver's message. */
 export type Advice = readonly [pattern: RegExp, advice: string, instead?: 'instead']
 
 export const noAnswerWithin = (ms: number): Advice => [

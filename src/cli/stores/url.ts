@@ -34,7 +34,7 @@ export interface ServerUrlRules {
   readonly hostMayBeMissing?: boolean
   /** The parameters that are known. */
   readonly parameters: readonly string[]
-  /** Without this, all other parameters are refused. */
+  /** How to treat parameters that are not in `parameters`. If this is unset, they are all refused. */
   readonly foreign?: ForeignParameters
   /** Accepts what pg does: a plain "%" in a password, and the encoded folder of a socket as the host. */
   readonly isLenient?: boolean
@@ -46,7 +46,10 @@ export function schemeOf(url: string): string | undefined {
   return scheme === undefined || /^[a-z]:[\\/]/i.test(url) ? undefined : scheme
 }
 
-/** An "@" in any other parameter is probably the end of a password that has a "?". */
+/**
+ * The parameters that may contain an "@". In any other parameter, an "@" is probably the end of a password that has a
+ * "?".
+ */
 const MAY_HAVE_AT = /^(user|username|password|sentinelPassword|options|application_name)=/
 
 /** Parses and checks a URL. Throws `CliError` 64 with the invalid part and how to fix it. */
@@ -142,7 +145,8 @@ export function readQuery(
     }
     if (equals < 0) throw usageError(`the parameter ${name} of the ${scheme}: URL has no value: write ${name}=…`)
     if (name in query) throw usageError(`the parameter ${name} of the ${scheme}: URL is given twice`)
-    // Drivers read "+" as a space. Other values keep it, since a prefix with a "+" must stay the same prefix.
+    // In `options` and `ssl`, "+" means a space, as it does for the drivers. Other values keep their "+". Otherwise a
+    // key prefix that contains one would change.
     const value = name === 'options' || name === 'ssl' ? part.replaceAll('+', ' ') : part
     query[name] = decoded(value.slice(equals + 1), `the parameter ${name} of the ${scheme}: URL`)
   }

@@ -14,7 +14,10 @@ import { defined, fileParameter, type Host, readServerUrl, shownHosts, tlsParame
 import { doctorOfNats } from './doctor.js'
 
 const PORT = 4_222
-/** The client leaves a server after two unanswered pings. That has to fit between a renewal and the lease's deadline. */
+/**
+ * The client disconnects from a server after two unanswered pings. The interval is short, so that these pings fit
+ * between a renewal and the lease's deadline.
+ */
 const PING_MS = 3_000
 const BUCKET = 'holdfast'
 

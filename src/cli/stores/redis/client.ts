@@ -47,7 +47,10 @@ export async function openRedis(given: RedisTarget): Promise<RedisConnection> {
   }
 }
 
-/** Sentinels are asked in order. The seeds of a Cluster are picked at random, and any one of them names all nodes. */
+/**
+ * Avoids hosts that accept a connection but never answer. Sentinels are asked in order, so silent ones go last. A
+ * Cluster's seed nodes are picked at random, so silent ones are removed. Any remaining seed names all nodes.
+ */
 async function avoidingSilent(target: RedisTarget): Promise<RedisTarget> {
   const { at, tls } = target
   if (at.is !== 'sentinel' && at.is !== 'cluster') return target
@@ -56,8 +59,8 @@ async function avoidingSilent(target: RedisTarget): Promise<RedisTarget> {
 }
 
 /**
- * Waits for the first connection. A single server fails at its first error. Several servers may be in a failover, so
- * they get the whole timeout.
+ * Waits for the first connection. With a single server, the first error ends the wait. Sentinel or a Cluster may be in
+ * a failover, so only the timeout or a permanent error ends that wait.
  */
 function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown: string): Promise<void> {
   const isSingle = at.is === 'server' || at.is === 'socket'

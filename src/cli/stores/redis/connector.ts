@@ -38,7 +38,10 @@ export interface Connector {
   readonly client: RedisClient
   /** Starts to connect, and retries until `close`. */
   connect(events: ConnectEvents): void
-  /** Makes commands fail at once until the client is connected. In a quorum, a queued command would arrive late. */
+  /**
+   * Makes commands fail at once until the client is connected. Otherwise the client would queue them, and they would
+   * reach this node of a quorum late.
+   */
   failFast(): void
   /** The addresses of a Cluster's masters, in the same order as the store lists them. */
   masters(): readonly Host[]

@@ -34,7 +34,8 @@ function clientOf(
 ): Redis | Cluster {
   const options = {
     lazyConnect: true,
-    // The first command gives a clearer error than the ready check. The handshake already detects a hung server.
+    // The ready check is off, because the first command gives a clearer error. The handshake already detects a hung
+    // server.
     enableReadyCheck: false,
     connectTimeout: CONNECT_MS,
     commandTimeout: COMMAND_MS,

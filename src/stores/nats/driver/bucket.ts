@@ -11,7 +11,7 @@ export const RECORD_BYTES = 16_384
 
 /**
  * Whether compare-and-set is safe in a replicated bucket of this server version. Before 2.9.21 only the leader checks
- * the revision. Up to 2.10 a new leader answers before it has applied its log, and replicas can diverge.
+ * the revision. Up to 2.10, a new leader answers before it has applied its log, and replicas can diverge.
  */
 export function mayReplicate(version = ''): boolean {
   const [major = 0, minor = 0] = version.split('.').map(Number)

@@ -1,6 +1,6 @@
 // Stores each key's record as JSON in a bucket, with compare-and-set on the stream sequence. A grant's token is the
-// sequence of the grant's write, which is unknown in advance. A grant therefore stores 0, and later writes store the
-// token.
+// sequence of the grant's write, which is unknown in advance. A grant therefore stores 0 as its token, and later writes
+// store the real token.
 
 import { StoreError } from '../../../core/errors.js'
 import type { ObservedRecord, Versioned, VersionedRecords } from '../../shared/versioned/entries.js'

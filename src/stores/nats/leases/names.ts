@@ -1,5 +1,6 @@
-// Maps lease keys to bucket keys one-to-one (G11). Letters, digits, `_`, `/` and `-` stay as they are. Every other byte
-// of UTF-8 becomes `=` and two hexadecimal digits, including the dot, which separates the parts of a subject.
+// Maps lease keys to bucket keys one-to-one, so different keys never collide. Letters, digits, `_`, `/` and `-` stay as
+// they are. Every other byte of UTF-8 becomes `=` and two hexadecimal digits, including the dot, which separates the
+// parts of a subject.
 
 import { unescapeKey } from '../../shared/escaped-keys.js'
 
@@ -16,7 +17,7 @@ export function toBucketKey(key: string): string {
   return name
 }
 
-/** The inverse of `toBucketKey`. Returns undefined for a name that it cannot have produced. */
+/** The inverse of `toBucketKey`. Returns undefined for a name that `toBucketKey` cannot have produced. */
 export function fromBucketKey(name: string): string | undefined {
   const key = unescapeKey(name, '=')
   return key !== undefined && toBucketKey(key) === name ? key : undefined

@@ -26,8 +26,8 @@ export interface NatsStoreOptions {
 /** A store in a bucket of NATS. */
 export interface NatsStore extends LeaseStore {
   /**
-   * Deletes free keys and returns their number. A key with withdrawn claims stays until this process has observed them
-   * for their retention time. Tokens keep rising, since they are sequences of the whole stream.
+   * Deletes free keys and returns their number. A key with withdrawn claims stays until this process has observed those
+   * claims for as long as they must be kept. Tokens keep rising, since they are sequences of the whole stream.
    */
   prune(): Promise<number>
 }

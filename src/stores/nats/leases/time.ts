@@ -1,11 +1,15 @@
-// Reads the server's clock. Before version 2.10 it shows only in the timestamps of entries, so an empty entry is written.
+// Reads the server's clock. Before version 2.10 the server reveals its time only in the timestamps of entries. On such
+// a server, an empty entry is written and read back.
 import type { NatsKv } from '../driver/client.js'
 import { failure } from '../driver/failure.js'
 
 /** No lease key maps to a name with a dot, so listings skip this entry. */
 const CLOCK_KEY = 'holdfast.clock'
 
-/** Returns NaN if the bucket refuses the entry for good, as a full one does. Its schedules then still run. */
+/**
+ * Returns NaN if the bucket refuses the entry permanently, as a full bucket does. An error would keep schedules on this
+ * store from running.
+ */
 export async function timeMsOf(kv: NatsKv): Promise<number> {
   try {
     const { ts } = (await kv.status()).streamInfo
