@@ -16,7 +16,7 @@ export class AbortHub {
     return () => this.#off(signal, fns, fn)
   }
 
-  /** Takes the set as an argument, because the map has already dropped it while an abort is being dispatched. */
+  /** Takes `fns` as an argument, because during an abort that set has already been removed from `#listening`. */
   #off(signal: AbortSignal, fns: Set<() => void>, fn: () => void): void {
     if (!fns.delete(fn) || fns.size > 0 || this.#listening.get(signal) !== fns) return
     this.#listening.delete(signal)

@@ -12,7 +12,9 @@ import { defaultRetry, noRetry, QUEUE_POLL_MS, QUEUE_REQUEST, untilNextPollMs, w
 import { Sleeper } from './sleeper.js'
 import type { Failure, Refusal, Waiter } from './waiter.js'
 
-/** How many times one attempt waits for a record that the store has only just created. */
+/**
+ * Some stores refuse to grant a record that they have only just created. One attempt waits for that this many times.
+ */
 const NEW_RECORD_WAITS_MAX = 4
 /** How often a holder that looks dead is checked for a heartbeat, besides the store's wake-ups. */
 const WATCH_POLL_MS = 1_000
@@ -98,7 +100,7 @@ export class AcquireLoop {
       const isLost = result.is === 'failed' && mayHaveBeenApplied(result.error) && this.#claim.pendingAcquires > 0
       if (isLost) result = await this.#request()
       if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
-      // A quorum ends a claim that wins no majority. The repeated request has a new claim.
+      // If a claim wins no majority, a quorum refuses it for good. So the request is repeated with a new claim.
       if (result.is === 'held' && result.because === 'ended') {
         result = await this.#request()
         if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
@@ -109,15 +111,19 @@ export class AcquireLoop {
     }
   }
 
-  /** A caller that waits gets a late answer in a later attempt. A caller with a single attempt has to wait for it. */
+  /**
+   * Whether to wait for the answer to a request that has timed out. Only a caller with a single attempt needs to. Other
+   * callers receive that answer during their next attempt.
+   */
   #awaitsLateAnswer(result: Result): result is Failure {
     const { waitMs, retry } = this.waiter.settings
     return result.is === 'failed' && (waitMs === 0 || retry === noRetry) && !isPermanent(result.error)
   }
 
   /**
-   * Extends the first attempt while the holder looks dead, until its lease has expired or it sends a heartbeat. A store
-   * without a clock counts the ttl from this process's first read, so a shorter wait would never get the key.
+   * Extends the first attempt while the holder looks dead, until its lease has expired or it sends a heartbeat. On a
+   * store without a clock, the holder's ttl counts from when this process first read the record. A shorter wait would
+   * therefore never get the key.
    */
   async #watchHolder(first: Refused): Promise<Result> {
     if (this.#isStopped) return first
@@ -157,7 +163,7 @@ export class AcquireLoop {
       key: this.#key,
       limit: this.#previous === undefined ? acquires : releases,
       onSettled: () => claim.pendingAcquires--,
-      // A refusal is out of date by the next request.
+      // Only a late grant is kept for the next request. A late refusal would be out of date by then.
       keeps: ({ is }) => {
         claim.isStored ||= is === 'granted' || this.#joinsQueue
         if (is === 'granted') this.#sleeper.wake()
@@ -215,7 +221,10 @@ export class AcquireLoop {
     else previous.finishRelease({ is: 'unknown', cause: this.#uncertainty })
   }
 
-  /** `none` covers only the last request. If an earlier request may have been applied, reports `unknown` (G13). */
+  /**
+   * The outcome `none` (not applied) describes only the last request. If an earlier request may have been applied, the
+   * outcome is changed to `unknown` (G13).
+   */
   #attemptFailed(cause: unknown): Failure {
     let error = cause
     if (cause instanceof StoreError && cause.outcome === 'none' && this.#claim.pendingAcquires > 0) {

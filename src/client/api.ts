@@ -15,7 +15,7 @@ export type TryHeld<T> =
 
 /**
  * A client that holds leases in one store. `createLeases` makes it. Users implement this interface in test doubles, so
- * new methods belong to `LeaseClient`.
+ * new methods are added to `LeaseClient` instead.
  */
 export interface Leases {
   /**

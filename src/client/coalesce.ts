@@ -1,6 +1,6 @@
-// `coalesce` lets callers share the result of one run. All callers of a group wait for the key, and the first to get it
-// runs its work for the whole group. A caller that arrives during the run starts a new group, because the run may have
-// read older data.
+// `coalesce` lets callers share the result of one run of the work. All callers of a group wait for the key, and the
+// first to get it runs its work for the whole group. A caller that arrives during the run starts a new group, because
+// the run may have read older data.
 
 import type { AbortHub } from './abort-hub.js'
 import type { LeaseHandle } from './lease-handle.js'

@@ -38,7 +38,7 @@ export class Context {
   readonly acquires: RequestLimit
   /** A separate limit for requests about existing leases, so that they never wait behind acquires. */
   readonly releases: RequestLimit
-  /** A limit for inspections, of which many schedules send one each at the same moment. */
+  /** Limits the inspections in flight, because many schedules may read the store at the same moment. */
   readonly reads: RequestLimit
   readonly aborts = new AbortHub()
   readonly held = new HeldLeases()

@@ -1,4 +1,5 @@
-// Makes the `LeaseHeldError` of a wait that has ended. A refusal names only one holder, so the store is asked for more.
+// Makes the `LeaseHeldError` of a wait that has ended. The store's refusal names one holder and little else, so the key
+// is inspected for the details.
 import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { Context } from './context.js'
@@ -6,7 +7,7 @@ import type { LeaseSettings } from './options.js'
 import { storedNumber } from './task-kinds.js'
 import type { Taken } from './waiter.js'
 
-/** The caller's `waitMs` is over, so the error is not delayed for longer. It then lacks the details. */
+/** Short, because the caller's `waitMs` is already over. After this timeout, the error is made without the details. */
 const INSPECT_TIMEOUT_MS = 250
 
 export class HeldErrors {

@@ -1,7 +1,7 @@
 // The leases that `close()` has to wait for: those that are held, and those whose release is unanswered.
 //
-// This is an array in which each lease knows its index. A Set would be slower: V8 replaces its table after many
-// changes, and the old tables keep released leases alive until a full garbage collection.
+// The leases are kept in an array, and each lease stores its own index. A Set would be slower: V8 replaces its table
+// after many changes, and the old tables keep released leases alive until a full garbage collection.
 
 import type { LeaseLostError, LostReason } from '../core/errors.js'
 

@@ -22,11 +22,14 @@ export interface LeaseInfo {
   readonly schedule?: ScheduleInfo
 }
 
-/** The record of a schedule. A process of an earlier version writes a record without these fields. */
+/** The record of a schedule. The fields are undefined if an earlier version of Holdfast wrote the record. */
 export interface ScheduleInfo {
   /** The run that was started last. */
   readonly lastRun: LastRun | undefined
-  /** The first scheduled time after that run. It lies in the past if it was missed, or while the run overruns it. */
+  /**
+   * The first scheduled time after that run. It lies in the past if it was missed, or if that run is still going beyond
+   * it.
+   */
   readonly nextRun: Date | undefined
 }
 
@@ -75,7 +78,10 @@ export async function inspect(context: Context, key: string, times: CallTimes): 
   return infoOf(context, key, await inspectRecord(context, context.prefix + key, times))
 }
 
-/** The call fails at its timeout, unless the store is known to be slow. The request runs on, so the client learns that. */
+/**
+ * The call fails at its timeout, unless the store is known to be slow. Either way the request stays open for `lateMs`,
+ * because a late answer is how the client learns that the store is slow.
+ */
 const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
 
 export function inspectRecord(context: Context, fullKey: string, times: CallTimes): Promise<LeaseRecord | null> {
@@ -84,7 +90,7 @@ export function inspectRecord(context: Context, fullKey: string, times: CallTime
   return caller.run('an inspect', times.callTimeoutMs, (call) => store.inspect(fullKey, call), options)
 }
 
-/** Like `inspectRecord`, for background tasks: a slow answer counts. */
+/** Like `inspectRecord`, for background tasks: it also waits for an answer that comes after the timeout. */
 export async function awaitRecord(context: Context, fullKey: string, times: CallTimes): Promise<LeaseRecord | null> {
   const repeats = new Repeats<LeaseRecord | null>(context, 'an inspect', times)
   return (await askPatiently(repeats, (call) => context.store.inspect(fullKey, call), { limit: context.reads })).answer

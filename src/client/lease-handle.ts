@@ -37,7 +37,10 @@ export class LeaseHandle implements Lease {
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
-  /** If set, `close()` leaves the signal alone. The holder then aborts it through the option `signal`. */
+  /**
+   * If set, `close()` leaves the signal alone. The holder must then stop the work itself, by aborting the signal that
+   * it passed as an option.
+   */
   ignoresClose = false
   readonly #context: Context
   readonly #queue: LeaseQueue | undefined
@@ -226,8 +229,9 @@ export class LeaseHandle implements Lease {
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
-      // An earlier renewal has been confirmed since this one was sent. Retries would never end on a slow store.
-      // If the next renewal came due meanwhile, it was left out because this one was pending, so a retry is needed.
+      // Ignore this failure if an earlier renewal was confirmed after this one was sent. Otherwise retries would never
+      // end on a slow store. The exception is when no renewal is scheduled: the next one came due while this one was
+      // pending, and was skipped. Then a retry is needed.
       if (this.#confirmedMs > sentMs && this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
@@ -309,9 +313,9 @@ export class LeaseHandle implements Lease {
   }
 
   /**
-   * A request in flight can extend a lost lease at the store, so its claim is withdrawn. The withdrawal waits for the
-   * known expiry, so that work that is still stopping keeps its margin. After a drain timeout the work is known to be
-   * running: the claim is then left to expire.
+   * A request in flight can extend a lost lease at the store, so its claim is withdrawn. The withdrawal is delayed
+   * until `expiresMs`, so that the work still has the margin in which to stop. If `close()` gave up waiting for the
+   * work, that work is still running, so the claim is left to expire instead.
    */
   #withdrawAtExpiry(): void {
     if (this.#isWithdrawn || this.#lost?.reason === 'closing') return

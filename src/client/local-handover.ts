@@ -1,9 +1,9 @@
 // A local handover gives a key to the next waiter of this client at once, and informs the store while that waiter is
 // already working. It saves a round trip between two holders: about 40 % more acquisitions of a contended Redis key.
 //
-// A local handover is safe for two reasons. The store never issues the token after a granted token, so the new lease
-// can use it (G2). Until the store confirms the handover, the new lease keeps the old lease's expiry, before which the
-// store excludes other processes (G5).
+// A local handover is safe for two reasons. First, the store skips one token after each grant, so the new lease can use
+// the skipped token (G2). Second, the new lease keeps the old lease's expiry until the store confirms the handover. The
+// store excludes other processes until that expiry (G5).
 
 import { sleep } from '../core/sleep.js'
 import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
@@ -49,7 +49,8 @@ function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): b
   if (previous.settings.limit > 1 || next.limit > 1) return false
   // These options rely on the store having the lease from its start.
   if (!next.renew || next.minHoldMs > 0 || next.meta !== undefined) return false
-  // The new lease inherits the old expiry. That must fit its ttl and margin, and leave time to retry a renewal.
+  // The new lease inherits the old expiry. So its ttl and margin must be at least as long as the old lease's, and
+  // enough time must be left to retry a renewal.
   if (next.ttlMs < previous.settings.ttlMs || next.marginMs < previous.settings.marginMs) return false
   if (previous.expiresMs - next.marginMs - nowMs < next.ttlMs / 2) return false
   // An unanswered renewal could extend the old claim after both leases have ended (G6).

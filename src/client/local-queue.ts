@@ -71,7 +71,10 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   readonly #context: Context
   readonly #key: string
   readonly #localHandover: LocalHandover
-  /** This client's leases on the key. A lease stays until its release is answered. Several need a `limit` above 1. */
+  /**
+   * This client's leases on the key. A lease stays until its release is answered. Only with a `limit` above 1 can there
+   * be several leases.
+   */
   #leases: readonly LeaseHandle[] = []
   /** The loop of the caller that is asking the store. */
   #loop: AcquireLoop | undefined

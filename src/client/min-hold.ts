@@ -23,7 +23,10 @@ interface ReleasedLease extends HeldLease, RenewableLease {
   reportRelease(released: Released): void
 }
 
-/** Retries the last renewal until the lease expires. `release()` waits as for one call; `close()` waits for all. */
+/**
+ * Sends the renewal that keeps the key taken until `untilMs`, and retries it until the lease expires. `release()` waits
+ * only for the timeout of one call. `close()` waits for all retries.
+ */
 export async function keepTaken(context: Context, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
   const { key, token, grant, settings } = lease
@@ -55,7 +58,8 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
       alarms.cancel(timeout)
       if (outcome.is === 'lost')
         return outcome.reason === 'revoked' ? lease.sendRelease() : lease.finishRelease(outcome)
-      // The withdrawal wakes the next waiter on time. On a store that ignores `last`, it also ends the lease.
+      // A withdrawal at `untilMs` wakes the next waiter on time. Some stores ignore `last` and keep the longer expiry.
+      // There the withdrawal also ends the lease.
       alarms.set(untilMs, () => !context.closing && withdrawals.add(grant.key, grant.claim, settings), false)
       return lease.finishRelease({ is: 'released' })
     } catch (error) {

@@ -138,11 +138,11 @@ export interface LeaseSettings {
   readonly renewEveryMs: number
   readonly renew: boolean
   readonly callTimeoutMs: number
-  /** How long after `callTimeoutMs` a request runs on. */
+  /** How long after `callTimeoutMs` the answer to a request is still accepted. */
   readonly lateMs: number
   readonly maxHoldMs: number
   readonly minHoldMs: number
-  /** The lease is renewed until it is released, so the store may let it share an expiry with other leases. */
+  /** True if the lease is renewed until it is released. The store may then let it share an expiry with other leases. */
   readonly shares: boolean
   readonly limit: number
   readonly meta: Json | undefined

@@ -21,11 +21,14 @@ const JITTER_AFTER_STALL = 0.5
 
 /**
  * `stopping` means that the lease was revoked, but the store excludes other claims until it expires. `isOverdue` means
- * that the request has timed out, and the store has not failed it.
+ * that the request has timed out without an error from the store, so its answer may still arrive.
  */
 export type RenewalResult = (RenewOutcome | { readonly is: 'stopping' }) & { readonly isOverdue?: boolean }
 
-/** A caller that waits for a renewal. The late answer to a request that was sent at `sinceMs` or later also counts. */
+/**
+ * A caller that waits for a renewal. The caller also accepts a late answer, if that request was sent at `sinceMs` or
+ * later.
+ */
 interface Waiting {
   readonly sinceMs: number
   resolve(result: RenewalResult): void
@@ -78,11 +81,14 @@ export class Renewals {
     return waiting && new Promise((resolve) => waiting.push({ sinceMs, resolve }))
   }
 
-  /** Renews the lease for a caller that waits. An overdue request is repeated, and the first answer counts. */
+  /**
+   * Renews the lease for a caller that waits. A request that times out is repeated, and the first answer to any of the
+   * requests is used.
+   */
   async renewNow(lease: RenewableLease): Promise<RenewalResult | undefined> {
     const { timeline } = this.#context
     const startMs = timeline.now()
-    // A renewal that is in flight already is shared.
+    // If a renewal is already in flight, the caller accepts its answer too.
     const sinceMs = startMs - lease.settings.callTimeoutMs
     for (;;) {
       this.add(lease)

@@ -84,7 +84,10 @@ export function exponential(
 export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
   backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
 
-/** The default while a watch reports every write to the key. Polling then only guards against a silent watch. */
+/**
+ * The default while a watch reports every write to the key. Polling is then needed only in case the watch stops
+ * delivering.
+ */
 export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 
 /** How often a client in the store's queue repeats its request, to show that it is alive. */

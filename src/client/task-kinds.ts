@@ -1,16 +1,22 @@
-// Which keys of a client belong to elections, schedules and partitions. The page and the metrics need to know, because
-// a standby that waits for days is healthy and a caller that waits for minutes is not.
+// Which keys of a client belong to elections, schedules and partitions. Monitoring needs to tell them from other keys:
+// a standby that waits for days is healthy, but a caller that waits for minutes is not.
 import type { LeaseKind } from '../core/telemetry.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
-/** Ends the claims of leaders. Claims are opaque to stores and to other versions, unlike the user's `meta`. */
+/**
+ * The suffix of a leader's claim. The mark is in the claim, because stores and other versions of Holdfast never
+ * interpret a claim, whereas `meta` belongs to the user.
+ */
 const LEADER_MARK = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
 
 const YEAR_MS = 365 * 86_400_000
 
-/** Returns one number of a task's register. Users may have keys of the same form, so the ttl and the value are checked. */
+/**
+ * Reads a numeric field from a task's register: a lease with a very long ttl whose `meta` holds the task's state. A
+ * user's key may have the same name, so the ttl and the field's type are checked.
+ */
 export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
   const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined
   return typeof value === 'number' ? value : undefined

@@ -1,5 +1,5 @@
 // The callers that wait in a key's local queue, first in, first out. They send nothing to the store. Their timeouts and
-// retry policies still apply: each attempt is answered from this client's leases and the store's last refusal.
+// retry policies still apply: an attempt is refused locally, based on this client's leases or the store's last refusal.
 
 import { Fifo } from '../core/fifo.js'
 import type { Context } from './context.js'

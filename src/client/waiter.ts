@@ -19,7 +19,9 @@ export interface Taken {
   readonly holder: string
   readonly remainingMs: number
   readonly waitedMs: number
-  /** Set if the leases of this client alone keep the caller out. `permits` is the limit of a semaphore that they fill. */
+  /**
+   * Set if this client's own leases are enough to block the caller. If they fill a semaphore, `permits` is its limit.
+   */
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }
 
@@ -29,7 +31,9 @@ export const isTaken = (result: object): result is Taken => 'waitedMs' in result
 export interface Callbacks {
   resolve(result: LeaseHandle | Taken): void
   reject(error: unknown): void
-  /** True for callers of `coalesce`. They share one run, so they do not count towards `maxLocalWaiters`. */
+  /**
+   * True for callers of `coalesce`. They share one call of the work, so they do not count towards `maxLocalWaiters`.
+   */
   readonly isCoalesced?: boolean
   /** Receives the name of the holder that the caller waits for. */
   onHeld?(holder: string): void

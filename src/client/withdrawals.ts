@@ -32,7 +32,10 @@ interface WithdrawalsContext {
 export class Withdrawals {
   readonly #context: WithdrawalsContext
   readonly #jobs = new JobQueue(IN_FLIGHT_MAX)
-  /** The number of withdrawals that `close()` waits for. Those that pause after a permanent error are not counted. */
+  /**
+   * The number of withdrawals that `close()` waits for. A withdrawal is not counted while it pauses after a permanent
+   * error.
+   */
   #open = 0
   #onSettled: (() => void) | undefined
 

@@ -1,8 +1,8 @@
 // A compare-and-set register: a small JSON value that all processes share, kept as the `meta` of a ten-year lease.
 //
 // A write is an acquire that `replaces` the claim that was read, so the store refuses it if another process wrote in
-// between. This works only while the lease is held. The register therefore calls the store directly: the client would
-// withdraw its claim after a lost reply, and that would free the lease.
+// between. This works only while the lease is held. The register therefore calls the store directly. If it used the
+// client, a lost reply would make the client withdraw the claim, which would free the lease.
 
 import { awaitRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'

@@ -1,4 +1,5 @@
-// Shows schedules in `inspect` and `list`, and hides the registers in which tasks keep their shared values.
+// Shows schedules in `inspect` and `list`, and hides the registers of tasks. A register is a long-lived lease whose
+// `meta` holds a value that the task's processes share.
 import type { Context } from '../client/context.js'
 import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
 import { storedNumber } from '../client/task-kinds.js'
@@ -13,7 +14,10 @@ export function progressKeyOf(key: string, keyBytesMax: number): string | undefi
   return new TextEncoder().encode(progressKey).length <= Math.min(KEY_BYTES_MAX, keyBytesMax) ? progressKey : undefined
 }
 
-/** `lease` is the record of the job's own key. It tells a run that is going from one whose process has died. */
+/**
+ * `lease` is the record of the job's own key. It shows whether a run without a recorded end is still going, or its
+ * process has died.
+ */
 export function scheduleOf(register: LeaseRecord | null, lease: LeaseRecord | null): ScheduleInfo | undefined {
   const progress = storedNumber(register, 'last') === undefined ? undefined : parseProgress(register?.meta ?? null)
   if (progress === undefined) return undefined
@@ -51,9 +55,12 @@ export interface Listed {
   readonly isOfPartitions?: boolean
 }
 
-/** Removes the registers from a sorted listing, and lists each schedule under its name if that has the `prefix`. */
+/**
+ * Removes the registers from a sorted listing, and lists each schedule under its name if the name starts with `prefix`.
+ */
 export async function* withoutRegisters(records: AsyncIterable<LeaseRecord>, prefix: string): AsyncIterable<Listed> {
-  // The keys of a task sort directly after its name, apart from keys that go on with a character before `#`.
+  // A task's keys (`name#...`) sort after its name. Only keys that continue the name with a character below `#` can
+  // come between. So keys are grouped by their stem, the text before the first character that is `#` or lower.
   const stemOf = (key: string): string => key.split(/[^$-\uffff]/, 1)[0] ?? ''
   let related = new Map<string, LeaseRecord>()
   let stem = ''

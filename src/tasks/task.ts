@@ -111,8 +111,9 @@ export class BackgroundTask implements Task {
 
   /**
    * Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error.
-   * A function that ignores its signal for `drainMs` is reported. It is abandoned once `maxHoldMs` is over too, or at
-   * once with `abandonsOverdue`. This method then returns, so that the task goes on.
+   * A function that ignores its signal for `drainMs` is reported. With `abandonsOverdue`, this method then returns
+   * without waiting for the function, so that the task goes on. Without it, the method does so only when `maxHoldMs` is
+   * over too.
    */
   async runWork(lease: Lease, work: () => unknown, abandonsOverdue = false): Promise<Failure | undefined> {
     const { context, drainMs } = this.#host
@@ -131,7 +132,8 @@ export class BackgroundTask implements Task {
         alarm = setAlarm(abortedMs + drainMs, onOverdue)
       }
     })
-    // Hung work may not keep the process alive. The alarm does, until the task is stopped.
+    // Hung work might have nothing that keeps the process alive. So this alarm keeps it alive until the task is
+    // stopped.
     const setAlarm = (atMs: number, fire: () => void): Alarm => alarms.set(atMs, fire, !this.stopped)
     const onStop = (): void => {
       if (alarm === undefined || alarm.atMs <= timeline.now()) return

@@ -11,13 +11,16 @@ const BATCH_MAX = 500
 /** After this time, a running statement stops blocking the next statement. */
 const SLOW_MS = 50
 const SLOW_STATEMENTS_MAX = 4
-/** A resolved promise: in Node `then` takes less than half the time of `queueMicrotask`. */
+/**
+ * Used to queue a microtask: in Node, `then` on a resolved promise takes less than half the time of `queueMicrotask`.
+ */
 const END_OF_TURN = Promise.resolve()
 
 export interface BatcherOptions<Op, Answer> {
   /**
    * Sends one statement and returns an answer for each operation, in order. `timeoutMs` is the longest remaining
-   * timeout of the callers, or undefined if a caller has none. `spareMs` is the longest `spareMsOf` their calls.
+   * timeout of the callers, or undefined if a caller has none. `spareMs` is the longest extra time that a caller allows
+   * for getting a connection.
    */
   send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<readonly Answer[]>
   /**
@@ -220,6 +223,9 @@ function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, ans
   }
 }
 
-/** The client creates a call's signal lazily in a getter. Only a plain property is read, to avoid that cost. */
+/**
+ * The client creates a call's signal lazily in a getter. To avoid the cost of creating it, the signal is read only if
+ * it is an own property of `call`.
+ */
 const hasAborted = (call: CallOptions | undefined) =>
   call !== undefined && Object.hasOwn(call, 'signal') && call.signal?.aborted === true

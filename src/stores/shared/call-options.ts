@@ -3,19 +3,20 @@ import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
 
 /**
- * How long a statement of this call may keep a connection of a pool. It gets only half of `lateMs`: on a broken
- * connection it must leave time for the repeat, which may be waiting for that connection.
+ * How long a statement of this call may keep a connection of a pool. `lateMs` is how long after the timeout the client
+ * still accepts an answer. The statement gets only half of it. If the connection is broken, the other half is left for
+ * the repeated request, which may be waiting for that place in the pool.
  */
 export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 /**
- * How much longer than that the call may wait for a connection, since a login takes several round trips. The wait ends
- * before the client gives up, so that the client learns of a full pool.
+ * How much longer than `statementMsOf` the call may wait for a connection, since a login takes several round trips. The
+ * wait ends before the client gives up, so that the client learns of a full pool.
  */
 export const spareMsOf = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 
-/** Both limits, for a call that sends its own statement. */
+/** Both time limits, for a call that sends its own statement. */
 export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | undefined; spareMs: number } => ({
   timeoutMs: statementMsOf(call),
   spareMs: spareMsOf(call),

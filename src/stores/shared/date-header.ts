@@ -1,6 +1,6 @@
 // Reads a server's clock from the Date header of an HTTP response.
 
-/** The header is rounded down to whole seconds. */
+/** The header is rounded down to whole seconds, so half a second is added. */
 const ROUNDING_MS = 500
 
 /** Returns NaN without the header. `headers` is the `Headers` of `fetch`, or a plain object with lower-case names. */

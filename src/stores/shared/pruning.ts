@@ -1,6 +1,6 @@
 // Deletes expired rows in the background, a bounded number at a time, while a store is in use.
-// The first write of a process starts a small pass, so that processes with one call each keep a table small too.
-// Later passes are frequent while they find rows to delete, and rare otherwise.
+// The first write of a process starts a small pass of deletions. So the table stays small even if each process makes
+// only one call. Later passes are frequent while they find rows to delete, and rare otherwise.
 import type { Clock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
@@ -28,7 +28,10 @@ export interface Pass<Place> {
 export interface Prunable<Place> {
   /** The position before the first row. */
   readonly start: Place
-  /** The size of a pass, and the shortest interval in writes. So pruning keeps up if each write adds a row. */
+  /**
+   * The number of rows in a pass, and also the least number of writes between two passes. So pruning keeps up even if
+   * each write adds a row.
+   */
   readonly rowsPerPass: number
   /**
    * Examines at most `limit` rows through an index, and deletes the expired ones. Skips locked rows.

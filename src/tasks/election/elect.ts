@@ -77,7 +77,10 @@ export async function campaign(
   }
 }
 
-/** Calls `work`, and throws if it returns at once. A timer that it left running would outlive the lease. */
+/**
+ * Calls `work`, and throws if it returns at once. Such a function has probably left work running in the background,
+ * which would outlive the lease.
+ */
 export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work: LeaderWork<Held>): Promise<void> {
   const { timeline } = host.context
   const startedMs = timeline.now()
@@ -102,7 +105,8 @@ function keepPolling({ context, settings }: TaskHost, task: BackgroundTask, opti
     const nowMs = context.timeline.now()
     if (attempt === 1 || error === undefined) failingSinceMs = undefined
     if (error !== undefined) failingSinceMs ??= nowMs
-    // A request that has timed out runs on for `lateMs`, and a late answer is no failure.
+    // A request that has timed out may still be answered within `lateMs`. So it is not reported as a failure before
+    // then.
     const mayBeLate = mayHaveBeenApplied(error) && nowMs - (failingSinceMs ?? nowMs) < lateMs
     if (error !== undefined && !mayBeLate && nowMs - reportedMs >= PAUSE_MS_MAX) {
       reportedMs = nowMs

@@ -1,4 +1,5 @@
-// The loop of one process in a group: join the list of members, follow the plan, and leave.
+// The loop of one member of a group, which is the set of processes that share the partitions. The member joins the list
+// of members, follows the plan that assigns partitions to members, and leaves.
 
 import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
@@ -58,11 +59,13 @@ export class Member {
       const next = this.#planner.holders.get(plan[partition.number] ?? Number.NaN)
       if (plan[partition.number] === token) partition.assign()
       else if (plan.length === 0) void partition.leave(this.#handoverMs)
-      // A member that died soon after it joined stays listed for a ttl. The oldest member stands in for it.
+      // A member that died soon after it joined stays listed for a ttl. So the oldest member watches the partitions of
+      // a new member, and takes them if they stay free.
       else if (next !== undefined) void partition.yieldTo(next, isOldest && next.heldMs < 2 * ttlMs)
     }
 
-    // If most of its partitions fail, this process leaves for a while, so that the plan moves them to other members.
+    // If the work fails in most of this process's partitions, the process leaves for a while, so that the plan moves
+    // them to other members.
     const assigned = this.#partitions.filter(({ number }) => plan[number] === token)
     if (assigned.length === 0) return
     const nowMs = host.context.timeline.now()
@@ -80,7 +83,8 @@ export class Member {
   async #join(): Promise<Lease> {
     const { host, membersKey, leaseOptions, count } = this.#group
     if (this.#membership?.signal.aborted === false) return this.#membership
-    // Assignments end with the membership, because the group may have changed since, even its `count`.
+    // The assignments of the old membership are given up, because the group may have changed meanwhile. Even its
+    // `count` may differ.
     for (const partition of this.#partitions) void partition.leave(this.#handoverMs)
     await this.#membership?.release()
     this.#membership = await host.client.acquire(membersKey, {

@@ -1,5 +1,6 @@
 // Serves one partition for as long as this process holds its lease. The lease is released only after the running calls
-// have ended. If they outlast `drainMs`, a new term begins, so that a hung call blocks no other id.
+// have ended. If they outlast `drainMs`, this process keeps the lease and starts a new term: a period of serving with a
+// fresh abort signal. That way a hung call does not block the calls for other ids.
 import type { Lease } from '../../client/lease.js'
 import { describeDuration } from '../../core/durations.js'
 import { sleep } from '../../core/sleep.js'
@@ -39,7 +40,7 @@ export class Ownership {
     return this.#calls.size > 0 && this.#lease.held ? this.#term : this.accepting
   }
 
-  /** Makes a move wait for `call`, which must not reject. */
+  /** Delays a move of the partition to another process until `call` has ended. `call` must not reject. */
   track(call: Promise<unknown>, abandon?: () => void): void {
     if (!this.#calls.has(call)) void call.then(() => this.#calls.delete(call))
     this.#calls.set(call, abandon)
@@ -62,7 +63,10 @@ export class Ownership {
     }
   }
 
-  /** Starts a move, unless the calls that blocked the last one still run. Called at each poll while the move is due. */
+  /**
+   * Starts a move, unless the calls that blocked the previous move are still running. Called at each poll while the
+   * move is due.
+   */
   move(): void {
     const { host, forceMoves, pollMs } = this.#group
     if (this.#blocked !== undefined && !forceMoves) {
@@ -70,7 +74,8 @@ export class Ownership {
       return
     }
     this.#movingSinceMs ??= this.#now()
-    // A term that outlasts the wait for its calls has a `work` that ignores the signal. The election reports that.
+    // If the term is still going after `drainMs`, its `work` is ignoring the signal. Aborting the election gets that
+    // reported.
     const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
     if (this.#calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
     else this.#term.end()
@@ -110,7 +115,7 @@ export class Ownership {
     return true
   }
 
-  /** A call can start a write that outlasts it. */
+  /** Waits in a loop, because a call can start a cache write that ends later than the call. */
   async #noCalls(): Promise<void> {
     while (this.#calls.size > 0) await Promise.all(this.#calls.keys())
   }

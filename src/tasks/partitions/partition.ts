@@ -1,6 +1,7 @@
-// One partition in this process. While the plan assigns the partition to this process, it campaigns for the lease.
-// The plan can name a process that has died. So an owner lets go only when the next owner waits for the lease, and a
-// partition that stays free is taken whatever the plan says.
+// One partition in this process. The plan says which member (process) should own each partition. While the plan names
+// this process, the process campaigns for the partition's lease. The plan can name a process that has died. So an owner
+// releases the lease only when the next owner is waiting for it. And if a partition stays free, another member takes it
+// regardless of the plan.
 
 import { type Holder, inspect } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
@@ -13,7 +14,7 @@ import type { PartitionLease } from './types.js'
 
 /** The planned owner learns of the plan within one poll. A partition that is free for this many polls is taken. */
 const FREE_POLLS = 1.5
-/** A partition that another process holds is watched again after this many polls at most. */
+/** A partition that another process holds is inspected again after this many polls at most. */
 const HELD_POLLS = 5
 
 export class Partition {
@@ -41,7 +42,7 @@ export class Partition {
     return this.#ownership?.accepting
   }
 
-  /** The latest ownership. It has ended unless `lease` or its `leaseOfCalls` is defined. */
+  /** The latest ownership. It is active only while `this.lease` or `ownership.leaseOfCalls` is defined. */
   get ownership(): Ownership | undefined {
     return this.#ownership
   }
@@ -58,8 +59,8 @@ export class Partition {
   }
 
   /**
-   * Called at each poll while the plan names `next`, another member. With `standsIn`, this process watches the
-   * partition even if it was not the last owner. Never rejects.
+   * Called at each poll while the plan names `next`, another member. The last owner takes the partition back if it
+   * stays free. With `standsIn`, this process does so even if it was not the last owner. Never rejects.
    */
   async yieldTo(next: Holder, standsIn: boolean): Promise<void> {
     this.#role = 'yielding'
@@ -69,7 +70,8 @@ export class Partition {
     try {
       if (election === undefined) await this.#takeIfFree(standsIn)
       else if (election.lease === undefined) election.abort()
-      // A process in a crash loop also waits for a moment, but it does not live for `settleMs`.
+      // Move only to a member that has lived for `settleMs`. Otherwise a process in a crash loop would get the
+      // partition, since it also waits for the lease briefly.
       else if (next.heldMs >= this.#group.settleMs) await this.#moveIfAwaited(election, next)
     } catch {
       // The member's own poll reports a failing store.
@@ -137,7 +139,10 @@ export class Partition {
     if (this.#role === 'yielding' && waiting.some(({ holder }) => holder === next.holder)) this.#ownership?.move()
   }
 
-  /** The last owner watches for two ttls, which covers a next owner that got the lease and died. */
+  /**
+   * Campaigns for a partition that stays free. The last owner keeps checking for two ttls, in case the next owner gets
+   * the lease and then dies.
+   */
   async #takeIfFree(standsIn: boolean): Promise<void> {
     const { host, keyOf, pollMs, ttlMs } = this.#group
     const freeSinceMs = this.#freeSinceMs

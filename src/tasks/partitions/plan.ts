@@ -5,7 +5,10 @@ import type { Json } from '../../protocol/contract.js'
 /** For each partition, the member that should own it. A member is identified by its token on `<name>#members`. */
 export type Plan = readonly number[]
 
-/** With these limits a plan fits into the register's 4 KiB. Members beyond `OWNERS_MAX` get no partitions. */
+/**
+ * With these limits a plan fits into the 4 KiB of a lease's `meta`, where it is stored. Members beyond `OWNERS_MAX` get
+ * no partitions.
+ */
 export const PARTITIONS_MAX = 1_024
 export const OWNERS_MAX = 100
 
@@ -47,7 +50,7 @@ export function encodePlan(plan: Plan): Json {
   }
 }
 
-/** Returns an empty plan if the register is missing. */
+/** Returns an empty plan if none is stored. */
 export function decodePlan(value: Json): Plan {
   const { members, owners } = Object(value) as Record<string, unknown>
   if (typeof members !== 'string' || typeof owners !== 'string') return []

@@ -1,5 +1,6 @@
-// Keeps the stored plan up to date with the live members. Every process runs a planner, so none has to be elected.
-// Planners compute the same plan from the same members, and the register's compare-and-set lets only one of them write.
+// Keeps the stored plan, which assigns partitions to processes, up to date with the live processes (the members). Every
+// process runs a planner, so none has to be elected. Planners compute the same plan from the same members, and the
+// register's compare-and-set lets only one of them write.
 import type { Holder } from '../../client/inspect.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { Group } from './group.js'
@@ -11,9 +12,9 @@ const SETTLE_TIMES_MAX = 6
 const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count
 
 export class Planner {
-  /** The live processes with this `count` at the last refresh, oldest first. */
+  /** The tokens of the members that use the same `count` as this process, oldest first. Set by `refresh`. */
   members: readonly number[] = []
-  /** The same processes by their tokens. */
+  /** All members by their tokens, whatever their `count`. */
   holders: ReadonlyMap<number, Holder> = new Map()
   readonly #group: Group
   #changedMs = 0

@@ -1,5 +1,6 @@
-// The lease that the application sees for a partition. It has a signal of its own, so that the owner can ask running
-// calls to stop for a move, and still keep the partition if they do not.
+// The lease that the application sees for a partition. Its signal is separate from that of the underlying lease. So
+// before the partition moves to another process, the owner can ask running calls to stop, and can keep the lease if
+// they do not stop.
 import type { Lease, Released } from '../../client/lease.js'
 import { ClosedError } from '../../core/errors.js'
 import type { Grant } from '../../protocol/contract.js'

@@ -1,5 +1,6 @@
-// The time of day by which the schedules of a client run. It is the machine's, unless that is far from the store's.
-// A machine with a wrong clock would otherwise start runs early, or take a correct record for one from the future.
+// The time of day by which the schedules of a client run. It comes from the machine's clock, or from the store's clock
+// if the two are far apart. A machine with a wrong clock would otherwise start runs early, or conclude that a correctly
+// recorded run lies in the future.
 
 import type { Context } from '../../client/context.js'
 import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'

@@ -49,13 +49,14 @@ export function syntaxProblem(pattern: string): string | undefined {
   if (isDay === undefined) return invalid(DAY)
   if (months === undefined) return invalid(MONTH)
   if (isWeekday === undefined) return invalid(WEEKDAY)
-  // Unless both fields must match, the weekday is enough. Each weekday comes five times in each month of some year.
+  // If either the day or the weekday may match, a date always exists: every valid weekday field, even `5#5`, matches in
+  // each month of some year.
   const mustBothMatch = /^(\+|[*?](,|$))/.test(weekday)
   const hasDate = !mustBothMatch || hasDay(months, (date) => isDay(date) && isWeekday(date))
   return hasDate ? undefined : 'is invalid: no date matches it'
 }
 
-/** Tries every shape that these months can have: each length, beginning on each weekday. */
+/** Tries every day of these months, for each length that they can have and each weekday that they can begin on. */
 function hasDay(months: readonly number[], test: DayTest): boolean {
   const lengths = new Set(months.flatMap((month) => (month === 2 ? [28, 29] : (DAYS_IN_MONTH[month - 1] ?? []))))
   for (const lastDay of lengths)

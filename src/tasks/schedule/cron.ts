@@ -1,5 +1,5 @@
-// Cron patterns. croner computes their times, and is loaded at the first use. Since that is asynchronous, this file
-// checks a pattern itself, so that `schedule` can throw for a mistake.
+// Cron patterns. croner computes their times, and is loaded at the first use. Loading is asynchronous, but `schedule`
+// must throw at once for a bad pattern. So this file checks patterns without croner.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { dialectProblem, syntaxProblem } from './cron-pattern.js'
@@ -38,7 +38,7 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   return { pattern: pattern.trim(), timezone }
 }
 
-/** As in crontab, a list of fixed hours runs once each in the nights of daylight saving. */
+/** As in crontab, each fixed time of day runs exactly once, even when daylight saving skips or repeats its hour. */
 export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timetable> {
   const { Cron } = await import('croner')
   const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
@@ -51,7 +51,7 @@ interface CronObject extends Partial<Timetable> {
   readonly options?: Readonly<Record<string, unknown>>
 }
 
-/** Finds the surprises in a `Cron` that the application has made itself. */
+/** For a `Cron` object that the application made, lists the reasons why it may not run as intended. */
 export function problemsOfCronObject(when: Schedule): string[] {
   const cron: CronObject = Object(when)
   const pattern = cron.getPattern?.()

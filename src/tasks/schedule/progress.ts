@@ -1,4 +1,4 @@
-// The stored progress of a job, in the register `<name>#last`, and the pure functions that decide the next step.
+// The stored progress of a job, kept under the key `<name>#last`, and the pure functions that decide the next step.
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Json } from '../../protocol/contract.js'
 import { latestTime, type NextTime } from './times.js'
@@ -18,13 +18,19 @@ export type RunRecord = {
   readonly outcome?: RunOutcome
 }
 
-/** The stored format. Times are milliseconds since 1970. Earlier versions drop `next` and `run` when they write. */
+/**
+ * The stored format. Times are milliseconds since 1970. Earlier versions of Holdfast drop `next` and `run` when they
+ * write.
+ */
 export type Progress = {
   /** Every scheduled time up to this one was started or skipped. */
   readonly last: number
   /** With `restartInterrupted`: the run that was started and has not ended. */
   readonly unfinished?: Run
-  /** The next time in the writer's schedule. No time between `last` and this one was scheduled when it passed. */
+  /**
+   * The next time in the writer's schedule. No run was due between `last` and this time, even if a later schedule has
+   * times there.
+   */
   readonly next?: number
   readonly run?: RunRecord
 }
@@ -47,9 +53,15 @@ export type Decision =
 export const STARTS_MAX = 3
 /** A process that was up at the scheduled time has this long to start the run, however small `maxLateMs` is. */
 export const ON_TIME_MS = 5_000
-/** The record does not tell when a process died, and runs can be long. So a restart is allowed at least this late. */
+/**
+ * The record does not tell when a process died, and runs can be long. So an interrupted run may be restarted for at
+ * least this long, even if `maxLateMs` is shorter.
+ */
 const RESTART_LATE_MS_MIN = 86_400_000
-/** Progress that is further in the future is ignored. Otherwise one fast clock could stop the job for years. */
+/**
+ * Progress that lies more than this far in the future is ignored. Otherwise one fast clock could stop the job for
+ * years.
+ */
 export const AHEAD_MS_MAX = 3_600_000
 
 /** Returns undefined unless `value` is the progress of a job. */
@@ -64,12 +76,15 @@ export function parseProgress(value: Json): Progress | undefined {
   }
 }
 
-/** Whether `next` of the record is a time of another schedule, and not of this one. */
+/** Whether the stored `next` was written for a different schedule: it is not one of the times of `rules`. */
 export function isForeign({ last, next }: Progress, rules: Rules): boolean {
   return next !== undefined && rules.next(last) !== next && rules.next(next - 1) !== next
 }
 
-/** Only later times can be due. This leaves out the times of a changed schedule that passed before the change. */
+/**
+ * Returns the time after which runs can be due. If the schedule was changed, its times from before the change are not
+ * due.
+ */
 export function dueAfter(progress: Progress, rules: Rules): number {
   const { last, next } = progress
   if (next === undefined || rules.next(last) === next) return last

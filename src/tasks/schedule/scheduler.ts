@@ -1,5 +1,6 @@
-// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's register
-// records each scheduled time before its run starts, so that no process starts that time again.
+// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's register, a
+// stored value that all processes share, records each scheduled time before its run starts, so that no process starts
+// that time again.
 
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
@@ -54,7 +55,7 @@ interface Stored {
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 /** Timers stop during a suspension and ignore clock changes, so the wall clock is read at this interval. */
 const CLOCK_CHECK_MS = 30_000
-/** A record that is further in the future is reported. */
+/** Stored progress that lies more than this far in the future is reported. */
 const AHEAD_MS_NORMAL = 60_000
 /** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
 const DRAIN_SHARE = 0.9
@@ -63,13 +64,19 @@ export class Scheduler {
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
-  /** Its signal is passed to the job's leases. It aborts with the task's, or later with `finishOnShutdown`. */
+  /**
+   * Its signal is passed to the job's leases. It aborts when the task is stopped. With `finishOnShutdown`, the abort is
+   * delayed while a run is going.
+   */
   readonly #shutdown = new AbortController()
   /** Set before each check, since `upSinceMs` moves when a clock is corrected. */
   #rules!: Rules
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number | undefined
-  /** Whether the register has had the next time of this process's schedule. Later it may get that of another process. */
+  /**
+   * Whether this schedule's next time has been in the register. It stays true even if a process with a different
+   * schedule overwrites that time.
+   */
   #isAnnounced = false
   /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
@@ -118,7 +125,10 @@ export class Scheduler {
     }
   }
 
-  /** After a failed run this process comes late, so that another one wins. It is still in time if there is none. */
+  /**
+   * After a failed run, this process delays its next attempt, so that another process gets the lease first. The delay
+   * is short enough that this process can still start the run if no other process does.
+   */
   #stepBackMs(time: number): number {
     if (this.#failuresInARow === 0 || time === Number.POSITIVE_INFINITY) return 0
     const { next, maxLateMs } = this.#job
@@ -144,7 +154,7 @@ export class Scheduler {
     const afterMs = dueAfter(progress, this.#rules)
     const decision = decide(progress, this.#now(), this.#rules)
     if (decision.is === 'too-late') reports.skippedBetween(next, afterMs, decision.time, this.#missedBecause)
-    // A new or changed job records its next time, so that this time is made up for if it passes during downtime.
+    // A new or changed job records its next time. If no process is up at that time, the run can then be started late.
     this.#isAnnounced ||= exists && (progress.next === undefined || progress.next === next(afterMs))
     if (exists && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
 
@@ -177,7 +187,8 @@ export class Scheduler {
 
   /**
    * Takes the next steps under the lease, and returns what `#check` returns. `stored` was read before the lease was
-   * granted. If it is out of date, the write fails, so each step takes effect only after its write.
+   * granted. It may be out of date, in which case the write fails. So each step writes the register first, and acts
+   * only if the write succeeds.
    */
   async #advance(lease: LeaseHandle, stored: Stored, mustAnnounce: boolean): Promise<boolean> {
     const { reports } = this.#job
@@ -204,7 +215,10 @@ export class Scheduler {
     return written !== undefined && !lease.signal.aborted && this.#advance(lease, written, mustAnnounce)
   }
 
-  /** Records the next time of this process's schedule. Reports it if the earlier schedule has missed its own. */
+  /**
+   * Records the next time of this process's schedule. If the register held the next time of a different schedule, and
+   * that time was missed, reports it as skipped.
+   */
   async #announce(lease: Lease, stored: Stored): Promise<boolean> {
     const { progress } = stored
     const rules = this.#rules
@@ -249,7 +263,7 @@ export class Scheduler {
     const toRestart = restartInterrupted &&
       outcome === 'interrupted' && { unfinished: { time: run.time, starts: run.starts - Number(isShutdown) } }
     const ended = { last: passed, run: { ...record, durationMs, outcome }, ...toRestart }
-    // This write needs no lease: it fails if another process has gone on in the meantime.
+    // This write needs no lease: it fails if another process has written the register in the meantime.
     const written = await this.#write(lease, withNext(ended, Math.max(passed, afterMs), this.#rules), started)
     // After a restarted run, a time that passed before the restart may be due.
     return written !== undefined && !toRestart && !isRestart && lease.signal.aborted === false

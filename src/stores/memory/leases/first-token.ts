@@ -1,7 +1,11 @@
-// The least tokens of a memory store. A fence can outlive the process, so tokens must be higher after a restart.
+// The lower bounds for the tokens of a memory store. A fence can outlive the process, so tokens must be higher after a
+// restart.
 import { type Clock, systemClock } from '../../../core/clock.js'
 
-/** The latest start or time that a store of this process has used. Stores created in the same millisecond start 1,000 apart. */
+/**
+ * The highest bound that this file has returned. A new store starts at least 1,000 above it, even within the same
+ * millisecond.
+ */
 let latest = 0
 
 /**
@@ -14,7 +18,10 @@ export function tokenBeforeFirst(clock: Clock): number {
   return latest
 }
 
-/** The least token of a grant: the time in µs, since a Redis fence refuses tokens that are older than its data. */
+/**
+ * The least token of a grant: the time in µs. Tokens must keep up with the time, because a Redis fence reads a token as
+ * a time and refuses one that is older than the fence's data.
+ */
 export function leastToken(clock: Clock): number {
   if (clock !== systemClock) return 0
   const time = Math.floor(clock.wallMs() * 1_000)

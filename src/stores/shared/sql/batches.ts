@@ -9,13 +9,16 @@ import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
  * Nothing is sent in the last part of a call's time, since a late answer would leave the outcome unknown. That part is
- * this share of the whole, within the two limits.
+ * this share of the time, but at least `RESERVED_MS_MIN` and at most `RESERVED_MS_MAX`.
  */
 const RESERVED_SHARE = 0.25
 const RESERVED_MS_MIN = 100
 const RESERVED_MS_MAX = 1_000
 
-/** How long a renewal retries a locked row. With several renewals it gives up soon, since they are answered together. */
+/**
+ * How long a renewal retries a locked row. If the call has several renewals, retries end soon, because they delay the
+ * answer for all of them.
+ */
 export const lockedRenewalMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
 
 /** How an engine reports locked rows. */

@@ -1,5 +1,5 @@
-// Keeps proxies from answering out of a cache. A proxy may cache the answer to a statement by its text and parameters:
-// so the last parameter is different in each call, while the text, and with it the prepared statement, stays the same.
+// Keeps proxies from answering out of a cache. A proxy may cache the answer to a statement by its text and parameters.
+// So each call gets a unique last parameter. The text stays the same, so the prepared statement can be reused.
 import { systemRandom } from '../../../core/random.js'
 
 /** Generating random text is the slow part, so this many calls share one text and differ by a counter. */

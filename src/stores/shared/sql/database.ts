@@ -1,5 +1,5 @@
-// One feature's way to its tables. It creates them at the first use, repairs them after a drop, and repeats statements
-// that the server rolled back because of other transactions.
+// Runs the statements of one feature, such as leases, on its tables. It creates the tables at the first use, repairs
+// them after a drop, and repeats statements that the server rolled back because of other transactions.
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -30,7 +30,10 @@ export class Database<Answer extends Result = Result> {
   readonly #driver: Driver<Answer>
   readonly #schema: Schema
   readonly #options: DatabaseOptions
-  /** Whether this process has used the tables. It then recognizes a loss even if nothing of them is left. */
+  /**
+   * Whether this process has used the tables. If so, missing tables count as lost data, even if no trace of them is
+   * left in the database.
+   */
   #hasSeenTables = false
 
   constructor(driver: Driver<Answer>, schema: Schema, options: DatabaseOptions) {

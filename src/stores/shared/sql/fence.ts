@@ -12,8 +12,9 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 const textOf = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
 
 /**
- * Takes the rows of the check, and throws StaleTokenError if the grant was refused. `expected` is the message for any
- * other rows. `cellsOf` reads a row whose columns the client has renamed.
+ * Takes the rows that the fence's statement returned, and throws StaleTokenError if the grant was refused. If the rows
+ * are not such a result, throws InvalidArgumentError with the message `expected`. `cellsOf` reads a row whose columns
+ * the client has renamed.
  */
 export function verifyAdmission(
   rows: readonly unknown[],

@@ -1,8 +1,9 @@
-// Refuses an ORM where a transaction or a pool is needed, with the line to write for that ORM.
+// Refuses an ORM object that was passed in place of a transaction or a pool. The error shows the correct code for that
+// ORM.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Engine, type Orm, ormOf } from './orms.js'
 
-/** The error for an ORM itself, or for one of its transactions that has ended. */
+/** The error for a `tx` that is the ORM's main object, or a transaction that has ended. */
 export const outsideOrmTransaction = ({ name, opening }: Orm, tx: unknown): InvalidArgumentError =>
   new InvalidArgumentError(
     'tx',

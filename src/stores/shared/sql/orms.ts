@@ -1,4 +1,5 @@
-// Recognizes the objects of ORMs and query builders by their shape, and sends a statement through each. No ORM is imported.
+// Recognizes the objects of ORMs and query builders by their methods, and sends a statement through each. No ORM is
+// imported.
 import { hasMethods } from '../../../core/checks.js'
 import type { Statement } from './driver.js'
 import { withNumberedParameters, withQuestionMarks } from './placeholders.js'
@@ -35,7 +36,7 @@ export interface Orm {
   readonly name: string
   /** The code that opens a transaction, for messages. */
   readonly opening: string
-  /** Whether a transaction that has ended still runs statements, and commits each. */
+  /** Set if the ORM still runs statements on a transaction that has ended, and commits each of them. */
   readonly runsAfterEnd?: true
   /** Whether the object is this ORM or one of its transactions. */
   recognizes(object: Untyped): boolean
@@ -115,7 +116,7 @@ const kysely: Orm = {
   async send(object, { text, values, returnsRows }) {
     const query = { kind: 'RawNode', sqlFragments: [text], parameters: [] }
     const compiled = { sql: text, parameters: values, query, queryId: { queryId: 'holdfast' } }
-    // A plugin could parse the JSON in a column of text.
+    // Plugins are left out, because a plugin could turn a text column that holds JSON into an object.
     const { rows, numAffectedRows = 0 } = await object.withoutPlugins().executeQuery(compiled)
     return returnsRows ? rows : { affectedRows: Number(numAffectedRows) }
   },

@@ -1,6 +1,6 @@
 // Chooses the version of the functions or procedures that an SQL store calls. Version 2 adds `limit`, and both versions
-// work side by side on the same tables. A database of version 1 is used as it is until a request has a limit, so that
-// an update of the library needs neither a migration nor new rights.
+// work side by side on the same tables. A database of version 1 is used as it is until a request has a `limit` above 1.
+// So an update of the library needs neither a migration nor new rights.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
@@ -35,14 +35,17 @@ export class SchemaVersion {
     this.#inUse = VERSION
   }
 
-  /** Reads the version of the database. Returns whether calls use another version than `sent` from now on. */
+  /** Reads the version of the database. Returns true if further calls will use a version other than `sent`. */
   async differsFrom(sent: number, timeoutMs?: number): Promise<boolean> {
     const stored = await this.#options.read(timeoutMs)
     this.#inUse = stored === 1 && !this.#isPinned ? 1 : VERSION
     return this.#inUse !== sent
   }
 
-  /** Calls a routine of the version in use. If `mayBeMissing` accepts the error, the database's version is tried. */
+  /**
+   * Calls a routine of the version in use. If the call fails and `mayBeMissing` returns true, the database's version is
+   * read. If that changes the version in use, the call is repeated.
+   */
   send<T>(
     timeoutMs: number,
     mayBeMissing: (error: unknown) => boolean,
@@ -55,7 +58,10 @@ export class SchemaVersion {
     })
   }
 
-  /** Notices an upgrade by another process. Needed before a call about holders that version 1 cannot see. */
+  /**
+   * Notices an upgrade by another process. Version 1 cannot see the holders of a key with a `limit`, so call this
+   * before any operation that must see them.
+   */
   async refresh(call?: CallOptions): Promise<void> {
     if (this.#inUse !== VERSION) await this.differsFrom(this.#inUse, call?.timeoutMs)
   }
@@ -74,12 +80,16 @@ export class SchemaVersion {
     }
     this.pin()
     const spentMs = clock.monoMs() - startMonoMs
-    // While the client waits for a late answer, the request gets its whole time.
+    // If the time spent above fits into `lateMs`, the extra time that the client waits for a late answer, the request
+    // keeps its whole timeout.
     if (call?.timeoutMs === undefined || spentMs < (call.lateMs ?? 0)) return send(call)
     return send({ ...call, timeoutMs: call.timeoutMs - spentMs })
   }
 
-  /** Sends a renewal or release. Version 1 answers `taken` for a lease with a limit: then version 2 is tried. */
+  /**
+   * Sends a renewal or release. Version 1 answers `taken` for a lease with a `limit`. So after that answer, the call is
+   * repeated with version 2 if the database has been upgraded.
+   */
   orUpgraded<T extends object>(call: CallOptions | undefined, send: () => Promise<T>): Promise<T> {
     if (this.#inUse === VERSION) return send()
     return send().then(async (outcome) => {

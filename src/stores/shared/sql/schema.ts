@@ -26,7 +26,10 @@ export interface Schema {
 export interface Condition {
   /** The tables that do not exist, or lack a required row. */
   readonly missing: readonly string[]
-  /** Whether a table or routine of an earlier installation is left. This tells a repair from a first installation. */
+  /**
+   * Whether a table or routine of an earlier installation is left. This distinguishes a repair from a first
+   * installation.
+   */
   readonly wasInstalled: boolean
 }
 

@@ -1,6 +1,7 @@
 // How Postgres and MySQL store a key that is held with a `limit`. Each holder has a row in a table of holders. The
-// key's own row has the claim SHARED and the latest expiry of these holders, so that statements which read only that
-// row, including those of version 1, see a held key. Rows of holders count only while the key's row has that claim.
+// key's own row has the claim SHARED and the latest expiry of these holders. So a statement that reads only that row
+// sees a held key, as do the routines of schema version 1. Rows of holders count only while the key's row has that
+// claim.
 import type { HolderRecord, LeaseRecord } from '../../../protocol/contract.js'
 
 export const SHARED = '(shared)'

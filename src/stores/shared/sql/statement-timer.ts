@@ -9,14 +9,17 @@ export class StatementTimer {
   #sinceMonoMs: number
   #timer: Timer
 
-  /** `Call` describes the two limits. `onTimeout` gets the limit that has passed. */
+  /**
+   * The wait for a connection may take `timeoutMs + spareMs`. If `spareMs` is above 0, `timeoutMs` starts anew once the
+   * statement has a connection. `onTimeout` gets the time limit that was exceeded.
+   */
   constructor(clock: Clock, timeoutMs: number, spareMs: number, onTimeout: (limitMs: number) => void) {
     this.#clock = clock
     this.#hasSpare = spareMs > 0
     this.#timeoutMs = timeoutMs
     this.#limitMs = timeoutMs + spareMs
     this.#sinceMonoMs = this.#hasSpare ? clock.monoMs() : 0
-    // The timer is extended when it fires, so that a quick statement sets only one.
+    // The timer is extended only when it fires, not in `connected`. So a quick statement sets just one timer.
     const check = (): void => {
       const leftMs = this.#hasSpare ? this.#sinceMonoMs + this.#limitMs - clock.monoMs() : 0
       if (leftMs > 0) this.#timer = clock.setTimer(Math.min(leftMs, timeoutMs), check)

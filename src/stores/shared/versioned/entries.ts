@@ -54,7 +54,10 @@ export interface Versioned {
    * A withdrawal or a revocation leaves the value unchanged, and so does not extend the lease.
    */
   readonly beat: string
-  /** When the record was written, by the server's wall clock if it tells. It never decides that a lease has expired. */
+  /**
+   * When the record was written, by the server's wall clock if the server reports it. It is never used to decide
+   * expiry.
+   */
   readonly writtenAtMs?: number | undefined
 }
 
@@ -69,7 +72,7 @@ export class NotYet<Read extends Versioned = Versioned> {
   }
 }
 
-/** The purpose of a write. */
+/** The purpose of a write. A `last renewal` replaces a release, and keeps the key taken until `minHoldMs` is over. */
 export type WriteKind = 'grant' | 'renewal' | 'last renewal' | 'other'
 
 /** A backend's records. Each method throws StoreError, whose `outcome` says whether a write may have been applied. */
@@ -88,11 +91,14 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
     kind: WriteKind,
     call?: CallOptions,
   ): Promise<Read | NotYet<Read> | undefined>
-  /** The server's wall clock, if it tells. */
+  /** The server's wall clock, or undefined if the server does not report it. */
   serverTimeMs?(): Promise<number | undefined>
   /** Yields all records whose key has this prefix, in any order. */
   list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
-  /** Yields the record when the watch starts and after each write. After undefined, the caller must read it. */
+  /**
+   * Yields the record when the watch starts and after each write. If it yields undefined, the caller must read the
+   * record.
+   */
   watch?(key: string, signal: AbortSignal): AsyncIterable<Read | null | undefined>
   close(): Promise<void>
 }

@@ -1,5 +1,6 @@
-// Remembers when this process first saw each holder's latest heartbeat, on its monotonic clock. Expiry counts from that
-// instant, so a process that has just started waits for a whole ttl.
+// A heartbeat is a write that grants or renews a lease. This file remembers when this process first saw each holder's
+// latest heartbeat, by the process's monotonic clock. Expiry counts from that instant, so a process that has just
+// started waits for a whole ttl.
 
 import type { Clock } from '../../../core/clock.js'
 import { BoundedMap } from './bounded-map.js'
@@ -12,7 +13,7 @@ interface FirstSeen {
   readonly sinceMs: number
   /** When the record was last read. */
   readonly readMs: number
-  /** When an earlier heartbeat was last read. This heartbeat was sent later. */
+  /** When the record was last read with an earlier heartbeat. So `beat` was written after this time. */
   readonly afterMs: number
   /** When each withdrawn claim was first seen. */
   readonly ended: Map<string, number>

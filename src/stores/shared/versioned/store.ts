@@ -1,8 +1,9 @@
 // A lease store for backends with compare-and-set but no server clock (NATS, Kubernetes). Each operation reads the
 // record, applies the protocol, writes the result over the version that it read, and starts again on a conflict.
 //
-// A waiter takes over when it has seen no heartbeat for the record's ttl, on its own monotonic clock. After a write with
-// an unknown outcome, the record is read again. If that write arrives after a newer write, its version check fails.
+// A waiter takes over when it has seen no heartbeat (a grant or renewal) for the record's ttl, on its own monotonic
+// clock. After a write with an unknown outcome, the record is read again. If that write arrives after a newer write,
+// its version check fails.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import { messageOf } from '../../../core/causes.js'
@@ -71,7 +72,10 @@ interface Done<Answer> {
 
 /** A lease store on versioned records. */
 export interface ObservedStore<Read extends Versioned> extends LeaseStore {
-  /** Whether the record may be deleted, apart from its token. The answer rests on the heartbeats that this process saw. */
+  /**
+   * Whether the record may be deleted, provided that the caller keeps the key's tokens rising. The answer rests on the
+   * heartbeats that this process saw.
+   */
   isForgettable(key: string, read: Read): boolean
 }
 
@@ -134,7 +138,8 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
         cache.delete(key)
         continue
       }
-      // A repeat whose caller has its answer must not write: it could undo the last renewal of that lease.
+      // If the caller has stopped waiting, for instance because another request was answered, do not write. A late
+      // write could undo the renewal that set the lease's final expiry (`minHoldMs`).
       if (!isCached && call?.signal?.aborted === true)
         return failed(new StoreError(`"${key}" was not written: the caller has stopped waiting`, { outcome: 'none' }))
       const kind = kindOf(answer, before, state)
@@ -170,13 +175,17 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     }
   }
 
-  /** A repeated acquire is written as a renewal: waiters have been counting the ttl since the first grant. */
+  /**
+   * A repeated acquire is written as a renewal. That restarts the ttl for waiters, which have been counting since the
+   * first grant.
+   */
   const kindOf = (answer: Granted | Refused, before: protocol.KeyState, after: protocol.KeyState): WriteKind =>
     answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
 
   /**
-   * Whether the holder seems to have sent no heartbeat for its ttl. A time in the future is as suspicious as an old one.
-   * The server is asked for its time only if this machine's clock makes the record look so.
+   * Whether the holder seems to have sent no heartbeat for its ttl. A write time that is over a ttl in the future also
+   * counts. The machine's clock is checked first. Only if the record looks abandoned by that clock is the server asked
+   * for its time.
    */
   async function looksAbandoned(key: string, { record, writtenAtMs }: Versioned): Promise<boolean> {
     const { ttlMs, keptUntilMs } = record

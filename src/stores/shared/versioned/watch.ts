@@ -13,7 +13,10 @@ export interface WatchParts<Read> {
   readonly clock: Clock
   /** Ends the watch. */
   readonly signal: AbortSignal
-  /** Yields the record when the watch starts and after each write. After undefined, `read` is called. */
+  /**
+   * Yields the record when the watch starts and after each write. If it yields undefined, the record is fetched with
+   * `read`.
+   */
   records(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
   read(): Promise<Read | null>
   availabilityOf(read: Read | null): Availability

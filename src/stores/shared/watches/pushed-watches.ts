@@ -54,7 +54,7 @@ export interface PushedWatchesOptions {
 
 class Channel {
   readonly watchers = new Set<KeyWatcher>()
-  /** The number of the current subscription, counted over all channels; 0 while there is none. */
+  /** Identifies the channel's current subscription, or is 0 without one. All channels share one rising counter. */
   generation = 0
   isSubscribing = false
   failures = 0
@@ -67,7 +67,10 @@ export class PushedWatches {
   readonly #channels = new Map<string, Channel>()
   /** The claims that are queued on the server, each with the `generation` at which its acquire was sent. */
   readonly #queued = new Map<string, number>()
-  /** Claims whose wake-up arrived before the answer to their acquire. The two use different connections. */
+  /**
+   * Claims whose wake-up arrived before the answer to their acquire. That can happen because wake-ups and answers use
+   * different connections.
+   */
   readonly #early = new Set<string>()
   #connection: Promise<PushConnection> | undefined
   #hasReceived = false
