@@ -50,7 +50,10 @@ export function copyOfKey<Key>(key: Key): Key {
   return Object.fromEntries(Object.entries(key).map(([name, part]) => [name, copyOfKey(part)])) as Key
 }
 
-/** Stands for a `shapeVersion` and a codec in an entry. Without a version, the source code identifies a codec. */
+/**
+ * Returns the text that identifies a `shapeVersion` and a codec in an entry. If there is no `shapeVersion`, the codec
+ * is identified by a hash of its source code.
+ */
 export function shapeOf(version: number | string | undefined, codec: CacheCodec | undefined): string {
   if (version !== undefined) return (codec === undefined ? 'v' : 'c') + escaped('shapeVersion', String(version))
   if (codec === undefined) return ''
@@ -66,7 +69,10 @@ function membersText(option: string, members: object, depth: number): string {
   return parts.sort().join('&') || '&'
 }
 
-/** In an escaped string, a hex digit follows each `%`. The other kinds begin with `%` and another character. */
+/**
+ * In an escaped string, a hex digit follows each `%`. Values other than strings and numbers begin with `%` and a
+ * character that is not a hex digit, so they cannot collide with a string.
+ */
 function partText(option: string, part: unknown, depth: number): string {
   if (typeof part === 'string') return escaped(option, part)
   if (Number.isFinite(part) || typeof part === 'bigint') return String(part)

@@ -33,7 +33,10 @@ export class Collector {
     this.#groups = groups
   }
 
-  /** The SDK repeats the last value of a series that is not reported. So every series stays, and returns to 0. */
+  /**
+   * If a series is not reported, the OpenTelemetry SDK repeats its last value. So every series is always reported, with
+   * the value 0 if there is no current reading.
+   */
   collect(): Iterable<Point> {
     for (const point of this.totals.all())
       if (point.name === 'held' || point.name === 'followLag' || point.name === 'unsavedAge') point.value = 0

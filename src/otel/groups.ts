@@ -10,7 +10,10 @@ export class Groups {
   /** Each kind has its own limit, so that many locks cannot push an election into `other`. */
   readonly #known = new Map<LeaseKind | 'cache', Set<string>>()
 
-  /** A task keeps its whole name: the sum over `mailer:eu` and `mailer:us` would hide that one has no leader. */
+  /**
+   * A lock is grouped by the prefix of its key, but a task (such as an election) keeps its whole name. Otherwise the
+   * sum over `mailer:eu` and `mailer:us` would hide that one of them has no leader.
+   */
   ofLease(key: string, kind: LeaseKind): LeaseAttributes {
     const end = kind === 'lease' ? key.search(/.[:/]/) + 1 : kind === 'partition' ? key.search(/#(\d+|members)$/) : 0
     return { 'holdfast.group': this.#limited(kind, end > 0 ? key.slice(0, end) : key), 'holdfast.kind': kind }

@@ -15,7 +15,10 @@ export class OtelObserver implements Observer {
   readonly #failedGrants = new WeakSet<object>()
   #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
 
-  /** A process that only stands by, or only caches, calls no hook. A timer notices its meter provider. */
+  /**
+   * Checks regularly for a new meter provider. The hooks check too, but a process that only waits as a standby or only
+   * uses the cache may never call a hook.
+   */
   constructor() {
     const check = (nextMs: number): void => {
       this.#histograms()
@@ -93,7 +96,10 @@ export class OtelObserver implements Observer {
     if (type === 'stale-entry') totals.at('staleEntries', this.#groups.ofCache(namespace)).value++
   }
 
-  /** Instruments that were made before the global provider stay silent for ever, so a new provider gets new ones. */
+  /**
+   * Instruments that were created before the global provider was set never report anything. So the instruments are
+   * created again whenever the provider changes.
+   */
   #histograms(): Histograms {
     const provider = metrics.getMeterProvider()
     if (this.#instruments?.provider !== provider)

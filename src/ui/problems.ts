@@ -4,19 +4,22 @@ import type { Problem, ProblemName, Row } from './views.js'
 import { counted, duration } from './words.js'
 
 export interface Thresholds {
-  /** How long callers wait for the same holder. */
+  /** A key counts as stuck when callers have waited this long without a new holder. */
   readonly stuckMs: number
   readonly noLeaderMs: number
-  /** How long after its time a run has not started. */
+  /** A run counts as missed if it has not started this long after its scheduled time. */
   readonly missedMs: number
 }
 
-/** A schedule counts a run as on time for five seconds. */
+/** `missedMs` is just above the five seconds for which a schedule counts a run as on time. */
 export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: 6_000 }
 
 const CHANGES_MAX = 5
 const CHANGES_WINDOW_MS = 900_000
-/** A renewal is late for a few seconds only. The problem stays for as long as its alert, so that an operator finds it. */
+/**
+ * A renewal is late for only a few seconds. The problem is shown for as long as the matching alert fires, so that an
+ * operator can still find it.
+ */
 const LATE_WINDOW_MS = 600_000
 
 export interface Situation {
@@ -29,7 +32,7 @@ export interface Situation {
   readonly thresholds: Thresholds
 }
 
-/** Most urgent first. Each returns the sentence that matters, or undefined if all is well. */
+/** Most urgent first. Each check returns a description of its problem, or undefined if all is well. */
 const CHECKS: readonly [ProblemName, (situation: Situation) => string | undefined][] = [
   ['No leader', noLeader],
   ['Key stuck', keyStuck],

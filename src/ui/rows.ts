@@ -7,9 +7,12 @@ import type { History, KeyHistory } from './history.js'
 import { problemsOf, type Thresholds, urgencyOf } from './problems.js'
 import type { Kind, Partitions, Row, Schedule, Term } from './views.js'
 
-/** Schedules and partitions keep their state in the `meta` of leases that last ten years. */
+/** Schedules and partitions keep their state in registers: leases that last ten years, with the state in `meta`. */
 const REGISTER_TTL_MS_MIN = 365 * 86_400_000
-/** A listing reads a job's key before its register. A run that began in between seems to have no lease. */
+/**
+ * A listing reads a job's key before its register, so a run that began between the two reads seems to have no lease. A
+ * run that is younger than this is therefore shown as running.
+ */
 const JUST_STARTED_MS = 3_000
 const WAITERS_SHOWN = 10
 const ORDER: readonly Kind[] = ['leader', 'schedule', 'partition', 'lease']
@@ -72,7 +75,7 @@ export function rowOf(snapshot: Snapshot, key: string): Row {
   return { ...row, problems: problemsOf({ row, histories, nowMs, sinceMs, thresholds }) }
 }
 
-/** The terms of a row that reach beyond `afterMs`, oldest first: the latest `most` of them. */
+/** The latest `most` terms (periods with one holder) of a row that are open or ended after `afterMs`. Oldest first. */
 export function termsOf(history: History, { key, kind }: Row, afterMs: number, most: number): Term[] {
   const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
   const terms = histories.flatMap((each, partition) =>

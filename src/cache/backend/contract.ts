@@ -6,7 +6,7 @@ import { StoreError } from '../../core/errors.js'
 /** The epoch of the whole cache. */
 export const CACHE_EPOCH = '{meta}:epoch'
 
-/** The start of all entries with this shape. */
+/** The text with which all entries of this shape begin. A shape identifies the `shapeVersion` and the codec. */
 export const formatOf = (shape: string): string => (shape === '' ? '1 ' : `2 ${shape} `)
 
 /** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
@@ -113,12 +113,15 @@ export interface TagVersions {
   readonly versions: readonly number[]
 }
 
-/** The store remembers this many invalidations of tags, each in the place of its number modulo this limit. */
+/** The store remembers this many tag invalidations in a ring buffer, indexed by counter value modulo this size. */
 export const RECENT_TAGS_MAX = 500
 
 export const SAME_COUNTER_MAX = 1_000_000
 
-/** A counter that the store has lost restarts at a distant value, so two close readings are of the same counter. */
+/**
+ * Whether two readings come from the same counter. If the store loses a counter, the new counter starts at a distant
+ * value. So readings that are close together belong to the same counter.
+ */
 export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < SAME_COUNTER_MAX
 
 export interface Write {
@@ -128,7 +131,7 @@ export interface Write {
   readonly lock: boolean
 }
 
-/** A refused writer has priority for this long, so that a busy process cannot starve other writers. */
+/** A writer that was refused the lock has priority for this long, so that a busy process cannot starve it. */
 export const NEXT_WRITER_MS = 100
 
 export type Invalidation =

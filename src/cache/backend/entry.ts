@@ -1,8 +1,9 @@
 // The stored form of an entry: a header line, then the encoded value. The header begins with the number of the format,
 // and a text in any other format counts as a miss. The Redis script that replaces an entry reads the header too.
 //
-// Format 2 is format 1 with a shape. A release that knows no shapes can therefore neither read nor replace such an
-// entry. The ttl follows the versions of the tags, where such a release ignores it.
+// Format 2 is format 1 plus the field `shape`. It has its own number so that older versions of Holdfast, which do not
+// know that field, can neither read nor replace such an entry. The ttl is written after the versions of the tags,
+// because older versions ignore an extra number there.
 import { formatOf } from './contract.js'
 
 export interface Entry {

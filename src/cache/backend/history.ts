@@ -1,18 +1,22 @@
-// Remembers the store's position, so that the store can tell when this process has moved to another primary. During a
-// failover two primaries take writes, and the invalidations on the old one vanish. Only their senders know of them.
-// A process that has invalidated therefore keeps asking for the status for a while, even if it reads nothing.
+// Remembers the store's position (the identity of its data and its last message number), and sends it with each status
+// request. The store can then tell that this process has moved to another primary. During a failover, two primaries may
+// accept writes, and invalidations sent to the old primary are lost. Only the processes that sent them can reveal that
+// loss. So after an invalidation, a process keeps asking for the status for a while, even if it reads nothing.
 import { isPermanent } from '../../core/errors.js'
 import { Loop } from '../loop.js'
 import { REFRESH_MS, type Time } from '../time.js'
 import type { Backend, Position, StoreStatus } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
-/** Checks for 30 seconds after an invalidation. Sentinel demotes an old primary after about 10. */
+/**
+ * The number of checks after an invalidation: 30 seconds of them. Redis Sentinel demotes an old primary after about 10
+ * seconds.
+ */
 const CHECKS = 30_000 / REFRESH_MS
 
 export class History {
   readonly #store: Backend
-  /** A check that fails is only repeated. It has its own watchdog, so that its timeout fails no other call. */
+  /** A failed check is simply repeated. Checks have their own watchdog, so that their timeouts fail no other call. */
   readonly #watchdog: Watchdog
   readonly #time: Time
   #seen: Position | undefined

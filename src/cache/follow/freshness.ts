@@ -1,5 +1,6 @@
-// Stops a cache without a store from serving while one of its followers is behind the database. Only the follower tells
-// such a cache of the writes of other processes. Reads check the time themselves, since a frozen process runs no timer.
+// Makes reads bypass a cache without a store while one of its followers (readers of database changes) is too far
+// behind. Such a cache learns of the writes of other processes only from its followers. Each read checks the time
+// itself, because a timer would fire too late in a process that was frozen.
 import type { Events } from '../../core/events.js'
 import type { Time } from '../time.js'
 import type { CacheEvent } from '../types.js'
@@ -9,7 +10,7 @@ const BEHIND_MAX_MS = 5_000
 
 export class Freshness {
   readonly #context: { readonly time: Time; readonly events: Events<CacheEvent> }
-  /** By the tables of each follower: the cache has all changes that were committed before this time. */
+  /** For each follower, keyed by its tables: the cache has applied all changes committed before this time. */
   readonly #completeAtMs = new Map<readonly string[], number>()
   #servesUntilMs: number | undefined
   #hasReported = false

@@ -16,14 +16,20 @@ const POLL_MS = 200
 const RETRY_MS = 1_000
 const TAKEOVER_MS = 2_000
 const MAINTAIN_MS = 30_000
-/** While changes go unrecorded, the repair is tried and the cache is cleared this often. */
+/** While the database does not record changes, the follower tries a repair and clears the cache this often. */
 const BLIND_MS = 5_000
-/** Shorter failures are events only, and print no warning. */
+/** A failure that lasts less than this is emitted as an event, but prints no warning. */
 const QUIET_MS = 5_000
-/** One Cluster node can lose invalidations while another keeps the position. A failover replays this much log. */
+/**
+ * In a Redis Cluster, one node can lose invalidations while another node keeps the log position. So after a failover,
+ * the follower replays this much of the log.
+ */
 const REPLAY_MS = 60_000
 
-/** The result of the last inspection. A difference means that changes may have left no record. */
+/**
+ * The result of an inspection of the followed tables. If it differs from the previous result, some changes may be
+ * missing from the log.
+ */
 interface Stamp {
   readonly structure: string
   readonly partitions: string
@@ -148,7 +154,8 @@ export class LogFollower {
     const { structure, partitions, isBlind } = await this.#log.inspect()
     if (!isBlind) return { structure, partitions }
     this.#maintainAtMs = Math.min(this.#maintainAtMs, time.now() + BLIND_MS)
-    // A unique stamp clears the cache at once, and again at the next inspection.
+    // Changes are not being recorded. A random stamp differs from every other stamp, so the cache is cleared at once,
+    // and again at the next inspection.
     return { structure: random.claim(), partitions }
   }
 

@@ -5,7 +5,7 @@ import { type Backend, isSameCounter } from '../backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
-/** After this many gaps with no message in between, the subscription counts as broken and is replaced. */
+/** If messages are found missing this many times and none arrives in between, the subscription is replaced. */
 const SILENT_GAPS_MAX = 3
 
 /** The number of the last message, and when the store was asked for it. */

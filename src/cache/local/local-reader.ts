@@ -37,7 +37,8 @@ export class LocalReader<Key extends CacheKey, Value> {
   /** The value of a valid copy, if there is one. */
   get(key: Key): Promise<Value> | undefined {
     const copy = typeof key === 'object' ? this.#byName.get(this.#source.nameOf(key)) : this.#byKey.get(key)
-    // A loader's result is stored for all processes, so an old copy would live on in it for a whole ttl.
+    // A loader must not read copies. Its result is stored for all processes, so data from an outdated copy would stay
+    // cached for a whole ttl.
     if (copy === undefined || isInsideLoader()) return undefined
     const nowMs = this.#context.time.roughNow()
     if (copy.epoch !== this.#epoch.known(nowMs)?.epoch) return undefined

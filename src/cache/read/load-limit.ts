@@ -14,7 +14,10 @@ const WARM_UP_MS = 10_000
 export interface WaitLimit {
   readonly timeoutMs: number
   timeoutError(): Error
-  /** Resolves when a running load needs the result. That load has a slot, and would otherwise wait for itself. */
+  /**
+   * Resolves when a running load needs the result of the waiting load. The waiting load then starts at once. Otherwise
+   * the running load could wait for the slot that it occupies itself.
+   */
   readonly hurried?: Promise<void>
 }
 

@@ -15,7 +15,10 @@ const LAG_MS_MAX = RECHECK_MS / 2
 const PENDING_MAX = 1_000
 const BATCH_MAX = 100
 
-/** An async context without a caller. An ORM finds its current transaction through the context. */
+/**
+ * Checks run in this async context, which belongs to no caller. Otherwise an ORM would find the transaction of the
+ * caller in the context, and run the check inside that transaction.
+ */
 const detached = new AsyncResource('HoldfastVerifier')
 
 /** A valid entry. Two loads of one key differ in `version`. */
@@ -133,7 +136,10 @@ export class Verifier<Key extends CacheKey, Value> {
     return loaded !== payload && !isDeepStrictEqual(source.decode(loaded), source.decode(payload))
   }
 
-  /** True while a correct invalidation may be on its way. After an outage, other processes still deliver theirs. */
+  /**
+   * True while a correct invalidation may be on its way. That includes the time after an outage, when other processes
+   * are still delivering their queued invalidations.
+   */
   get #isPaused(): boolean {
     const { isClosing, connection, loadLimit, invalidator, followers } = this.#context
     if (isClosing || connection.failure !== undefined || loadLimit.isWarmingUp) return true

@@ -127,7 +127,10 @@ export class WriteBehind<Key extends CacheKey, Value> {
     return append
   }
 
-  /** The saver waits during an attempt. So an attempt yields to a row lock at once, and is repeated. */
+  /**
+   * The saver has to wait while an attempt runs. So an attempt that finds a row locked fails at once instead of
+   * waiting, and is repeated later.
+   */
   async #drop(names: readonly string[], use: (tx: never) => Promise<unknown>): Promise<void> {
     const { time } = this.#context
     const ms = this.#journal.saveTimeoutMs
