@@ -69,8 +69,8 @@ function refusalOf(error: unknown): Refusal | undefined {
 export const isConflict = (error: unknown): boolean => refusalOf(error)?.code === 409
 
 /**
- * Whether the server refuses the credentials or a permission. A server that has just started does so for every account.
- * An exceeded quota, an admission rule and a terminating namespace do not count.
+ * Whether the server refuses the credentials or a permission. A server that has just started refuses every account. An
+ * exceeded quota, an admission rule and a terminating namespace do not count.
  */
 export function refusesAccount(error: unknown): boolean {
   const { code = 0, message = '', causes = [] } = refusalOf(error) ?? {}

@@ -17,7 +17,10 @@ import type { WatchHub } from './watch.js'
 
 /** The longest timeout of a request. */
 const REQUEST_MS_MAX = 30_000
-/** The delay of a first grant. Two Leases with the same name and second of creation would issue the same tokens. */
+/**
+ * The delay of a Lease's first grant. Tokens derive from the second in which the Lease was created. Without the delay,
+ * a Lease that is deleted and recreated within one second would repeat tokens.
+ */
 const SECOND_MS = 1_000
 const PAGE_SIZE = 500
 const UNGRANTED_MAX = 10_000

@@ -1,6 +1,7 @@
-// Converts between records and Lease objects. Holder and expiry are in `spec`, which every elector reads. The rest is
-// in one annotation. client-go keeps that annotation when it takes over a Lease. So each field that describes a holder
-// includes the `holderIdentity`, and is ignored once the identity differs.
+// Converts between records and Lease objects. Holder and expiry are in `spec`, which every elector (a leader election
+// client, such as client-go) reads. The rest is in one annotation. client-go keeps that annotation when it takes over a
+// Lease. So each field of the annotation that describes a holder includes the `holderIdentity`, and is ignored once the
+// identity differs.
 import { StoreError } from '../../../core/errors.js'
 import type { Json } from '../../../protocol/contract.js'
 import type { ObservedRecord, Versioned, WriteKind } from '../../shared/versioned/entries.js'
@@ -17,7 +18,7 @@ export interface LeaseRead extends Versioned {
 
 const RECORD = 'holdfast/record'
 const KEY = 'holdfast/key'
-/** The annotation that counts the grants which `leaseTransitions` lost when it restarted. */
+/** The annotation that keeps the number of grants that were subtracted from `leaseTransitions` to avoid an overflow. */
 const CARRIED = 'holdfast/carried-transitions'
 /**
  * A token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. No API server can write this many grants
@@ -28,8 +29,8 @@ const TOKENS_PER_SECOND = 2 ** 21
 const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
  * The value at which an exhausted `leaseTransitions` restarts. Holdfast 0.1.0 ignores CARRIED, so a restart at 0 would
- * make it repeat tokens. From this value on, 0.1.0 refuses to grant. Deleting the Lease is no alternative: that would
- * need the right to delete, and lose its meta and its withdrawn claims.
+ * make it repeat tokens. Version 0.1.0 refuses to grant if the count is this high, which is safe. Deleting the Lease is
+ * no alternative: that would need the right to delete, and lose its meta and its withdrawn claims.
  */
 const TRANSITIONS_RESTART = 2 ** 21
 /** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */
@@ -119,7 +120,10 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
   }
 }
 
-/** The API server notes each manager's last write in `managedFields`. `renewTime` is by the holder's clock. */
+/**
+ * The time of the last write, as the API server noted it in `managedFields`. `renewTime` comes from the holder's clock,
+ * which may be wrong. So it is used only if the server's time is missing.
+ */
 function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
   const managers: readonly { time?: unknown }[] = Array.isArray(metadata?.managedFields) ? metadata.managedFields : []
   return Math.max(0, ...managers.map(({ time }) => toWholeMs(time) ?? 0)) || (toWholeMs(spec?.renewTime) ?? 0)
@@ -127,7 +131,7 @@ function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
 
 /**
  * Drops the microseconds of a time. A client may return Dates from reads and strings from watches, and a Date has no
- * microseconds. The difference must not look like a renewal.
+ * microseconds. Otherwise the same time in the two forms would look like a renewal.
  */
 const toWholeMs = (time: unknown): number | null => {
   const us = fromMicroTime(time)

@@ -32,7 +32,10 @@ import {
 const ROUNDS = 3
 /** How often the claim with the smallest token asks again after a split vote. */
 const TRIES = 3
-/** Healing of a new lease starts after this delay, so that short leases cause no further requests. */
+/**
+ * Copying a new lease to the nodes that lack it (healing) starts after this delay, so that short leases cause no
+ * further requests.
+ */
 const HEAL_AFTER_MS = 50
 /** The loser of a split vote waits for this many round trips: the winner pauses for up to 1.5, then asks again. */
 const YIELD_ROUND_TRIPS = 3
@@ -192,9 +195,9 @@ export class Attempt {
   }
 
   /**
-   * Resolves a split vote without waiting for silent nodes. A claim that waited would block its nodes for a timeout.
-   * Every new claim would meet such an older claim, wait too and withdraw, so that no claim would ever win.
-   * The loser's caller still waits for the silent nodes, because their replies decide between a refusal and an error.
+   * Resolves a split vote without waiting for silent nodes. Otherwise a claim would keep its votes until those nodes
+   * time out. Every new claim would then get a split vote too, wait and withdraw. So no claim would ever win. The
+   * loser's caller still waits for the silent nodes, because their replies decide between a refusal and an error.
    */
   #breakTieEarly(): void {
     if (this.#tieBreak === 'pausing' || !this.#isTied()) return
@@ -345,8 +348,8 @@ export class Attempt {
   }
 
   /**
-   * How long the loser of a split vote delays its answer. Its caller tries again at once, and would otherwise retake
-   * the nearest nodes before the winner's request reaches them, in every round.
+   * How long the loser of a split vote delays its answer. The loser's caller tries again at once. Without the delay,
+   * that caller would always retake the nearest nodes before the winner's request reaches them.
    */
   #yieldMs(): number {
     if (this.#tieBreak === 'lost') return 0 // the caller has already waited for the silent nodes
@@ -362,7 +365,7 @@ export class Attempt {
     else settle()
   }
 
-  /** After the last reply, removes the attempt, and the state of a claim that left nothing on any node. */
+  /** After the last reply, removes the attempt, and also the claim's state if the claim left nothing on any node. */
   #cleanUp(): void {
     if (this.#requestsInFlight > 0) return
     const { attempts, claims } = this.#quorum

@@ -1,5 +1,6 @@
-// Reads the holder, meta and token of a lease that this process took over with `adopt`, since healing needs them. The
-// greatest token of any majority is at least that of the grant, because two majorities have a node in common.
+// Reads the holder, meta and token of a lease that this process took over with `adopt`. They are needed to copy the
+// lease to nodes that lack it (healing). The greatest token on any majority is at least the grant's token, because two
+// majorities have a node in common.
 import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
 import { idOf } from './claims.js'
 import { answersOf, type Quorum, round } from './quorum.js'

@@ -31,7 +31,7 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
     wakeUp: wakeUps(['push']) >= majority ? 'push' : wakeUps(['push', 'look']) >= majority ? 'look' : 'poll',
     // The queues of the nodes would disagree about the order.
     fair: false,
-    // With a limit of 2 on three nodes, three claims could hold two nodes each.
+    // Nodes cannot count holders together: with a limit of 2 on three nodes, three claims could each get a majority.
     limit: false,
     lastRenewal: nodes.every(({ lastRenewal }) => lastRenewal === true),
     tokenFloor: true,

@@ -1,5 +1,5 @@
-// The state of this process's claims. The token is kept for repeated acquires (G3) and for healing. Acquires in flight
-// are counted, so that a release does not overtake them (G6).
+// The state of this process's claims. The token is kept for repeated acquires (G3) and for copying the lease to nodes
+// that lack it. Acquires in flight are counted, so that a release does not overtake them (G6).
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
 
 /** One claim, as this process knows it. */
@@ -14,7 +14,10 @@ export interface ClaimState {
   replacedExpired: boolean
   /** The claim was ended on at least one node. That node refuses the claim for good, so a new claim is needed. */
   isSpent: boolean
-  /** The earliest expiry of the lease, on the monotonic clock. Before the grant, the expiry of this state. */
+  /**
+   * The earliest expiry of the lease, on the monotonic clock. Before the grant, the time at which this state may be
+   * discarded.
+   */
   untilMs: number
   readonly inFlight: InFlight
   /** Nodes whose vote for an earlier attempt arrived during a later attempt. The later attempt keeps or undoes it. */
@@ -132,7 +135,7 @@ export class Claims {
 const isExpired = (state: ClaimState, nowMs: number) => state.untilMs <= nowMs
 
 const KEYS_MAX = 1_000
-/** The microseconds of a ballot are random, which orders claims of the same ms. */
+/** The microseconds of a proposed token are random, so that claims of the same ms rarely propose the same token. */
 const MICROS_PER_MS = 1_000
 
 /**

@@ -18,13 +18,15 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
   return round<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
     what: 'a release',
     async send(store, options, index) {
-      // Healing or a split vote may have queued the claim on this node. Only a withdrawal removes it from a queue.
+      // The claim may be in this node's queue, after a split vote or an attempt to copy the lease there. Only a
+      // withdrawal removes it from a queue.
       if (healing.stop(index, id) || queued?.has(index) === true) {
         await store.withdraw(key, claim, options)
         return { is: 'released' }
       }
-      // A node would forget a release that overtakes the acquire, so the release waits for the acquire's answer.
-      // If the wait times out, the claim is withdrawn on that node, which then refuses the late acquire.
+      // If the release overtook the acquire, the node would ignore the release and then grant the lease. So the release
+      // waits for the acquire's answer. If the wait times out, the claim is withdrawn on that node, which then refuses
+      // the late acquire.
       if (inFlight?.has(index) === true) {
         await inFlight.settled(index)
         if (withdrawals.of(id)?.has(index) === true) return { is: 'released' }

@@ -1,6 +1,7 @@
 // Healing: copies a lease that a majority holds to the nodes that lack it, so that one more node may fail. Copying is
-// safe until the lease expires, since no other claim can get a majority. Rival claims may keep taking and undoing the
-// vote of such a node. So the lease joins the node's queue, where it is served before new claims.
+// safe until the lease expires, since no other claim can get a majority. A node that lacks the lease may be busy with
+// rival claims, which take its vote and give it up again. So the lease joins the node's queue, where it is served
+// before new claims.
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -20,8 +21,9 @@ import type { Withdrawals } from './withdrawals.js'
 /** The pauses between requests to a node that refuses the lease. */
 const BACKOFF = { minMs: 10, maxMs: 500 }
 /**
- * A lease with a longer ttl is stored data, such as the last run of a schedule. It changes by `replaces`, and a node
- * that missed a change would keep the old claim for years. So healing replaces the old claim.
+ * A lease with a longer ttl is stored data, such as the last run of a schedule. To change the data, a new claim
+ * replaces the old claim. A node that missed the change would keep the old claim for years. So healing replaces the old
+ * claim.
  */
 const LONG_TTL_MS = 365 * DAY_MS
 

@@ -37,7 +37,10 @@ export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: nu
   return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
 }
 
-/** Lets the requests of a call run on for as long as the client has use for a late answer. */
+/**
+ * Extends the timeout of the requests to the nodes by `lateMs`, the time in which the client can still use a late
+ * answer.
+ */
 export function extensionOf(quorum: Quorum, call: CallOptions | undefined): Extension | undefined {
   const { nodes, majority, waitsForMajority } = quorum
   return waitsForMajority && call?.lateMs ? { ms: call.lateMs, spareNodes: nodes.length - majority } : undefined
@@ -92,7 +95,10 @@ export const answersOf = <T>(replies: Replies<T>): T[] =>
 const errorsOf = <T>(replies: Replies<T>): HoldfastError[] =>
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
-/** The error for a round without a decision. An error of the request, such as an invalid key, is returned as is. */
+/**
+ * The error for a round without a decision. If the request itself was at fault, as with an invalid key, that error is
+ * returned unchanged.
+ */
 export function noMajority(
   quorum: Quorum,
   what: string,
@@ -125,9 +131,9 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
 }
 
 /**
- * Returns the time since a node may have lost data, or undefined if `waitAfterLossMs` has passed since. Other clients
- * may still rely on the lost votes, so the node must not vote until those have expired. Call this after the node's
- * answer, so that a restart just before the answer is noticed.
+ * Returns the time since a node may have lost data, or undefined if that time is at least `waitAfterLossMs`. Other
+ * clients may still rely on the lost votes, so the node must not vote until the lost leases have expired. Call this
+ * after the node's answer, so that a restart just before the answer is noticed.
  */
 export async function timeSinceRestartMs(
   { waitAfterLossMs }: Quorum,

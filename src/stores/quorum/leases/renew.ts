@@ -1,5 +1,5 @@
-// Renews leases on a majority. Nodes that have lost a lease are healed only after a majority has renewed it, because
-// that proves that no other claim has a majority.
+// Renews leases on a majority. A node that has lost a lease gets a new copy (healing), but only after a majority has
+// renewed the lease. That renewal proves that no other claim has a majority.
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions, LeaseStore, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import type { Reply } from '../driver/node.js'

@@ -142,8 +142,8 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
 }
 
 /**
- * Waits for the requests in flight. A process may close as soon as a majority has confirmed a release, and a slower
- * node that misses the release would keep the lease until it expires.
+ * Waits for the requests in flight. A process may close as soon as a majority has confirmed a release. Without this
+ * wait, a slower node could miss the release and keep the lease until it expires.
  */
 async function waitForNodes(nodes: readonly Node[], clock: Clock, timeoutMs: number): Promise<void> {
   const idle = new AbortController()

@@ -53,8 +53,8 @@ export class Undo {
   }
 
   /**
-   * Ends the claim on one node. Nodes remember withdrawn claims, which would bloat the record of a busy key. So a vote
-   * is released instead, if no acquire of the claim can still reach the node.
+   * Ends the claim on one node. A node remembers each withdrawn claim, so withdrawals would bloat the record of a busy
+   * key. If no acquire of the claim can still reach the node, the vote is therefore released instead.
    */
   #endOn(index: number): void {
     const { withdrawals } = this.#quorum

@@ -1,5 +1,5 @@
 // Decides on the votes of the nodes. The functions are pure, so that the model checker runs the same code as the store.
-// A majority is counted of all configured nodes, including those that do not answer.
+// A majority is counted among all configured nodes, including those that do not answer.
 
 import type { HoldfastError } from '../../../core/errors.js'
 import type { Granted, Refused, RenewOutcome, StoreLostReason } from '../../../protocol/contract.js'
@@ -51,7 +51,8 @@ const OPEN: Decision = { is: 'open' }
 /**
  * Whether a claim keeps its votes after a split vote, and asks the other nodes again. All claims but one have to
  * withdraw, or none would get a majority. The claim with the smallest token stays; among equal tokens, the first node
- * decides. Ballots cannot decide, because a node may grant more than the ballot, and rivals see only the token.
+ * decides. The proposed tokens cannot be compared instead: a node may grant a higher token than was proposed, and
+ * rivals see only the granted token.
  */
 export function isFirst(votes: readonly Vote[], majority: number): boolean {
   if (!isSplit(votes, majority)) return false
@@ -65,7 +66,10 @@ function tokenOf(vote: Vote): number {
   return vote.is === 'held' && isRival(vote.held) ? vote.held.token : Number.POSITIVE_INFINITY
 }
 
-/** Whether this claim shares a majority with rival claims, and no claim is known to have a majority by itself. */
+/**
+ * Whether this claim and its rivals together have a majority of the votes, while no claim is known to have a majority
+ * by itself.
+ */
 export function isSplit(votes: readonly Vote[], majority: number): boolean {
   const mine = count(votes, 'granted')
   if (mine === 0 || mine >= majority) return false
@@ -102,7 +106,10 @@ export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
   }
 }
 
-/** Whether the replaced claim was still the holder. False means that too many nodes deny it for a majority. */
+/**
+ * Whether the replaced claim was still the holder. False if so many nodes deny this that the claim cannot have had a
+ * majority.
+ */
 export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
   const answers = votes.flatMap((vote) => {
     const replaced = vote.is === 'granted' ? vote.granted.replaced : vote.is === 'held' ? vote.held.replaced : undefined

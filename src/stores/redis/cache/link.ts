@@ -11,7 +11,10 @@ interface Emits {
   on?(event: string | symbol, listener: (error: unknown) => void): unknown
 }
 
-/** Of ioredis and its Cluster, and of node-redis with its Cluster and Sentinel clients. */
+/**
+ * The events that signal a broken connection: those of ioredis and its Cluster, and of node-redis with its Cluster and
+ * Sentinel clients.
+ */
 const BREAKS = ['close', '-node', 'reconnecting', 'node-reconnecting', 'client-error', 'topology-change']
 
 export const linkOf = (client: object): ClientLink =>

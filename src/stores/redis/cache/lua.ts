@@ -1,6 +1,7 @@
 // The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
-// slot: its text, the ticket in `:load`, and the hash `:writes`. The hash maps each marker's token to its expiry. Its
-// field `lock` names the holder of the lock, and `next` the first waiting writer.
+// slot: its text, the ticket in `:load`, and the hash `:writes`. A marker records a write in progress. The hash maps
+// each marker's token to its expiry. The hash's field `lock` names the holder of the lock, and `next` the first waiting
+// writer.
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
@@ -142,7 +143,10 @@ end
 return {}
 `
 
-/** The recent invalidations of tags expire this long after the last one. Each is its number and the tag's SHA-1. */
+/**
+ * The recent invalidations of tags expire this long after the last one. Each is stored as its number and the tag's
+ * SHA-1.
+ */
 const RECENT_TAGS_MS = 600_000
 
 /**

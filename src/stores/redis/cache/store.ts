@@ -188,7 +188,7 @@ class RedisCacheStore implements Backend {
 
   async probe(): Promise<void> {
     await this.#run('probe', ['{meta}:probe'], [])
-    // Reads need the status of all primaries, and would wait for a silent one again.
+    // Reads need the status of all primaries, so they would otherwise wait again for a primary that does not answer.
     if (this.#server.driver.cluster) await this.#identitiesOfPrimaries()
   }
 

@@ -1,6 +1,6 @@
-// Idempotency records in Redis, by the server's clock. Redis deletes a record by its ttl when the retention is over.
-// The record of a run is kept for the retention after the run has expired, so that a crashed run can be told from a new
-// key.
+// Idempotency records in Redis, by the server's clock. Redis deletes a record by its ttl when the retention is over. A
+// run is one execution of the caller's function. After a run has expired, its record is still kept for the retention.
+// Otherwise the key of a crashed run would look new.
 
 import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
@@ -139,7 +139,7 @@ function callOf(kind: Kind, args: readonly string[]): ScriptCall {
 
 const readFinished = (reply: unknown) => (Number(reply) === 1 ? 'recorded' : 'lost')
 
-/** The reply is only the token for a new key, and otherwise a list. */
+/** For a new key, the reply is the token alone. Otherwise it is a list. */
 function readBegun(reply: unknown): Begun {
   if (!Array.isArray(reply)) return { is: 'run', token: Number(reply), attempt: 1, afterUnknown: false }
   const [kind, ...rest] = reply as unknown[]

@@ -9,7 +9,10 @@ import type { Script, Scripts } from './scripts.js'
 export const BATCH_MAX = 128
 /** Small batches overlap: the server executes one while this process writes the next. */
 const URGENT_BATCH_MAX = 16
-/** After a Cluster refuses a batch, its group is sent unbatched this many times, while the slot migrates. */
+/**
+ * After a Cluster refuses a batch, the slot is probably migrating. So operations with the same slot and call are sent
+ * singly for this many flushes.
+ */
 const UNBATCHED_TIMES = 32
 
 /** The part of a script call that all operations of a batch share. */
@@ -21,7 +24,9 @@ export interface ScriptCall {
   readonly script: keyof Scripts | Script
   /** The first arguments of the script, sent once for a batch. */
   readonly args: readonly string[]
-  /** One more shared argument, which depends on the slot of the batch. It is given one of the keys. */
+  /**
+   * One more shared argument, which depends on the slot of the batch. The function receives one of the batch's keys.
+   */
   readonly argOfSlot?: (key: string) => string
   /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm: boolean
@@ -55,7 +60,8 @@ export class Batcher {
 
   /**
    * Runs an operation on one key, and returns its part of the reply. The script's arguments are `call.args`, then the
-   * `args` of each operation. If any operation has a `rare` value, the `rare` of each operation follows.
+   * `args` of each operation. `rare` is an argument that most operations leave empty. If any operation sets it, the
+   * `rare` of each operation follows.
    */
   run(call: ScriptCall, key: string, args: readonly string[], rare = ''): Promise<unknown> {
     if (call.urgent && this.#waiting.length === 0 && this.#server.idle && rare === '')
@@ -86,7 +92,7 @@ export class Batcher {
   async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
     const keys = batch.map(({ key }) => key)
     try {
-      // Only the check of the server tells whether it has slots.
+      // `argOfSlot` must know whether the server is a Cluster, which is known only after `ready`.
       const checking = call.argOfSlot === undefined ? undefined : this.#server.ready()
       if (checking !== undefined)
         await checking.catch((error) => Promise.reject(failure(error, call.label, batch.length)))

@@ -25,7 +25,10 @@ export class LeaseCalls {
     this.#inbox = inbox
   }
 
-  /** Arguments: holder, ttl, ttl of the record, the waiter's poll interval with its channel (0: no waiting), floor. */
+  /**
+   * Arguments: holder, ttl, ttl of the record, the waiter's poll interval with its channel (0: no waiting), and the
+   * name of the Redis key with the lower bound for tokens.
+   */
   acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
     const last = this.#last
     if (last?.holder === holder && last.ttlMs === ttlMs && last.pollMs === pollMs) return last.call
@@ -54,7 +57,10 @@ export class LeaseCalls {
   }
 }
 
-/** A token floor alone is sent as a number, a replaced claim alone after `=`, and everything else as JSON. */
+/**
+ * Encodes the rarely used options. If only `tokenFloor` is set, the result is that number. If only `replaces` is set,
+ * the result is `=` and that claim. Other combinations are JSON.
+ */
 export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
   const { replaces, tokenFloor, restores, limit = 1, meta = null } = request
   if (meta === null && limit === 1 && restores !== true) {
@@ -70,7 +76,9 @@ export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
   })
 }
 
-/** For a local handover, the new token and the previous claim. For the last renewal of a claim, `last`. */
+/**
+ * For a local handover, the new token and the previous claim. For a renewal with the option `last`, the text `last`.
+ */
 export function rareOfRenewal({ succeeds, last }: RenewRequest): string {
   if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`
   return last === true ? 'last' : ''

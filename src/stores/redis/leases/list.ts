@@ -45,7 +45,10 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
   }
 }
 
-/** A script without keys may read all slots of its master. Its scan is used if the master itself runs that script. */
+/**
+ * A script without keys may read all slots of its master. So the scan uses such a script if the script runs on the
+ * intended master. Otherwise it uses a plain SCAN.
+ */
 async function scanOf(server: Server, send: Send, selection: Selection): Promise<Scan> {
   const plain: Scan = (args) => send(['scan', ...args])
   if (!server.driver.cluster) return plain
@@ -69,7 +72,7 @@ async function scanAll(scans: readonly Scan[], prefix: string): Promise<string[]
       const reply = await scan([cursor, 'MATCH', pattern, 'COUNT', String(SCAN_COUNT), 'TYPE', 'string'])
       const [next, found] = reply as [unknown, unknown[]]
       cursor = String(next)
-      // A name with NUL is a token floor.
+      // A name with NUL is not a lease: it stores the lower bound for new tokens (token-floor.ts).
       for (const name of found.map(String)) if (name.startsWith(prefix) && !name.includes('\0')) names.add(name)
     } while (cursor !== '0')
   }

@@ -2,7 +2,7 @@
 // in an indexed record until they are needed (lua-index.ts), followed by the Lua array `added`. For a record without
 // indexes, all entries are in `added`. Nothing is written before `write`, so a script that fails has changed nothing.
 
-/** The operations on a list. None but `all` takes longer for a longer indexed list. */
+/** The operations on a list. On an indexed list, only `all` takes longer as the list grows. */
 export const LISTS = `
 -- time and limit are the fields of an entry with its expiry and its limit. A ninth field would double the table.
 local function newList(time, limit)

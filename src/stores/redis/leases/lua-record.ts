@@ -25,18 +25,19 @@ export const HEAD = '>BdddHc0Hc0'
 export const PEEK_BYTES = 1_024
 
 /**
- * Sets `v` to the first bytes of the value at `key`: empty if it has none, and a table for an error. A user without
- * the right to GETRANGE gets the whole value, and `isWhole`.
+ * Sets `v` to the first bytes of the value at `key`: empty if it has none, and a table for an error. A user without the
+ * right to GETRANGE gets the whole value, and `isWhole` is then true.
  */
 export const PEEK = `v, isWhole = redis.pcall('GETRANGE', key, '0', '${PEEK_BYTES - 1}'), false
   if v.err then v, isWhole = redis.pcall('GET', key) or '', true end`
 
-/** A record with more entries gets indexes. It keeps them until a quarter of that number is left. */
+/** A record with more entries gets indexes. It keeps them until it has shrunk to a quarter of this number. */
 const PLAIN_ENTRIES_MAX = 32
 
 /**
- * An older version drops the indexes, and the count of writes. Indexes are built only after this many writes in a row,
- * so that they are not built for every call while two versions take turns.
+ * When an older version of Holdfast writes a record, it drops the indexes and the count of writes. Indexes are built
+ * only after this many writes in a row, because otherwise they would be rebuilt again and again while two versions take
+ * turns.
  */
 const WRITES_BEFORE_INDEX = 8
 

@@ -76,8 +76,8 @@ return out
 `
 
 // Lua converts numbers in the arguments of a command to text, which takes time. So the client sends the ttl as text. If
-// a token is ahead of the clock by more than the ttl, its record must be kept longer, and takes the general
-// protocol.
+// a token is ahead of the clock by more than the ttl, its record must be kept longer, so the general protocol handles
+// that case.
 
 const BEFORE_ACQUIRES = `
 local holder, ttl, keptMs, floorName = ARGV[1], ARGV[2] + 0, ARGV[3], ARGV[5]

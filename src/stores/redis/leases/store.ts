@@ -1,5 +1,6 @@
 // Leases in Redis: one string for each key, and one script for each operation, which decides by the server's clock.
-// Redis runs one script at a time, so operations are atomic (G1). Tokens rise (G2) by the record and token-floor.ts.
+// Redis runs one script at a time, so operations are atomic (G1). Tokens rise (G2), because a key's record keeps its
+// last token. After the record is gone, token-floor.ts keeps them rising.
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -112,8 +113,8 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     replicas,
     replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
-  // The NUL separates the inbox from the channels of keys. A Cluster has no inbox, since messages stay in the key's
-  // shard.
+  // The inbox is the channel for this store's wake-ups. The NUL keeps its name apart from the channels of keys. A
+  // Cluster has no inbox, since messages stay in the key's shard.
   const inbox = driver.cluster ? '' : `${prefix}\0${random.claim()}`
   const watches = watchesOf({ client, server, prefix, inbox, clock, random })
   /** Used if the server reports no id. */

@@ -1,8 +1,9 @@
 // Keeps tokens rising after the record of a key is gone (G2), also if a clock steps back. A server, or a slot of a
-// Cluster, has one floor for each prefix: the latest time of a grant, or the highest token that came from that clock.
+// Cluster, stores one floor for each prefix: a lower bound for new tokens. The floor is the time of the latest grant,
+// or the highest token that was derived from the server's clock.
 //
-// The floor is not among the declared keys of the script, and its errors are ignored. Otherwise every acquire would
-// fail while its slot migrates, or if an ACL allows only some keys of the prefix.
+// The floor is not among the declared keys of the script, and errors in accessing it are ignored. Otherwise every
+// acquire would fail while the floor's slot migrates, or if an ACL allows only some keys of the prefix.
 import { slotOf, tagOf } from '../driver/slot.js'
 
 /** The name of the floor for a record in Redis. No lease has this name, since keys cannot contain NUL. */
