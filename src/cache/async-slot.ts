@@ -19,7 +19,7 @@ let runningLoaders = 0
 
 export const isInsideLoader = (): boolean => runningLoaders > 0 && loaderStorage.getStore()?.isRunning === true
 
-/** Makes `isInsideLoader` true for `work`. Its storage is turned off between loads, so that it slows down no hit. */
+/** Makes `isInsideLoader` true for `work`. `loaderStorage` is disabled between loads, so it does not slow down hits. */
 export async function runAsLoader<Result>(work: () => Promise<Result>): Promise<Result> {
   const state = { isRunning: true }
   runningLoaders++

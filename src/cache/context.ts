@@ -28,7 +28,7 @@ export class Context {
   readonly events: Events<CacheEvent>
   /** Whether other processes can use the same store. */
   readonly isShared: boolean
-  /** Tells this cache's entries in a journal from those of other caches. */
+  /** Distinguishes this cache's entries in a write-behind journal from the entries of other caches. */
   readonly storePrefix: string
   readonly types: CacheTypes
   /** Whether a namespace is 'eventual'. */
@@ -50,7 +50,7 @@ export class Context {
   /** The functions that stop followers and write-behind. */
   readonly tasks = new Map<unknown, () => Promise<void>>()
   readonly followers = new Set<{ readonly lagMs: number }>()
-  /** The default of the namespaces. */
+  /** The `verifyRate` of namespaces that do not set their own. */
   readonly verifyRate: number
   readonly #epochs = new Map<string, Epoch>()
   #closing: Promise<void> | undefined

@@ -47,7 +47,7 @@ export function fingerprintOfJson(json: string): string {
 /** A double keeps 15 significant digits exactly. With more digits, two different numbers could parse as equal. */
 const DIGITS_MAX = 15
 
-/** An escape, a quote or a number. A pattern for a whole string would overflow the stack on a long one. */
+/** Matches an escape, a quote or a number. Matching whole strings instead would overflow the stack on long strings. */
 const TOKEN = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
 
 /** `json` must be valid. */

@@ -1,5 +1,6 @@
-// Composes Unicode text (NFC) without the quadratic case of `String.normalize`, which sorts a run of combining marks by
-// insertion. A request with one long run would block the process, so such runs are sorted here first.
+// Normalizes Unicode text to NFC. `String.normalize` sorts consecutive combining marks by insertion sort, which takes
+// quadratic time. A request with a long sequence of marks would block the process, so such sequences are sorted here
+// first.
 
 const LONG_RUN = /\p{M}{32}/u
 
@@ -25,7 +26,7 @@ function withSortedMarks(text: string): string {
 /** JavaScript does not expose the combining class of a mark, but `normalize` shows which of two is higher. */
 const isAbove = (a: string, b: string): boolean => (a + b).normalize('NFD') !== a + b
 
-/** Whether the combining class is not 0. U+0334 has the lowest other class, and U+0345 the highest. */
+/** Whether the combining class is not 0. U+0334 has the lowest class above 0, and U+0345 the highest. */
 const isSortable = (character: string): boolean =>
   /\p{M}/u.test(character) && (isAbove(character, '\u0334') || isAbove('\u0345', character))
 

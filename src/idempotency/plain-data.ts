@@ -52,7 +52,8 @@ const refused = (path: string, value: unknown, why: string) =>
 function text(value: string, { canonical }: Form, path: string): string {
   // JSON keeps half of a surrogate pair as an escape, which any store can hold.
   if (!canonical) return JSON.stringify(value)
-  // Stored fingerprints depend on this refusal: `fingerprintOfJson` hashes such JSON as text.
+  // Keep this error: `fingerprintOfJson` catches it and hashes the raw JSON text instead. Accepting such strings would
+  // change fingerprints that are already stored.
   if (LONE_SURROGATE.test(value)) throw refused(path, value, 'is text with half of a surrogate pair')
   return JSON.stringify(toNfc(value))
 }

@@ -56,9 +56,9 @@ export function createUi(options: UiOptions): Ui {
   return uiOf(dashboardOf(leases, { hasActions: checkBoolean('actions', actions) }))
 }
 
-/** The command has further settings. */
+/** `settings` lets the command-line tool set options that `createUi` does not offer. */
 export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
-  // No instanceof: the client may come from the other of the two builds, ES modules and CommonJS.
+  // `instanceof` would fail if the client comes from the ES module build and this code from CommonJS, or the reverse.
   const internals: ClientInternals | undefined = Object(leases).internals
   if (internals?.context === undefined) throw new InvalidArgumentError('leases', leases, 'must be made by createLeases')
   const { store, prefix } = internals.context

@@ -1,4 +1,4 @@
-// Answers the page's questions from the last poll, and carries out its two actions.
+// Builds the page's data from the last poll, and carries out its two actions: stopping a holder and freeing a key.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import { hidePasswords } from '../core/passwords.js'
 import type { Json } from '../protocol/contract.js'
@@ -73,7 +73,8 @@ export class Dashboard {
     const { poller } = this
     this.options.internals.checkKey(key)
     await poller.visit()
-    // The keys of a schedule or of partitions have to come from one listing to fit together.
+    // A schedule or a partitioned job has several keys, which are consistent only if they come from the same listing.
+    // So only locks and elections are refreshed individually.
     const isOneKey = ['lease', 'leader'].includes(kindOf(this.#snapshot(this.#status()), key))
     const inspected = isOneKey ? await poller.refresh(key) : undefined
     const status = this.#status()

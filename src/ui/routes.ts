@@ -55,7 +55,7 @@ export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
     if (call.method === 'POST') return await act(dashboard, call, query)
     if (call.method !== 'GET' && call.method !== 'HEAD') return refusal(405, 'Use GET or POST.')
     if (query.has('data')) return await read(dashboard, call, query)
-    // The store is read while the browser loads the script.
+    // Start a poll early, so that the store is read while the browser loads the script.
     if (!query.has('file') && !isFromOtherSite(call)) void dashboard.poller.visit()
     const file = FILES.get(query.get('file'))
     return file === undefined ? refusal(404, 'There is no such file.') : answer(200, ...file)
@@ -82,7 +82,7 @@ async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Pr
   return json(200, { isDone })
 }
 
-/** Browsers send Sec-Fetch-Site only over HTTPS and to localhost. Elsewhere, the origin has to be the host. */
+/** Browsers send Sec-Fetch-Site only over HTTPS and to localhost. Without it, Origin is compared with the host. */
 function isFromOtherSite(call: Call): boolean {
   const site = call.header('sec-fetch-site')
   if (site !== undefined) return site !== 'same-origin' && site !== 'none'

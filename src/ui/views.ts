@@ -72,7 +72,7 @@ export interface RowWithTerms extends Row {
   readonly terms: readonly Term[]
 }
 
-/** What every answer says about itself. */
+/** The fields that every data response has. */
 export interface Status {
   readonly store: string
   readonly nowMs: number

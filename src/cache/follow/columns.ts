@@ -12,7 +12,7 @@ export function checkColumns(columns: Columns): void {
   throw new InvalidArgumentError('columns', columns, "must have a list of columns for each table: { users: ['id'] }")
 }
 
-/** Returns the sorted columns of each table that has some. */
+/** Returns the sorted column names for each table that `columns` lists. */
 export function columnsByTable(columns: Columns, tables: readonly string[]): ReadonlyMap<string, readonly string[]> {
   const other = Object.keys(columns).find((table) => !tables.includes(table))
   if (other !== undefined) throw new InvalidArgumentError('columns', columns, `names ${other}, which has no handler`)

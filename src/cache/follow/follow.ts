@@ -29,7 +29,8 @@ export async function follow(context: Context, source: unknown, byTable: ChangeH
   if (context.tasks.has(name)) {
     throw new InvalidArgumentError('handlers', byTable, 'name tables that this cache follows already: merge the calls')
   }
-  // Each release has its own position, so that no release consumes the changes of another with fewer invalidations.
+  // Each version of the application has its own log position. With a shared position, a version whose handlers
+  // invalidate fewer keys could consume a change, and the other version's entries would stay stale.
   const running = new LogFollower(context, log, handlers, `${name}:${handlers.release}`)
   const follower = register(context, name, running)
   await running.start()

@@ -49,7 +49,7 @@ function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange
   )
 }
 
-/** The old row may have been cached under any key. */
+/** Without the old row, the keys under which it was cached are unknown. So the whole cache is cleared. */
 function withoutOldRow(database: string, table: string, advice: string): RowChange[] {
   const lost = new Error(`a message for ${table} lacks the old row: ${advice}`)
   return named(database, table, [null]).map((change) => ({ ...change, lost }))

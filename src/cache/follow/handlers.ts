@@ -19,7 +19,7 @@ export const checkpointName = (parts: readonly string[]): string => `{meta}:foll
 
 export class Handlers {
   readonly tables: readonly string[]
-  /** Tells releases of the application apart, by the code of the handlers and the names of the namespaces. */
+  /** Identifies the version of the application: a hash of the code of the handlers and the names of the namespaces. */
   readonly release: string
   readonly #context: Context
   readonly #byTable: ReadonlyMap<string, ChangeHandlers[string]>
@@ -38,7 +38,10 @@ export class Handlers {
     ])
   }
 
-  /** If a handler throws or hangs, the cache is cleared. Skipping the row would leave a stale value; retries could stall. */
+  /**
+   * If a handler throws or hangs, the cache is cleared. Skipping the row instead would leave a stale value, and
+   * retrying could stall the follower.
+   */
   async invalidationsFor(rows: () => readonly RowChange[]): Promise<Change[]> {
     const { transactions, events, time } = this.#context
     const progress = { calls: 0, table: '', isGivenUp: false }

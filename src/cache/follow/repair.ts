@@ -1,10 +1,11 @@
-// What the repair steps of Postgres and MySQL share: patience with a locked table, and the warning of outdated triggers.
+// Helpers for repairing triggers in Postgres and MySQL: retries on a locked table, and a warning about outdated
+// triggers.
 import type { Clock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
 
 const PATIENCE_MS = 10_000
-/** The application's statements that queued behind an attempt run in this pause. */
+/** The pause between attempts. It lets the application's statements run that were blocked by the last attempt. */
 const PAUSE_MS = 500
 
 /** Repeats `change` while the table is locked. Each attempt waits only briefly, because writes queue behind it. */

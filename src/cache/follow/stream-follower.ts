@@ -1,7 +1,7 @@
 // Follows an async iterable of change messages. The next message is requested only after the store has applied the
-// invalidations of the current message, so a generator can acknowledge a message after its `yield`. An iterable cannot
-// be replayed. The follower therefore keeps a count of its commands in the store, and clears the cache if that count
-// drops.
+// invalidations of the current message, so a generator can acknowledge a message after its `yield`. If the store loses
+// invalidations, an iterable cannot replay them. So the follower counts its commands in the store. If that count drops,
+// the store has lost data, and the follower clears the cache.
 
 import { chunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
@@ -14,7 +14,10 @@ import { CLEAR_ALL, checkpointName, type Handlers } from './handlers.js'
 import { reportLost } from './trouble.js'
 
 const RETRY_MS = 200
-/** A database logs a commit before queries can see it. So each invalidation is repeated, at least this much later. */
+/**
+ * A database logs a commit before queries can see it, so a load just after the invalidation may still read the old row.
+ * Each invalidation is therefore repeated, at least this much later.
+ */
 const REPEAT_MS = 1_000
 
 export class StreamFollower {

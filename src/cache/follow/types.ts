@@ -33,7 +33,7 @@ export interface RowChange {
   readonly table: string
   /** Null if any row may have changed, as after TRUNCATE. */
   readonly row: ChangedRow | null
-  /** Why the changed rows are unknown, if that is trouble. */
+  /** Why the changed rows are unknown. Set only if the cause is a problem that should be reported. */
   readonly lost?: unknown
 }
 
@@ -53,11 +53,11 @@ export interface ChangeLog {
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
   inspect(): Promise<Inspection>
-  /** Frees what only a reader needs, so that another process can read. A later `read` takes it again. */
+  /** Frees the resources needed for reading, so that another process can read. A later `read` acquires them again. */
   release(): Promise<void>
 }
 
-/** What a database's catalog reveals of changes that left no record. The texts have no spaces. */
+/** Signs in the database's catalog that changes may be missing from the log. The strings contain no spaces. */
 export interface Inspection {
   /** Changes when columns or triggers are altered, or when a write could not be recorded. */
   readonly structure: string

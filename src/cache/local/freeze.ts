@@ -18,7 +18,8 @@ const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
 /** Freezes a value and its contents. Returns false if a part stays changeable: a buffer or a class instance. */
 export function deepFreeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
-  // The user's codec may return cycles, or shallowly frozen objects.
+  // The user's codec may return cycles, or objects that are frozen only at the top level. So an object that is already
+  // frozen is not entered, and counts as changeable.
   if (Object.isFrozen(value)) return false
   const mutators = MUTATORS.get(Object.getPrototypeOf(value))
   if (mutators !== undefined) Object.defineProperties(value, mutators)

@@ -1,4 +1,5 @@
-// The result of a flight. It names the reads that may use its value or its error by their numbers (see flights.ts).
+// The result of a flight: a load that concurrent reads of one key share. Reads are numbered in the order in which they
+// begin. The result says up to which number reads may use its value or its error (see flights.ts).
 import type { Entry } from '../backend/entry.js'
 
 /** An encoded value, or the loaded value itself if it cannot be encoded. */
@@ -26,6 +27,6 @@ export type Outcome = Success | Failure
 export interface SharedLoad {
   /** Never rejects. */
   readonly outcome: Promise<Outcome>
-  /** Exempts the load from the limit on loads. */
+  /** Lets the load start without waiting for a free slot under `maxFallbackLoads`. */
   hurry(): void
 }

@@ -192,7 +192,8 @@ export class Source<Key extends CacheKey, Value> {
     if (tags === undefined) return []
     if (isFound(value)) return tagTexts(tags(value, key))
     try {
-      // The function expects a row. An empty one lets it return the tags that come from the key.
+      // No row was found, but `tags` expects one. With an empty object, it can still return the tags that depend only
+      // on the key.
       return tagTexts(tags({} as NonNullable<Value>, key).filter((tag) => typeof tag === 'string' && tag !== ''))
     } catch {
       return []

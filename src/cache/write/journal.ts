@@ -22,7 +22,7 @@ export interface JournalBackend<Key, Value> extends Journal<Key, Value> {
   take(request: Take, use: (tx: never, entries: readonly JournalEntry[]) => Promise<void>): Promise<boolean>
   /** Waits for a running `take`. Then deletes all entries with these names and calls `use`, in one transaction. */
   drop(request: Drop, use: (tx: never) => Promise<unknown>): Promise<void>
-  /** Whether a transaction of the journal failed because it yielded a lock to another transaction. */
+  /** Whether a transaction of the journal failed because another transaction held a lock that it needed. */
   isLockConflict(error: unknown): boolean
 }
 
