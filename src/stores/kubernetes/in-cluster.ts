@@ -205,7 +205,8 @@ class InCluster implements InClusterLeases {
 
   /**
    * Sends a request, and retries it once after a 401 if the token has changed. A GET is also retried if the server had
-   * closed the idle connection. A write may have been applied in that case, so the store reads the Lease instead.
+   * closed the idle connection. A write is not retried in that case, because it may have been applied. The store reads
+   * the Lease to find out.
    */
   async #ask<Answer>(method: string, path: string, call: Call): Promise<Answer> {
     const limited = { ...call, timeoutMs: REQUEST_MS_MAX }

@@ -30,7 +30,10 @@ const CLUSTER_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmiss
 /** A new quota refuses every creation until the cluster's controller has counted its objects. */
 const UNCOUNTED_QUOTA = /status unknown for quota/
 
-/** @kubernetes/client-node drops the `syscall` of a socket error. Only the message shows that a connection was open. */
+/**
+ * @kubernetes/client-node drops the `syscall` of a socket error. So only the message shows that the connection was
+ * open, and that the request may have been sent.
+ */
 const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
 
 /** Parses the response in a client's error: `code` (`statusCode` for a watch) and `body`. Undefined if there is none. */

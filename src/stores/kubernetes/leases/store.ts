@@ -1,5 +1,5 @@
-// The lease store for Kubernetes Lease objects, which electors of client-go can share. The protocol, including expiry,
-// is in stores/shared/versioned.
+// The lease store for Kubernetes Lease objects, which it can share with the leader election of client-go. The protocol,
+// including expiry, is in stores/shared/versioned.
 import { checkMethods, hasMethods } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'

@@ -106,7 +106,8 @@ export class WatchHub {
         { timeoutSeconds: WATCH_MS / 1_000 },
         (type, object) => {
           if (isOver()) return
-          // An ERROR event means that the version was too old (410). The next watch starts from the current state.
+          // An ERROR event means that the resourceVersion was too old (410). The next watch starts from the current
+          // state.
           if (type === 'ERROR') ended()
           else this.#dispatch(type, object)
         },

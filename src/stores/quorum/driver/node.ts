@@ -21,7 +21,7 @@ export interface Listener<T> {
 /** Whether a failed request may have been applied, or may still be on its way. */
 export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
 
-/** Extends a time limit while so many nodes are slow that the others cannot decide without them. */
+/** Extends a time limit while the nodes that have answered are too few for a majority. */
 export interface Extension {
   /** The longest time that is added. */
   readonly ms: number
@@ -209,8 +209,9 @@ export class Node {
   }
 
   /**
-   * After a failure the address may lead to another server, so the id must be checked again. A check since the start of
-   * the failed request is enough. Other requests wait for the check, so a hung node gets one request at a time.
+   * After a failure the address may lead to another server, so the id must be checked again. If a check has finished
+   * since the failed request began, no new check is needed. Other requests wait for the check, so a hung node gets one
+   * request at a time.
    */
   #requireIdCheck(idChecks: number): void {
     if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined

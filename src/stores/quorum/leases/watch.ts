@@ -1,5 +1,6 @@
-// Merges the wake-ups of all nodes. A release reaches the nodes one after the other, and an undone vote frees only a
-// minority. So the waiter is woken when a majority of the nodes has sent a wake-up.
+// Merges the wake-ups of all nodes. A release reaches the nodes one after the other, and a failed acquire that gives up
+// its votes frees only a minority. So one wake-up does not show that the key is free. The waiter is woken only when a
+// majority of the nodes has sent a wake-up.
 import type { WatchOptions } from '../../../protocol/contract.js'
 import type { Quorum } from './quorum.js'
 

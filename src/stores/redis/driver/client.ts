@@ -16,7 +16,10 @@ export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | Nod
 const EXPECTED =
   'must be a client of ioredis 5 or 6 (new Redis, new Cluster) or of node-redis 5 or 6 (createClient, createCluster, createSentinel)'
 
-/** Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` is named in advice. */
+/**
+ * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` is the function name
+ * that error messages use.
+ */
 export function driverOf(client: unknown, store = 'redisStore'): Driver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED)
   if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {

@@ -1,5 +1,5 @@
-// The connection on which stores wait for replicas. WAIT blocks its connection, so it must not run on the
-// application's.
+// The connection on which stores wait for replicas. WAIT blocks its connection, so it must not run on the application's
+// connection.
 import { systemClock, type Timer } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Command, Confirmer, Driver } from './driver.js'

@@ -2,7 +2,10 @@
 import { StoreError } from '../../../core/errors.js'
 import type { Server } from './server.js'
 
-/** In order of preference: a replica shares the replication id of its primary, but not the process id. */
+/**
+ * The fields of INFO that identify a server. The replication id is preferred, because a replica shares it with its
+ * primary. The run id differs for each process.
+ */
 const FIELDS = [
   ['replication', 'master_replid'],
   ['server', 'run_id'],

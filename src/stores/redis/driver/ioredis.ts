@@ -130,8 +130,8 @@ function confirmer(
       } catch (error) {
         const redirection = redirectionOf(error)
         if (!cluster || redirection === undefined) throw error
-        // A pipeline ignores a redirection if its WAIT succeeded. A single command follows the redirection, which
-        // updates the client's map of slots.
+        // A pipeline ignores a redirection if its WAIT succeeded. So a single PTTL is sent, which follows the
+        // redirection and updates the client's map of slots.
         await own.call('pttl', key)
         if (!redirection.asks) return await both(own)
         const node = nodeAt(own as unknown as IoredisCluster, redirection.address)

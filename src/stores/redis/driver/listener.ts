@@ -6,15 +6,18 @@ import type { Subscriber, SubscriberEvents } from './driver.js'
 /** One store's view of the shared connection. */
 export interface Listener extends Subscriber {
   /**
-   * Ends the store's use of the connection. The last store closes it. If `halfOpen`, the connection has stopped
-   * receiving, and the other stores get a new connection.
+   * Ends the store's use of the connection. The last store closes it. Pass `halfOpen` if the connection has stopped
+   * receiving. The other stores then get a new connection.
    */
   close(halfOpen?: boolean): void
 }
 
 interface Member {
   readonly events: SubscriberEvents
-  /** The last connection that this store saw come up. A report of a half-open connection refers to it. */
+  /**
+   * The last connection that this store saw come up. When the store reports a half-open connection, it means this
+   * connection.
+   */
   lastUp: Subscriber | undefined
   readonly channels: Set<string>
 }

@@ -158,8 +158,8 @@ function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: num
       } catch (error) {
         const redirection = redirectionOf(error)
         if (redirection === undefined) throw error
-        // The client of one node does not follow redirections. The Cluster client follows them, and updates its map of
-        // slots.
+        // The client of one node does not follow redirections. So a PTTL is sent through the Cluster client, which
+        // follows the redirection and updates its map of slots.
         await cluster.sendCommand(key, false, ['PTTL', key])
         if (!redirection.asks) return await both(await nodeOf(cluster, key))
         const node = await nodeAt(cluster, redirection.address)
@@ -196,7 +196,10 @@ function confirmAtPrimary(client: Sentinel): Confirmer {
 /** A socket that is still connecting after this time is destroyed anyway. */
 const OPENING_MS = 2_000
 
-/** node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. */
+/**
+ * node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. So this
+ * function first waits until connecting has ended.
+ */
 function destroyAfter(opening: Iterable<Promise<unknown>>, own: { destroy(): void }): void {
   const timer = systemClock.setTimer(OPENING_MS, () => destroy(own))
   timer.keepAlive(false)
@@ -259,7 +262,7 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
       await (sharded ? listener.sUnsubscribe(channel, onMessage) : listener.unsubscribe(channel, onMessage))
     },
     close() {
-      // The connection may still come up, and the receiver would then subscribe again.
+      // The connection may still come up. Its events are dropped, because the receiver would otherwise subscribe again.
       events = { onMessage() {}, onUp() {} }
       destroyAfter(opening, listener)
     },

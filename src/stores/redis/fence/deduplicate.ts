@@ -1,18 +1,18 @@
 // Makes a fenced script run once, although clients and proxies repeat commands whose answer was lost. Each call carries
-// a number, which the server stores with the answer under a call key. A repeated call gets the stored answer. Call keys
-// are reused, so a process has only as many as its peak of concurrent calls.
+// a number, which the server stores with the answer in a Redis key, the call key. A repeated call gets the stored
+// answer. Call keys are reused, so a process has only as many call keys as it has had concurrent calls.
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 import { RAN_BEFORE } from '../driver/failure.js'
 
 /** How long a call key lives. Most repeats come within seconds, a few after a long outage. */
 const CALL_TTL_MS = 86_400_000
-/** For a longer answer, only the number of the call is stored. */
+/** If an answer has more bytes than this, only the number of the call is stored. */
 const ANSWER_BYTES_MAX = 10_000
 
 /**
  * Wraps a script so that it runs once for each call. The last of KEYS is the call key, and the last of ARGV the number
- * of the call. A script that fails counts as run, since it may have written before.
+ * of the call. A script that fails counts as run, since it may have written data before it failed.
  */
 export const deduplicateScript = (text: string): string => `local function run()
 ${text}
@@ -47,8 +47,8 @@ let lastNumber = 0
 
 /** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
 export function beginCall(prefix: string): Call {
-  // The number follows the clock. A virtual machine that is restored from a snapshot reuses its call keys, and must get
-  // new numbers.
+  // The number follows the clock. With a plain counter, a virtual machine that is restored from a snapshot would repeat
+  // both call keys and numbers, so its new calls would look like repeats.
   lastNumber = Math.max(lastNumber + 1, systemClock.wallMs() * 1_000)
   return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
 }

@@ -1,6 +1,7 @@
 // Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
 // highest admitted token of a resource is stored with the data, without a ttl. If Redis loses its data, the fences are
-// lost too. To keep an old holder from writing first, tokens older than the dataset are refused.
+// lost too. An old holder could then write before the current holder does. To prevent that, the fence stores the time
+// at which the dataset began (the birth mark), and refuses older tokens.
 
 import { checkBoolean, checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
@@ -71,8 +72,9 @@ export interface RedisFence {
 const CLOCK_TOKEN_MIN = 1e14
 
 /**
- * The time in µs, followed by ".0". The suffix exempts counters from the comparison. Older versions store the time
- * without the suffix, and such a mark refuses every smaller token. All versions read both forms as a number.
+ * The time in µs, followed by ".0". With this suffix, tokens that are counters are not compared with the mark. Older
+ * versions of Holdfast store the time without the suffix, and such a mark refuses every smaller token. All versions
+ * read both forms as a number.
  */
 const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
@@ -90,10 +92,8 @@ return count`
 /**
  * Wraps an application's script in the check of the token. Keys: the fence, the birth mark, the script's keys, the call
  * key (deduplicate.ts). Arguments: token, claim, whether to check the birth mark, the script's arguments, the call
- * number.
- *
- * Returns a code and a value. 1: admitted, with the script's answer. 0: stale, with the admitted token. -2: older than
- * the dataset, with the birth mark. -9: a foreign value, with its key.
+ * number.  Returns a code and a value. 1: admitted, with the script's answer. 0: stale, with the admitted token. -2:
+ * older than the dataset, with the birth mark. -9: a value that Holdfast did not write, with its key.
  */
 const withFenceCheck = (text: string) => `local function write(KEYS, ARGV)
 ${text}
@@ -128,7 +128,7 @@ for i = 4, #ARGV - 1 do args[i - 3] = ARGV[i] end
 return { 1, (write(keys, args)) }
 `
 
-/** Returns 1 while the clock is in the millisecond of the mark. */
+/** Stores the birth mark if it is missing. Returns 1 while the clock is in the millisecond of the mark. */
 const INSTALL = scriptOf(`local time = redis.call('TIME')
 if redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') then return 1 end
 local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
@@ -217,7 +217,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const call = beginCall(calls)
     const allKeys = [fenceOf(resource, slot), markOf(slot), ...keys, call.key]
     const allArgs = [String(token), claim, birthMark ? '1' : '0', ...args, call.number]
-    // Counts as two operations, since a script that fails may have written before.
+    // A script that fails may already have written data. `operations: 2` makes such a failure count as that of a batch,
+    // whose outcome is unknown.
     const reply = await server
       .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { operations: 2 })
       .finally(() => endCall(calls, call))
@@ -241,7 +242,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   return {
     async install() {
       const mark = (...keys: string[]) => server.run('a birth mark', INSTALL, keys, [])
-      // The tokens of some stores count whole milliseconds. In the millisecond of the mark they would be older than it.
+      // The tokens of some stores count whole milliseconds. A token from the same millisecond as the mark would look
+      // older than the mark. So `install` waits until that millisecond is over.
       const markAndOutlast = async (...keys: string[]) => {
         for (let i = 0; i < INSTALL_REPEATS_MAX; i++) if (Number(await mark(...keys)) === 0) return
       }

@@ -1,5 +1,6 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
-// atomically, by the server's clock. In each script `key` is the key of the record, and `asker` the caller's claim.
+// atomically, by the server's clock. In each script `key` is the key of the record, and `asker` the caller's claim. A
+// run is one execution of the caller's function for a key.
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /** How long an ended claim is refused after its run would have expired, in µs: ENDED_RETENTION_MS of the protocol. */
