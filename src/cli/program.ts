@@ -90,12 +90,15 @@ export async function holdfast({ clientsBeside }: { readonly clientsBeside?: str
   process.exit()
 }
 
-/** Users of the command cannot act on other warnings, such as the deprecations of clients. */
+/** Prints only Holdfast's warnings. Users cannot act on others, such as deprecation warnings of database clients. */
 function logOwnWarning({ name, message, code }: Error & { code?: string }): void {
   if (name === 'HoldfastWarning') log(`warning: ${message} [${code}]`)
 }
 
-/** Detects a forgotten value, as in `run KEY --holder -- COMMAND`. Commander would use `--` or the next option. */
+/**
+ * Detects a forgotten value, as in `run KEY --holder -- COMMAND`. Otherwise Commander would take `--` or the next
+ * option as the value.
+ */
 function checkOptionValues(command: Command): void {
   const args = process.argv.slice(2)
   const names = command.options.map(({ long }) => long)

@@ -5,7 +5,10 @@ import { serve } from '../run/service.js'
 
 const USAGE = 'holdfast elect KEY -- COMMAND…'
 
-/** The library's `elect` treats a shorter term as a failure, with a message that is meant for programmers. */
+/**
+ * The library's `elect` treats a shorter term as a failure, with a message that is meant for programmers. So this
+ * command reports that case with its own message.
+ */
 const SHORTEST_TERM_MS = 1_000
 
 const HELP = `

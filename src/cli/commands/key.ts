@@ -4,7 +4,10 @@ import { usageError } from '../exit.js'
 
 const HOLDER_LENGTH_MAX = 256
 
-/** `suffix` is text that the library appends. Arguments cannot contain NUL, so only the length is checked. */
+/**
+ * `suffix` is text that the library appends to the key. Command-line arguments cannot contain NUL, so only the length
+ * is checked.
+ */
 export function checkKey(key: string, suffix = ''): void {
   if (key === '') throw usageError('KEY must not be empty')
   const bytes = Buffer.byteLength(key)

@@ -7,7 +7,7 @@ import { progressKeyOf } from '../../tasks/inspect.js'
 import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
 import { holdersOf } from './records.js'
 
-/** Returns the register in which a schedule of this name would keep its runs. */
+/** Reads the record in which a schedule of this name stores its last run, if there is one. */
 export async function readProgress(store: LeaseStore, name: string): Promise<LeaseRecord | null> {
   const key = progressKeyOf(name, store.capabilities.keyBytesMax)
   return key === undefined ? null : store.inspect(key)
@@ -21,7 +21,10 @@ export interface PartitionOwners {
   readonly partitions: readonly { partition: number; holder: string | null; token: number | null }[]
 }
 
-/** Returns undefined unless `name` was passed to `leases.partition`. The leases say who owns what, not the plan. */
+/**
+ * Returns undefined unless `name` was passed to `leases.partition`. The owners are read from the partitions' leases,
+ * because NAME#plan only says which owners are intended.
+ */
 export async function readPartitions(store: LeaseStore, name: string): Promise<PartitionOwners | undefined> {
   if (!store.capabilities.limit || Buffer.byteLength(`${name}#members`) > KEY_BYTES_MAX) return undefined
   const count = storedNumber(await store.inspect(`${name}#plan`), 'count')

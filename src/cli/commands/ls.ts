@@ -36,7 +36,10 @@ export function addLs(program: Command): void {
   })
 }
 
-/** A schedule that is not running has no listed record. It gets these fields, so that all objects have the same. */
+/**
+ * A schedule that is not running has no lease record in the list. It gets these values, so that all JSON objects have
+ * the same fields.
+ */
 const NO_RECORD = {
   state: 'free',
   holder: '',
@@ -75,7 +78,10 @@ function asTable(records: readonly LeaseRecord[]): string {
   return table(['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING'], rows, new Set(['TOKEN', 'CHANGES']))
 }
 
-/** The first row has the waiters. It also has `revoked`, which a store reports only for the oldest holder. */
+/**
+ * Returns one row for each holder. Only the first row shows the waiters. The same goes for `revoked`, which a store
+ * reports only for the oldest holder.
+ */
 const perHolder = (record: LeaseRecord): LeaseRecord[] =>
   record.holders?.map((holder, index) => ({
     ...record,

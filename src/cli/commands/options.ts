@@ -17,7 +17,7 @@ const STORE_HELP = 'the store, such as postgres://host/database (default: see ho
 
 export const withStore = (command: Command): Command => command.option('--store <url>', STORE_HELP)
 
-/** These commands do not repeat a request, so they wait for a slow server. */
+/** These commands do not retry a request, so they give a slow server a long timeout. */
 const PATIENT: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
 
 /** Runs `work` with an open store, without creating files or tables, and closes the store afterwards. */

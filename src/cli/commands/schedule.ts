@@ -18,7 +18,7 @@ const USAGE = 'holdfast schedule KEY "0 3 * * *" --timezone UTC -- COMMAND…'
 
 const SIGNAL_NUMBER_MAX = 64
 
-/** The forms of CRON that earlier versions refuse: a time zone as prefix, and steps such as `0/5`. */
+/** The forms of CRON that earlier versions of holdfast refuse: a time zone as prefix, and steps such as `0/5`. */
 const NEWER_SYNTAX = /^(CRON_)?TZ=|(^|[\s,+])\w*\//
 
 const HELP = `
@@ -82,8 +82,8 @@ async function runOnce(lease: CurrentRun, run: RunCommand, restartInterrupted: b
     if (code === 0) lease.markDone()
     else if (!isShutdown) throw new Error(`the run of ${time} failed: COMMAND exited with ${code}`)
   } finally {
-    // The library restarts a run whose lease ends before its function returns. Here the command or the watchdog can be
-    // killed while this process keeps the lease.
+    // The library restarts a run whose lease ends before its function returns. If only the command or the watchdog is
+    // killed, this process still has the lease. So it releases the lease here, to cause the restart.
     if (wasKilled && restartInterrupted) await lease.release()
   }
 }
@@ -103,7 +103,10 @@ async function readSchedule(words: readonly string[], { every, timezone }: Sched
   return everyMs
 }
 
-/** A pattern that other dialects read differently is refused. It gets only a warning if earlier versions accept it. */
+/**
+ * Refuses a pattern that means something else in other cron dialects. If earlier versions of holdfast accept that
+ * pattern, it only prints a warning.
+ */
 async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
   try {
     const parsed = (NEWER_SYNTAX.test(cron) ? parseCron : parseCronSyntax)({ cron, timezone })

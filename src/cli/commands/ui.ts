@@ -57,7 +57,8 @@ async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promis
     })
     const port = await listen(dashboard, Number(options.port))
     await dashboard.poller.visit()
-    // The demo's leases are too short for the rare polls of a page that no browser has open.
+    // While no browser has the page open, the store is polled rarely, which would miss the demo's short leases. So the
+    // demo simulates a visit every second.
     demo?.start(() => void dashboard.poller.visit())
     process.stdout.write(`${shown}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
     await stopped

@@ -46,7 +46,7 @@ export function addWatch(program: Command): void {
   })
 }
 
-/** A change of this value prints a line. Renewals and the passing of time do not change it. */
+/** `watch` prints a line when this summary changes. Renewals and the passing of time do not change the summary. */
 function summaryOf(record: LeaseRecord | null): string {
   if (record === null) return ''
   const { state, token, changes, revoked, waiters } = record

@@ -1,5 +1,6 @@
-// The process `db` of the demo. It has the two registers, and a lease store with a simulated clock, which makes every
-// run the same. If the main process dies, it kills the clients, since a frozen process cannot exit by itself.
+// The process `db` of the demo. It has the two registers (the values that the clients write) and a lease store. The
+// store has a simulated clock, so the demo always behaves the same. If the main process dies, `db` kills the clients,
+// since a frozen process cannot exit by itself.
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'

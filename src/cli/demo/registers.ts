@@ -30,7 +30,7 @@ export function memoryRegisters(): Registers {
   }
 }
 
-/** Runs a write, and returns a StaleTokenError as a result. */
+/** Runs a write. If the write throws StaleTokenError, returns the result `stale` instead. */
 export async function written(write: () => unknown): Promise<Written> {
   try {
     await write()

@@ -1,4 +1,5 @@
-// Measures a server's clock against this machine's. The error is half a round trip, so the fastest round counts.
+// Measures a server's clock against this machine's. A reading can be off by half its round trip, so the reading with
+// the shortest round trip is used.
 
 export interface ClockReading {
   /** How far the server is ahead, in ms. */
@@ -21,7 +22,7 @@ export async function readClock(readServerMs: () => Promise<number>): Promise<Cl
     const serverMs = await readServerMs()
     const tookMs = performance.now() - from
     roundTripsMs.push(tookMs)
-    // Some platforms have a wall clock with a resolution of 1 ms.
+    // 1 ms is added, because that is the resolution of the wall clock on some platforms.
     const errorMs = tookMs / 2 + 1
     if (errorMs < best.errorMs) best = { offsetMs: serverMs - (wallMs + tookMs / 2), errorMs }
   }

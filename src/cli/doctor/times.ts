@@ -9,7 +9,7 @@ const APART_MS = 1_000
 /** A call times out after an eighth of the ttl at most. The factor 4 allows for slower calls than those measured. */
 const TTL_PER_ROUND_TRIP = 8 * 4
 
-/** The shortest ttl that `run` takes, and the default. */
+/** The shortest ttl that `holdfast run` accepts, and its default ttl. */
 const [SHORTEST_MS, USUAL_MS] = [3_000, 30_000]
 
 export function clockFinding({ offsetMs, errorMs }: ClockReading): Finding {

@@ -35,7 +35,7 @@ export type FromWatchdog =
   | { readonly is: 'started'; readonly pgid: number }
   /** The command does not run. `late`: its deadline had passed before it could be started. */
   | { readonly is: 'not started'; readonly why: 'late' | 'not found' | 'not executable'; readonly message: string }
-  /** The command itself has ended, others of its group have not. */
+  /** The command itself has ended, but other processes of its group still run. */
   | { readonly is: 'exited' }
   /** No process of the group is left. */
   | {

@@ -42,7 +42,9 @@ export const SCHEMES: readonly Scheme[] = [
   { names: ['quorum'], forms: ['quorum:URL,URL,URL'], load: () => import('./quorum/open.js') },
 ]
 
-/** The beginnings of URLs as providers, frameworks and clients write them, and as the stores here read them. */
+/**
+ * Rewrites the start of a URL from the form that a provider, framework or client uses to the form that is parsed here.
+ */
 const ALIASES: readonly (readonly [RegExp, string])[] = [
   [/^jdbc:/i, ''],
   [/^valkey/i, 'redis'],

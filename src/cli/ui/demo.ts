@@ -1,4 +1,5 @@
-// `holdfast ui --demo`: starts the processes of a small shop on a temporary SQLite file, and kills its leader.
+// `holdfast ui --demo`: starts the processes of a small shop on a temporary SQLite file, and kills each process that
+// becomes leader.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -40,7 +41,7 @@ export class Demo {
     if (this.#isStopped) return
     const child = fork(PROGRAM, [this.url, name], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
     this.#children.add(child)
-    // The only message says that the process has become the leader.
+    // A child sends a message only when it has become the leader.
     child.once('message', () => setTimeout(() => child.kill('SIGKILL'), this.#terms++ ? LATER_TERM_MS : FIRST_TERM_MS))
     child.once('exit', () => {
       this.#children.delete(child)

@@ -8,7 +8,10 @@ import type { Dashboard } from '../../ui/dashboard.js'
 import { refusal } from '../../ui/routes.js'
 import { CliError, EXIT } from '../exit.js'
 
-/** A website can point its own name at 127.0.0.1, but the browser then sends that name. A tunnel may change the port. */
+/**
+ * The accepted Host headers. This blocks DNS rebinding: if a website points its own name at 127.0.0.1, the browser
+ * sends that name as the Host. Any port is accepted, because a tunnel may change it.
+ */
 const OWN_HOST = /^(localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i
 
 /** Returns the port. The server runs until the process exits. */

@@ -51,7 +51,7 @@ export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfas
 
 /**
  * Sends all of the store's reads and writes in a transaction whose condition is never true. etcd checks permissions
- * before conditions.
+ * before conditions, so this tests the permissions without writing anything.
  */
 async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
   const gateway = new Gateway(connection, systemClock)
@@ -70,7 +70,7 @@ function endpointsFinding({ length }: readonly string[], answered: number): Find
   return finding('endpoints', `${answered} of ${length} answer`, [], answered < length && warning(advice))
 }
 
-/** Whether this release can lose acknowledged writes in a crash. etcd advises against such releases. */
+/** Whether this etcd version can lose acknowledged writes in a crash. etcd advises against such versions. */
 const losesWrites = (version: string): boolean => isOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
 
 export function versionFinding(answered: readonly Status[]): Finding {

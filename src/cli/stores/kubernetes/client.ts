@@ -57,7 +57,7 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
     if (file === undefined) config.loadFromDefault()
     else config.loadFromFile(file)
   } catch (error) {
-    // After its first line, the parser's message quotes the file with its tokens.
+    // Only the first line of the parser's message is shown. The rest quotes the file, which can contain access tokens.
     throw usageError(`the kubeconfig cannot be read: ${messageOf(error).split('\n')[0]}`)
   }
   if (context !== undefined) {

@@ -29,7 +29,10 @@ export const open: Open = async (url) => {
   }
 }
 
-/** Throws if the server is unreachable. An HTTP error passes, because the store reports missing permissions itself. */
+/**
+ * Throws if the server is unreachable. An HTTP error status is ignored, because the store reports missing permissions
+ * itself.
+ */
 async function checkReachable(cluster: Cluster, shown: string): Promise<void> {
   const timeout = AbortSignal.timeout(CONNECT_MS)
   const late = new Promise<never>((_, reject) =>

@@ -1,4 +1,5 @@
-// The demo's registers in MySQL: two rows and a fence. The tables are named after the run and dropped at its end.
+// The demo's registers in MySQL: two rows and a fence. The tables have unique names, and are dropped when the demo
+// ends.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { markerOf } from '../../../stores/mysql/driver/catalog.js'
@@ -37,7 +38,8 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
     },
     async close() {
       await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
-      // A user without the right to create the marker cannot drop it either.
+      // This procedure marks the fence as installed. A user who may not create it cannot drop it either, so errors are
+      // ignored.
       await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerOf(fenceTable))}`).catch(() => {})
     },
   }

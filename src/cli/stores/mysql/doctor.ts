@@ -83,7 +83,7 @@ async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: F
     inspectMarked(catalog, names.database, 'holdfast_fence'),
     inspectLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
   ])
-  // The user of the leases may lack the rights to inspect other features.
+  // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const conditions = [leases, ...others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))]
   const lost = conditions.flatMap(({ missing, wasInstalled }) => (wasInstalled ? missing : []))
   const advice = 'the next call repairs them; with migrate: false, run the SQL of `holdfast schema mysql`'

@@ -16,7 +16,8 @@ export const open: Open = async (url) => {
   })
   const retryWithoutTls = (error: { code?: string }) => {
     if (!isTlsOptional || error.code !== 'HANDSHAKE_NO_SSL_SUPPORT') throw error
-    // mysql2 has no `prefer` of its own. The pool copies this configuration for each connection.
+    // mysql2 does not implement `sslmode=prefer`, so the fallback is done here. The pool copies this configuration for
+    // each connection.
     const { connectionConfig } = pool.pool.config as { connectionConfig: { ssl: unknown } }
     connectionConfig.ssl = false
     return pool.query('SELECT 1')

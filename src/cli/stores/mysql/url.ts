@@ -64,7 +64,7 @@ export function readMysqlUrl(url: string): MysqlUrl {
 
 function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean; checksAddress?: boolean } {
   const { scheme, query, hosts } = url
-  // mysql2 takes the name of its one profile, or its options as JSON.
+  // For mysql2, `ssl` is either the name of its only built-in profile, or TLS options as JSON.
   if (query.ssl === 'Amazon RDS') return { ssl: query.ssl, isTlsOptional: false }
   if (query.ssl?.startsWith('{')) {
     try {
@@ -75,14 +75,17 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   }
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
-  // Existing URLs with `sslmode=verify-full` rely on a certificate for any name. Few certificates name an address, so an
-  // address is checked only for VERIFY_IDENTITY.
+  // With `sslmode=verify-full`, the name in the certificate is not checked, because existing URLs rely on that. Few
+  // certificates list an IP address, so an IP address is checked only for VERIFY_IDENTITY.
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
   const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
   return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer', checksAddress }
 }
 
-/** mysql2 passes no address to TLS. Node then compares the certificate with the socket's `_host`, or with "localhost". */
+/**
+ * mysql2 passes no IP address to TLS. Node then compares the certificate with the socket's `_host`, or with "localhost"
+ * if that is unset. So this socket has `_host` set.
+ */
 const namedSocket = (host: Host): Socket =>
   Object.assign(connect({ ...host, noDelay: true, keepAlive: true }), { _host: host.host })

@@ -48,7 +48,10 @@ export async function doctorOfNats(
   ]
 }
 
-/** Reads, then writes with an impossible revision. A conflict in reply shows that the write is permitted. */
+/**
+ * Reads, then writes with an impossible revision. If the server replies with a conflict, that shows that the write is
+ * permitted.
+ */
 async function tryWrite(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
   await store.inspect('holdfast doctor')
   await kv.put('holdfast-doctor', new Uint8Array(), { previousSeq: Number.MAX_SAFE_INTEGER }).catch((error) => {

@@ -56,7 +56,8 @@ async function openPool(target: PostgresTarget, connectMs: number): Promise<Post
     port: inOrder.map(({ port }) => port) as never,
     target_session_attrs: 'primary' as const,
   }
-  // A new connection would first ask for array types. If the pool ends meanwhile, that query rejects unhandled.
+  // `fetch_types` is off. Otherwise a new connection first queries the array types, and ending the pool during that
+  // query causes an unhandled rejection.
   const own = { ...several, fetch_types: false, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
   return byPostgresJs(found.module.default({ ...options, ...own, ...(tls?.mode === 'prefer' && { ssl: 'prefer' }) }))
 }
@@ -64,7 +65,8 @@ async function openPool(target: PostgresTarget, connectMs: number): Promise<Post
 function sslOf({ mode, options }: SqlTls, [{ host }, ...others]: PostgresTarget['hosts']): false | ConnectionOptions {
   if (mode === 'disable') return false
   if (mode === 'verify-ca') return { ...options, checkServerIdentity: () => undefined }
-  // The drivers pass a host name to TLS, but not an address. Node would then compare the certificate with "localhost".
+  // The drivers pass the host to TLS only if it is a name, not an IP address. So `host` is set here. Otherwise Node
+  // would compare the certificate with "localhost".
   return others.length === 0 ? { ...options, host } : { ...options }
 }
 
@@ -74,7 +76,7 @@ function byPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
     client: pool,
     ready: () =>
       pool.query('select 1').catch((error: Error) => {
-        // pg has no `prefer` of its own.
+        // pg does not implement `sslmode=prefer`, so the fallback to a connection without TLS is done here.
         if (!isTlsOptional || !error.message.includes('does not support SSL')) throw error
         pool.options.ssl = false
         return pool.query('select 1')

@@ -1,4 +1,5 @@
-// The demo's registers in Postgres: two rows and a fence. Their schema is named after the run and dropped at its end.
+// The demo's registers in Postgres: two rows and a fence. Their schema has a unique name, and is dropped when the demo
+// ends.
 import { postgresFence } from '../../../stores/postgres/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 import type { PostgresPool } from './client.js'

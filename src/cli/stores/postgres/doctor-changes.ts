@@ -6,7 +6,7 @@ import type { PostgresClient } from '../../../stores/postgres/driver/client.js'
 import { type Finding, finding, problem, warning } from '../../doctor/finding.js'
 
 const WHAT = 'change log of follow'
-/** A slot that is further behind has no follower, or one that cannot keep up. */
+/** If a replication slot lags by more than this, its reader is missing or cannot keep up. */
 const BEHIND_BYTES = 2 ** 30
 
 /** Returns nothing if no table is followed. */

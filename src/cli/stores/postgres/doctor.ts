@@ -20,7 +20,7 @@ import { changeLogFindings } from './doctor-changes.js'
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>
 
-/** Stands for tables that this role may not read. The check of the rights reports that. */
+/** The result to assume if this role may not read the tables. The permission check reports the missing privilege. */
 const UNREADABLE: Condition = { missing: [], wasInstalled: true }
 
 export async function doctorOfPostgres(
@@ -43,7 +43,7 @@ export async function doctorOfPostgres(
     await tablesFinding(catalog, names, leases),
     ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
-    // This role may lack the right to use the log's schema.
+    // This role may lack the right to use the schema of the change log.
     ...(await changeLogFindings(pool.client).catch(() => [])),
     ...sessionFindings(settings),
     fsyncFinding(settings),
@@ -65,7 +65,7 @@ function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
   return pool.query(text, values.map(String))
 }
 
-/** Reports dropped or emptied tables. Those of other features than leases are looked for under their default names. */
+/** Reports dropped or emptied tables. For features other than leases, only the default table names are checked. */
 async function tablesFinding(catalog: Executor, { schema }: Names, leases: Condition): Promise<Finding> {
   const name = (suffix: string) => `${schema}."holdfast_${suffix}"`
   const others = ['record', 'fence', 'journal']

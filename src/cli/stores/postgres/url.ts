@@ -15,7 +15,7 @@ export interface PostgresTarget {
   readonly tls: SqlTls | undefined
   readonly isTlsDirect: boolean
   readonly bindsChannel: boolean
-  /** The limit of a login. Undefined unless the URL has `connect_timeout`. */
+  /** The timeout of a login. Undefined unless the URL has `connect_timeout`. */
   readonly connectMs: number | undefined
 }
 
@@ -27,7 +27,7 @@ const PARAMETERS = [
   ...['channel_binding', 'sslnegotiation'],
 ]
 
-/** The store qualifies its tables, so a search path does not move them. */
+/** Ignored parameters. A search path has no effect, because the store names its tables with their schema. */
 const IGNORED = `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
   fallback_application_name search_path currentSchema serverVersion keepalives keepalives_idle keepalives_interval
   keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout

@@ -5,7 +5,7 @@ import type { ClockReading } from '../../doctor/clock.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import type { Connection } from '../scheme.js'
 
-/** If the clocks differ by more than this, every grant needs a second round. */
+/** If the clocks differ by more than this, every grant needs a second round of requests to the nodes. */
 const SPREAD_MS = 1_000
 
 interface NodeReport {

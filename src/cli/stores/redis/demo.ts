@@ -1,4 +1,4 @@
-// The demo's registers in Redis: two keys and a fence. The keys are named after the run and deleted at its end.
+// The demo's registers in Redis: two keys and a fence. The keys have unique names, and are deleted when the demo ends.
 import { redisFence } from '../../../stores/redis/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 import type { RedisConnection } from './client.js'

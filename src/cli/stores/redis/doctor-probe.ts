@@ -11,7 +11,7 @@ const TTL_MS = 1_000
 const WATCH_MS = 3_000
 
 export interface ProbeParts {
-  /** A store with a very short retention. */
+  /** A store that keeps the records of ended leases only very briefly. */
   readonly store: LeaseStore
   readonly prefix: string
   readonly send: Send

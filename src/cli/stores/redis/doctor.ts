@@ -42,7 +42,8 @@ export async function doctorOfRedis(
   if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
-  // A grant raises the token floor of its prefix, so the check uses a prefix of its own if there is room for one.
+  // A grant raises the token floor, a stored lower bound for new tokens under its prefix. To leave the application's
+  // floor unchanged, the check uses its own prefix, unless that prefix would be too long.
   const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
   const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
   const store = redisStore(connection.client, {
@@ -77,7 +78,7 @@ const clockOf = (send: Send) =>
     return Number(seconds) * 1_000 + Number(microseconds) / 1_000
   })
 
-/** If TIME is forbidden, the permission check reports that. */
+/** Returns undefined if TIME is forbidden. The permission check reports the missing permission. */
 const clockIfAllowed = (send: Send) => ifAllowed(() => clockOf(send))
 
 const timesOf = (clock: ClockReading | undefined): Finding[] =>

@@ -73,7 +73,7 @@ const READ_VERSION = `
 
 /**
  * Reads from the file's header which SQLite version last wrote its first page, as a number such as 3051003. A child
- * process does it, because closing a file drops all POSIX locks that the process has on it.
+ * process reads the header, because closing a file drops all POSIX locks that the process has on it.
  */
 function lastVersion(path: string): string {
   const number = Number(execFileSync(process.execPath, ['-e', READ_VERSION, '--', path], { encoding: 'utf8' }))
