@@ -13,7 +13,8 @@ import { Sleeper } from './sleeper.js'
 import type { Failure, Refusal, Waiter } from './waiter.js'
 
 /**
- * Some stores refuse to grant a record that they have only just created. One attempt waits for that this many times.
+ * Some stores briefly refuse a key whose record they have just created. An attempt then waits and asks again, at most
+ * this many times.
  */
 const NEW_RECORD_WAITS_MAX = 4
 /** How often a holder that looks dead is checked for a heartbeat, besides the store's wake-ups. */
@@ -100,7 +101,8 @@ export class AcquireLoop {
       const isLost = result.is === 'failed' && mayHaveBeenApplied(result.error) && this.#claim.pendingAcquires > 0
       if (isLost) result = await this.#request()
       if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
-      // If a claim wins no majority, a quorum refuses it for good. So the request is repeated with a new claim.
+      // `ended` means that the store refuses this claim for good, as a quorum does if the claim won no majority.
+      // `#receive` has already made a new claim, so ask again.
       if (result.is === 'held' && result.because === 'ended') {
         result = await this.#request()
         if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
@@ -121,9 +123,9 @@ export class AcquireLoop {
   }
 
   /**
-   * Extends the first attempt while the holder looks dead, until its lease has expired or it sends a heartbeat. On a
-   * store without a clock, the holder's ttl counts from when this process first read the record. A shorter wait would
-   * therefore never get the key.
+   * Extends the first attempt while the holder looks dead, until its lease expires or it sends a heartbeat. On a store
+   * without a clock, the holder's ttl counts from when this process first read the record. So a caller that gave up
+   * sooner would never get the key.
    */
   async #watchHolder(first: Refused): Promise<Result> {
     if (this.#isStopped) return first

@@ -30,7 +30,10 @@ export class LocalHandover {
     this.#queue = queue
   }
 
-  /** Called when the store grants the key. Only callers that are already waiting may bypass the store's queue. */
+  /**
+   * Called when the store grants the key. Allows at most one local handover for each caller that is already waiting,
+   * because a local handover bypasses the waiters of other processes.
+   */
   onGrant(waiters: number): void {
     const { store, maxHandovers } = this.#context
     if (store.capabilities.successors === true) this.#left = Math.min(waiters, maxHandovers)
@@ -49,8 +52,8 @@ function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): b
   if (previous.settings.limit > 1 || next.limit > 1) return false
   // These options rely on the store having the lease from its start.
   if (!next.renew || next.minHoldMs > 0 || next.meta !== undefined) return false
-  // The new lease inherits the old expiry. So its ttl and margin must be at least as long as the old lease's, and
-  // enough time must be left to retry a renewal.
+  // The new lease inherits the old expiry. That expiry must not promise more than the new lease asked for, so the new
+  // ttl and margin must be at least as long as the old ones. Enough time must also be left to retry a renewal.
   if (next.ttlMs < previous.settings.ttlMs || next.marginMs < previous.settings.marginMs) return false
   if (previous.expiresMs - next.marginMs - nowMs < next.ttlMs / 2) return false
   // An unanswered renewal could extend the old claim after both leases have ended (G6).

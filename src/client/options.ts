@@ -22,8 +22,8 @@ export interface LeaseOptions {
   /** Whether the client renews by itself. Default true. */
   renew?: boolean | undefined
   /**
-   * When a call to the store is repeated. Unless you set it, the first call runs on for up to half of the ttl, at most
-   * 15 s, and its answer counts. Default: an eighth of the ttl, at most 2,000.
+   * How long to wait for the store before a call is repeated. Default: an eighth of the ttl, at most 2,000. With the
+   * default, a late answer still counts, for up to half of the ttl (at most 15 s).
    */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */
@@ -40,15 +40,15 @@ export interface LeaseOptions {
 /** How long, and how, to wait for a lease. */
 export interface WaitOptions {
   /**
-   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. On NATS and Kubernetes an attempt
-   * watches a dead holder for its ttl. Default 10,000.
+   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. On NATS and Kubernetes, if the holder looks
+   * dead, even one attempt waits up to that holder's ttl. Default 10,000.
    */
   waitMs?: number | undefined
   /** Ends the wait, and aborts `lease.signal` once the lease is held. */
   signal?: AbortSignal | undefined
   /**
-   * When to ask again. By default a waiter asks about once a second and at each wake-up, and every 2 to 4 s while a
-   * watch of NATS or Kubernetes is open.
+   * When a waiter asks the store again. Default: at each wake-up, and about once a second (every 2 to 4 s while it
+   * watches the key on NATS or Kubernetes).
    */
   retry?: RetryPolicy | undefined
 }

@@ -26,8 +26,8 @@ const JITTER_AFTER_STALL = 0.5
 export type RenewalResult = (RenewOutcome | { readonly is: 'stopping' }) & { readonly isOverdue?: boolean }
 
 /**
- * A caller that waits for a renewal. The caller also accepts a late answer, if that request was sent at `sinceMs` or
- * later.
+ * A caller that waits for a renewal. It also accepts the late answer to a request that has timed out, if that request
+ * was sent at `sinceMs` or later.
  */
 interface Waiting {
   readonly sinceMs: number
@@ -151,7 +151,10 @@ export class Renewals {
     }
   }
 
-  /** A store answers `revoked` for both plain and forced revocations. Only the record shows if the lease remains. */
+  /**
+   * A store answers `revoked` with or without `force`. Only without `force` does the lease keep the key until it
+   * expires, so this reads the record to find out.
+   */
   async #isStillStored(lease: RenewableLease): Promise<boolean> {
     const { caller, store, releases } = this.#context
     const send = (call: CallOptions) => store.inspect(lease.grant.key, call)

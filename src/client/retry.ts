@@ -10,8 +10,8 @@ import type { QueueRequest } from '../protocol/contract.js'
 /** The input of a retry policy. */
 export interface Situation {
   /**
-   * The number of attempts so far, at least 1. A request after a wake-up does not count. While another caller of this
-   * client holds or requests the key, attempts are answered without asking the store.
+   * The number of attempts so far, at least 1. An extra request after a wake-up does not count. An attempt also counts
+   * if the client refuses it without asking the store, because another of its callers holds or requests the key.
    */
   readonly attempt: number
   /** How long the caller has waited. */
@@ -94,8 +94,8 @@ export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 export const QUEUE_POLL_MS = 1_000
 
 /**
- * The store reserves a free key for the first waiter for `pollMs`. This value exceeds `QUEUE_POLL_MS`, so that a waiter
- * whose wake-up was lost keeps its reservation until its next request arrives.
+ * The store reserves a free key for the first waiter for `pollMs`, which is longer than `QUEUE_POLL_MS`. So if a
+ * wake-up is lost, the key is still reserved when the waiter next asks.
  */
 export const QUEUE_REQUEST: QueueRequest = { pollMs: 1_500 }
 

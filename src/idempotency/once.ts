@@ -154,8 +154,8 @@ async function begin<T>(
 }
 
 /**
- * Withdraws a claim in the background, retrying for at least a minute. An orphaned claim would look like a run with an
- * unknown outcome.
+ * Withdraws a claim in the background, and retries for about a minute or longer. If the claim stayed in the store, it
+ * would look like a run with an unknown outcome.
  */
 async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: Time): Promise<void> {
   const { alarms, timeline } = time
@@ -289,8 +289,9 @@ class OneRun<T> {
   }
 
   /**
-   * Records the outcome. A result is retried for a whole ttl, because the effect has happened; the run is renewed
-   * meanwhile. `forgotten` and `unknown` get only `FINISH_TRIES_MIN` attempts, so the caller receives its error soon.
+   * Records the outcome. Storing a result or an error is retried for a whole ttl, because the work has already had its
+   * effect. The run is renewed meanwhile. `forgotten` and `unknown` get only `FINISH_TRIES_MIN` attempts, so that the
+   * caller receives its error soon.
    */
   async #finish(end: End): Promise<'recorded' | 'lost'> {
     const { retentionMs, clock, ttlMs } = this.#settings

@@ -172,7 +172,10 @@ const SIGNAL: PropertyDescriptor = {
   },
 }
 
-/** Adds the lazy `signal`. All runs share its getter: a getter for each run would cost a third of the client's time. */
+/**
+ * Adds `signal`, which is created on first use. All runs share one getter, because creating a getter for each run would
+ * cost a third of the client's time.
+ */
 export function withSignalOf(lease: RunLease, run: Omit<RunInfo, 'signal'>): RunInfo {
   Object.defineProperty(run, LEASE, { value: lease })
   return Object.defineProperty(run, 'signal', SIGNAL) as RunInfo

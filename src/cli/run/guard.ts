@@ -110,7 +110,10 @@ export class Guard {
     this.#send({ is: 'deadline', deadline })
   }
 
-  /** Stops the command. In case the watchdog is frozen, this process sends the SIGKILL too. */
+  /**
+   * Asks the watchdog to stop the command. The watchdog may be frozen, so this process also sends SIGKILL, `graceMs`
+   * after the deadline.
+   */
   end(pgid: number): void {
     this.#send({ is: 'end' })
     const killAt = later(this.#deadline ?? now(), this.#options.graceMs)

@@ -1,4 +1,5 @@
-// The IPC messages between the holder and its watchdog.
+// The IPC messages between the holder (the holdfast process that has the lease) and its watchdog (a child process that
+// starts the command, and stops it at the deadline).
 import type { Instant } from './instants.js'
 
 export interface CommandLine {
@@ -22,10 +23,10 @@ export type ToWatchdog =
     }
   /** The lease was renewed. */
   | { readonly is: 'deadline'; readonly deadline: Instant }
-  /** The lease is lost: end the command now. */
+  /** End the command now, because the lease's signal has aborted or `--timeout` has passed. */
   | { readonly is: 'end' }
 
-/** Why the watchdog ended the command. */
+/** Why the watchdog ended the command: the deadline passed, the holder died, or the holder sent `end`. */
 export type EndedBy = 'deadline' | 'holder' | 'request'
 
 export type FromWatchdog =

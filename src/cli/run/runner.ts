@@ -10,7 +10,10 @@ import { type Instant, later, now } from './instants.js'
 import type { Job } from './job.js'
 import { exitCodeOf, Signals } from './signals.js'
 
-/** Read when this module loads, before holdfast opens any file. */
+/**
+ * The file descriptors that holdfast inherited. They are listed when this module loads, before holdfast opens files of
+ * its own.
+ */
 const FILES = inheritedFiles()
 
 /** How long an unresponsive store may delay the exit. A lease that is not released expires after its ttl. */

@@ -59,8 +59,8 @@ export async function serve(
   const { ended } = runner.signals
   try {
     await new Promise<void>((resolve) => {
-      // Stopping the task aborts its lease, which would kill the command after the grace period. A running command has
-      // received the signal and may take its time, so the task is stopped only when the command has ended.
+      // Stopping the task aborts the lease's signal, and the command would then be killed after `--grace`. But a
+      // running command may take as long as it needs to exit. So the task is stopped only after the command has ended.
       let isRunning = false
       const stop = () => void task.stop().then(resolve, () => resolve())
       const task = startTask(leases, async (lease, env) => {

@@ -73,8 +73,8 @@ export class Signals {
   }
 
   /**
-   * Handles Ctrl-Z: stops the command's group, then this process. That group has no terminal, so SIGTSTP alone would
-   * not stop it, and SIGSTOP follows.
+   * Handles Ctrl-Z: suspends the command's group, then this process. The group has no terminal, so SIGTSTP alone would
+   * not suspend it. It therefore gets SIGSTOP as well.
    */
   #stop(): void {
     const pgid = this.#pgid

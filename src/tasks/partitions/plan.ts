@@ -25,7 +25,8 @@ export function nextPlan(previous: Plan, count: number, members: readonly number
     const list = partitionsOf.get(previous[partition]) ?? unowned
     list.push(partition)
   }
-  // A tie goes to the youngest member: in a rolling restart the older ones are about to leave.
+  // Among members with equally few partitions, the youngest gets the next one, because in a rolling restart the older
+  // members are about to leave.
   const fewest = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
   const most = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
   for (const partition of unowned) fewest().push(partition)

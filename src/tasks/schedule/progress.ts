@@ -28,8 +28,8 @@ export type Progress = {
   /** With `restartInterrupted`: the run that was started and has not ended. */
   readonly unfinished?: Run
   /**
-   * The next time in the writer's schedule. No run was due between `last` and this time, even if a later schedule has
-   * times there.
+   * The next time in the schedule of the process that wrote this. No run was due between `last` and this time, even if
+   * the schedule has since been changed to include times in between.
    */
   readonly next?: number
   readonly run?: RunRecord
@@ -97,7 +97,10 @@ export function withNext({ next: _, ...progress }: Progress, afterMs: number, ru
   return next === Number.POSITIVE_INFINITY ? progress : { ...progress, next }
 }
 
-/** Treats a run without a recorded end as interrupted. That is only certain if the caller holds the job's lease. */
+/**
+ * Decides the next step. A run without a recorded end is treated as crashed. That is certain only if the caller holds
+ * the job's lease; otherwise the run may still be going.
+ */
 export function decide(progress: Progress, nowMs: number, rules: Rules): Decision {
   const { unfinished, run } = progress
   if (run !== undefined && run.outcome === undefined) return { is: 'record-crash', run }

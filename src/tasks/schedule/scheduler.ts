@@ -1,6 +1,6 @@
-// The loop of one scheduled job in one process. The job's lease decides which process runs it. The job's register, a
-// stored value that all processes share, records each scheduled time before its run starts, so that no process starts
-// that time again.
+// The loop of one scheduled job in one process. The job's lease decides which process runs the job. The job's register
+// is a stored value that all processes share. Each scheduled time is recorded there before its run starts, so that no
+// other process starts a run for the same time.
 
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
@@ -69,7 +69,7 @@ export class Scheduler {
    * delayed while a run is going.
    */
   readonly #shutdown = new AbortController()
-  /** Set before each check, since `upSinceMs` moves when a clock is corrected. */
+  /** Rebuilt before each check, because a clock correction changes `upSinceMs` (when `schedule` was called). */
   #rules!: Rules
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number | undefined
@@ -263,9 +263,10 @@ export class Scheduler {
     const toRestart = restartInterrupted &&
       outcome === 'interrupted' && { unfinished: { time: run.time, starts: run.starts - Number(isShutdown) } }
     const ended = { last: passed, run: { ...record, durationMs, outcome }, ...toRestart }
-    // This write needs no lease: it fails if another process has written the register in the meantime.
+    // This write is safe even if the lease is lost, because it fails if another process has written the register in the
+    // meantime.
     const written = await this.#write(lease, withNext(ended, Math.max(passed, afterMs), this.#rules), started)
-    // After a restarted run, a time that passed before the restart may be due.
+    // A restart takes priority over other due runs. So after a restart, return false to check for them.
     return written !== undefined && !toRestart && !isRestart && lease.signal.aborted === false
   }
 
@@ -292,7 +293,8 @@ export class Scheduler {
         if (!ended.signal.aborted) skipPassedTimes()
       }
     }
-    // An error of the schedule's `nextRun` is thrown again, and reported, when the run has ended.
+    // If the schedule's `nextRun` throws here, the error can be ignored: `nextRun` is called again after the run, and
+    // its error is reported then.
     watchTimes().catch(() => {})
 
     this.#runs++

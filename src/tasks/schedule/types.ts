@@ -5,8 +5,8 @@ import type { LeaseOptions } from '../../client/options.js'
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
   /**
-   * How late a run may start. With 0, a time at which no process was up is skipped. If a process was up, the limit is
-   * at least 5 seconds. For a restart it is at least a day. Default 3,600,000 (an hour).
+   * How late a run may start. With 0, a run is skipped if no process was up at its time. A process that was up always
+   * has at least 5 seconds, and `restartInterrupted` has at least a day. Default 3,600,000 (an hour).
    */
   maxLateMs?: number | undefined
   /**

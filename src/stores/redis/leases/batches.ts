@@ -7,7 +7,7 @@ import type { Script, Scripts } from './scripts.js'
 
 /** The most operations in a batch. A full batch takes the server about half a ms. */
 export const BATCH_MAX = 128
-/** Small batches overlap: the server executes one while this process writes the next. */
+/** Urgent batches are small, so that the server can execute one batch while this process writes the next. */
 const URGENT_BATCH_MAX = 16
 /**
  * After a Cluster refuses a batch, the slot is probably migrating. So operations with the same slot and call are sent
@@ -30,7 +30,9 @@ export interface ScriptCall {
   readonly argOfSlot?: (key: string) => string
   /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm: boolean
-  /** A caller waits for the answer: batches are small, and an idle connection sends the operation at once. */
+  /**
+   * Set if a caller waits for the answer. Batches are then small, and an idle connection sends the operation at once.
+   */
   readonly urgent?: boolean
 }
 

@@ -1,4 +1,5 @@
-// Reads the clock of the server that keeps a key. A script does this, since Holdfast's rights cover only scripts.
+// Reads the clock of the Redis server that stores a given key. `TIME` is sent inside a script, because the Redis
+// permissions that Holdfast asks for cover only its scripts.
 import { createHash } from 'node:crypto'
 import type { Server } from '../driver/server.js'
 

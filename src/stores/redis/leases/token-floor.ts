@@ -6,12 +6,16 @@
 // acquire would fail while the floor's slot migrates, or if an ACL allows only some keys of the prefix.
 import { slotOf, tagOf } from '../driver/slot.js'
 
-/** The name of the floor for a record in Redis. No lease has this name, since keys cannot contain NUL. */
+/**
+ * Returns the Redis key of the floor that applies to the record `name`. No lease can collide with it, because lease
+ * keys cannot contain NUL.
+ */
 export function floorOf(prefix: string, name: string, isClustered: boolean): string {
   if (!isClustered) return `${prefix}\0floor`
   const slot = slotOf(name)
   const floor = `${prefix}\0floor{${tagOf(slot)}}`
-  // An unmatched brace in the prefix disables the tag. An empty name means that there is no floor.
+  // An unmatched brace in the prefix disables the hash tag, so the floor may fall into another slot than the record.
+  // Then return '', which tells the script to use no floor.
   return slotOf(floor) === slot ? floor : ''
 }
 
