@@ -1,13 +1,13 @@
 // Encodes values as text and decodes them. A value that would not come back exactly is refused. Plain data is stored as
-// JSON. If a value contains types that JSON lacks, their paths are stored with it, so decoding is one JSON.parse and a
-// few assignments.
+// JSON. For each member of a type that JSON lacks, such as a Date, a conversion is stored too: the type and the path of
+// the member. So decoding is one JSON.parse and a few assignments.
 import { Buffer } from 'node:buffer'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
 import type { CacheCodec, CacheTypes } from '../types.js'
 
 type Path = (string | number)[]
-/** The type is a member of `RESTORE`, or `CLASS` and a name from the option `types`. */
+/** The type is a member of `RESTORE`, or the prefix `CLASS` followed by a name from the option `types`. */
 type Conversion = [type: string, ...path: Path]
 
 /** Prefixes that mark a text with conversions, and a text from the user's codec. JSON starts with neither. */
@@ -65,7 +65,9 @@ function restore(type: string, data: unknown, types: CacheTypes | undefined): un
   return known.decode(data)
 }
 
-/** The result list of postgres.js. Its other properties describe the query, and are not enumerable. */
+/**
+ * The result list of postgres.js. Besides the rows it has properties that describe the query, and are not enumerable.
+ */
 const isResultList = (value: object): value is unknown[] =>
   Array.isArray(value) && ['command', 'columns', 'statement'].every((name) => Object.hasOwn(value, name))
 

@@ -18,7 +18,7 @@ const RETRY_MS = 100
 const CLOSE_MS = 10_000
 /** The maximum number of names in one call. It bounds how long a call takes, so all calls can have the same timeout. */
 export const BATCH_MAX = 1_000
-/** At this size, the queued invalidations are replaced by a single one that clears the whole cache. */
+/** When this many invalidations are queued, they are replaced by a single one that clears the whole cache. */
 const DELAYED_MAX = 100_000
 
 type Texts = Map<string, string | undefined>
@@ -87,8 +87,8 @@ export class Connection {
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
     this.#history.watch()
     try {
-      // Other processes may still read from the store, so invalidations are sent during an outage too. The exception is
-      // a store that has stopped answering.
+      // Other processes may still read from the store, so invalidations are sent during an outage too. They are held
+      // back only if the store has stopped answering.
       if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
       for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
     } catch (error) {
@@ -127,7 +127,7 @@ export class Connection {
     return new StoreError(message, { outcome: 'unknown', cause })
   }
 
-  /** Whether the first retry has timed out too. More commands would only pile up in the store's client. */
+  /** Whether the store has timed out twice in a row. More commands would only pile up in the store's client. */
   get #isSilent(): boolean {
     return this.#watchdog.timeoutsInARow >= 2
   }

@@ -6,7 +6,7 @@ import { StoreError } from '../../core/errors.js'
 /** The epoch of the whole cache. */
 export const CACHE_EPOCH = '{meta}:epoch'
 
-/** The text with which all entries of this shape begin. A shape identifies the `shapeVersion` and the codec. */
+/** Returns the prefix of an entry's text. `shape` identifies the `shapeVersion` and the codec of the namespace. */
 export const formatOf = (shape: string): string => (shape === '' ? '1 ' : `2 ${shape} `)
 
 /** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
@@ -21,27 +21,35 @@ export interface Backend extends CacheStore {
   /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */
   read(names: readonly string[]): Promise<(string | undefined)[]>
   /**
-   * Reads these epochs. A missing epoch is created with a value that was never used before. The epoch of the cache is
-   * deleted first if the store may have lost invalidations: if the epoch began in another history, or if `seen` has
-   * another history or a later message.
+   * Reads these epochs. A missing epoch is created with a value that was never used before.
+   *
+   * If the store may have lost invalidations, it first replaces the epoch of the whole cache. There are two signs of
+   * such a loss. Either the store's `history` has changed (a restart or a failover) since the epoch began or since the
+   * caller's earlier status, `seen`. Or `seen` has a higher message number than the store.
    */
   status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus>
   /** Requests a ticket for each entry: the right to load its value and store it. */
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]>
   /** Stores each entry whose ticket is still valid, and ends the ticket. Returns which entries were stored. */
   fill(fills: readonly Fill[]): Promise<boolean[]>
-  /** Ends the tickets of this token, so that other processes can load at once. */
+  /** Ends the tickets that were requested with this `token`, so that other processes can load at once. */
   abandon(names: readonly string[], token: string): Promise<void>
   /**
-   * Reads tag versions, and keeps the tags for at least `keepMs`. A missing tag starts at the global tag counter. It
-   * starts at the earlier reading `since` if the store remembers each later invalidation, and none was of this tag.
+   * Reads tag versions, and keeps the tags for at least `keepMs`.
+   *
+   * `since` is the value that the global tag counter had before the caller's load. A missing tag gets `since` as its
+   * version if the store can prove that the tag was not invalidated after that. The proof needs a record of every later
+   * tag invalidation. Otherwise the tag gets the current value of the counter.
    */
   tagVersions(names: readonly string[], keepMs: number, since?: number): Promise<TagVersions>
   /** Sets the marker of a strong write. Returns false if the write needs the lock and another write holds it. */
   beginWrite(write: Write): Promise<boolean>
   /** Applies invalidations, and afterwards publishes their names in numbered messages. */
   invalidate(invalidations: readonly Invalidation[]): Promise<void>
-  /** Invalidates and moves a checkpoint in one atomic step. A Redis Cluster moves the checkpoint afterwards. */
+  /**
+   * Applies invalidations and moves a checkpoint (a follower's position in a change log) in one atomic step. In a Redis
+   * Cluster these are two steps, and the checkpoint moves last.
+   */
   advance(invalidations: readonly Invalidation[], move: CheckpointMove): Promise<void>
   /** Changes when a Redis Cluster node fails over, which can lose invalidations. Empty for other stores. */
   clusterEpoch(): Promise<string>
@@ -62,7 +70,10 @@ export interface Link {
 /** The store has no memory for new entries. It still answers reads and applies invalidations. */
 export class StoreFullError extends StoreError {}
 
-/** Compare-and-set on a follower's checkpoint: writes `to` if the text is `from`. A missing checkpoint is empty. */
+/**
+ * Compare-and-set on a follower's checkpoint: writes `to` if the text is `from`. A missing checkpoint counts as the
+ * empty text.
+ */
 export interface CheckpointMove {
   readonly name: string
   readonly from: string
@@ -74,7 +85,7 @@ export type MessageListener = (sequence: number, names: readonly string[]) => vo
 export interface Position {
   /** Identifies the servers' data. A restart or a failover changes it. Empty if the servers hide their identity. */
   readonly history: string
-  /** The number of the last message. */
+  /** The number of the last invalidation message. */
   readonly sequence: number
 }
 
@@ -96,7 +107,9 @@ export type ClaimAnswer =
   | { readonly is: 'loading'; readonly ticket: string }
   | { readonly is: 'writing' }
 
-/** A ticket includes its grant time, so that a duplicated claim cannot recreate a revoked ticket. */
+/**
+ * A ticket includes its grant time. Otherwise a request that reaches the store twice could recreate a revoked ticket.
+ */
 export const ticketOf = (token: string, grantedAtMs: number): string => `${token} ${grantedAtMs}`
 
 export interface Fill {
@@ -119,8 +132,8 @@ export const RECENT_TAGS_MAX = 500
 export const SAME_COUNTER_MAX = 1_000_000
 
 /**
- * Whether two readings come from the same counter. If the store loses a counter, the new counter starts at a distant
- * value. So readings that are close together belong to the same counter.
+ * Whether two values were read from a counter that the store has not lost in between. If the store loses a counter, the
+ * new counter starts at a distant value. So values that are close together belong to the same counter.
  */
 export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < SAME_COUNTER_MAX
 
@@ -131,7 +144,7 @@ export interface Write {
   readonly lock: boolean
 }
 
-/** A writer that was refused the lock has priority for this long, so that a busy process cannot starve it. */
+/** After a writer is refused the lock, it is first in line for this long. Otherwise a busy process could starve it. */
 export const NEXT_WRITER_MS = 100
 
 export type Invalidation =
@@ -146,9 +159,12 @@ export type Invalidation =
   | { readonly kind: 'epoch'; readonly name: string }
 
 /**
- * Revokes the ticket of an entry and compares row versions. A higher stored version is kept. A lower one is
- * overwritten, and the entry keeps its epoch, tag versions and expiry. The entry is deleted instead if its shape or its
- * tags differ, if it has more than `ttlMs` left, or if its version is missing or equal.
+ * Revokes the ticket of an entry and compares row versions. An entry with another `shape` or without a version is
+ * deleted. Otherwise, if the stored version is higher than `version`, the entry stays. If the two are equal, the entry
+ * is deleted.
+ *
+ * If the stored version is lower, the value is overwritten, and the entry keeps its epoch, tag versions and expiry. But
+ * if the entry has other tags or more than `ttlMs` left, it is deleted instead.
  */
 export interface Replacement {
   readonly kind: 'replace'

@@ -1,13 +1,13 @@
 // The stored form of an entry: a header line, then the encoded value. The header begins with the number of the format,
 // and a text in any other format counts as a miss. The Redis script that replaces an entry reads the header too.
 //
-// Format 2 is format 1 plus the field `shape`. It has its own number so that older versions of Holdfast, which do not
-// know that field, can neither read nor replace such an entry. The ttl is written after the versions of the tags,
-// because older versions ignore an extra number there.
+// Format 2 is format 1 plus the field `shape`. Older versions of Holdfast do not know that field. The separate number
+// keeps them from reading or replacing such an entry. The ttl is written after the versions of the tags, because older
+// versions ignore an extra number there.
 import { formatOf } from './contract.js'
 
 export interface Entry {
-  /** Stands for the `shapeVersion` and the codec of the namespace. Empty if it has neither. */
+  /** Stands for the `shapeVersion` and the codec of the namespace. Empty if the namespace has neither. */
   readonly shape: string
   /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string

@@ -5,7 +5,7 @@ import { StoreError } from '../../core/errors.js'
 import { Fifo, type Place } from '../../core/fifo.js'
 
 const TICKS_PER_TIMEOUT = 5
-/** While the store is answering a backlog of earlier calls, a call may wait for this many timeouts. */
+/** While the store is answering a backlog of earlier calls, a call may wait for this many times `timeoutMs`. */
 const TIMEOUTS_IN_BURST = 4
 
 interface Call {
@@ -25,7 +25,7 @@ export class Watchdog {
   #oldest: Call | undefined
   #oldestSinceTick = 0
 
-  /** `limit` names the timeout in its error. */
+  /** `limit` is the name by which the error message refers to the timeout. */
   constructor(clock: Clock, timeoutMs: number, limit = 'storeTimeoutMs') {
     this.#limit = limit
     this.#clock = clock

@@ -1,6 +1,6 @@
-// Makes reads bypass a cache without a store while one of its followers (readers of database changes) is too far
-// behind. Such a cache learns of the writes of other processes only from its followers. Each read checks the time
-// itself, because a timer would fire too late in a process that was frozen.
+// A cache without a shared store learns of the writes of other processes only from its followers (readers of database
+// changes). So while a follower is too far behind, reads bypass such a cache. Each read checks the time itself, because
+// a timer would fire too late in a process that was frozen.
 import type { Events } from '../../core/events.js'
 import type { Time } from '../time.js'
 import type { CacheEvent } from '../types.js'
@@ -19,7 +19,7 @@ export class Freshness {
     this.#context = context
   }
 
-  /** Whether reads have to bypass the cache. The first such read reports it. */
+  /** Whether reads have to bypass the cache. The first such read reports the lag. */
   isBehind(): boolean {
     if (this.#servesUntilMs === undefined || this.#context.time.roughNow() < this.#servesUntilMs) return false
     if (!this.#hasReported) {

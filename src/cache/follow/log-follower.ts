@@ -35,7 +35,10 @@ interface Stamp {
   readonly partitions: string
 }
 
-/** Stored as these fields and a write counter, separated by spaces. */
+/**
+ * The followers' shared progress. The store keeps it as one text: these fields and a write counter, separated by
+ * spaces.
+ */
 interface Checkpoint extends Stamp {
   readonly position: string
   /** The id of the follower that reads the log. Empty after that follower has closed. */
@@ -141,7 +144,8 @@ export class LogFollower {
     const changes = await this.#handlers.invalidationsFor(() => batch.changes)
     const parts = chunks(changes, BATCH_MAX)
     const last = parts.pop() ?? []
-    // Each part changes the checkpoint's text. If the store loses a part, the final compare-and-set therefore fails.
+    // Each write changes the checkpoint's text, and expects the text of the write before it. So if the store loses a
+    // part, the last write does not move the position, and the batch is read again.
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
     this.#completeAt(askedMs - batch.ageMs)

@@ -5,7 +5,7 @@ import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
 
 const PATIENCE_MS = 10_000
-/** The pause between attempts. It lets the application's statements run that were blocked by the last attempt. */
+/** The pause between attempts. The last attempt blocked the application's statements, and the pause lets them run. */
 const PAUSE_MS = 500
 
 /** Repeats `change` while the table is locked. Each attempt waits only briefly, because writes queue behind it. */

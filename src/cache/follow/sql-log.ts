@@ -16,7 +16,7 @@ export const LOSS_RECORD = '[""]'
 export interface ChangeTables {
   /** Columns: `id`, `at_us`, and `record`, which is JSON: the table's name, followed by its changed rows or by null. */
   readonly inbox: string
-  /** Columns: `number`, `at_us`, and `records`. Batch 0 stays for good, and its time identifies the log. */
+  /** Columns: `number`, `at_us`, and `records`. Batch 0 is never deleted, and its time identifies the log. */
   readonly log: string
   /** SQL for the time in microseconds. */
   readonly nowUs: string
@@ -44,7 +44,7 @@ export interface ChangeTables {
 export interface Feed {
   /** An SQL expression that each poll evaluates for `observe` and `refill`. */
   readonly stateSql: string
-  /** Returns an age in ms. All changes older than that age were in the inbox before this poll began. */
+  /** Returns how far the feed is behind, in ms. All older changes were in the inbox before this poll began. */
   observe(state: string): number
   /** Returns whether it has added records. */
   refill(state: string): Promise<boolean>
@@ -140,7 +140,8 @@ class SqlLog implements ChangeLog {
 
   async #prune(): Promise<void> {
     const { log, nowUs, query } = this.#database
-    // The batch before the first recent one stays, because it can be the position of a reader that is up to date.
+    // Of the batches that are older than `RETENTION_US`, the newest stays. A reader that is up to date may have it as
+    // its position.
     const [recent] = await query(
       `select coalesce(
         (select number from ${log} where number > 0 and at_us > ${nowUs} - ${RETENTION_US} order by number limit 1) - 1,
@@ -149,7 +150,7 @@ class SqlLog implements ChangeLog {
     await query(`delete from ${log} where number > 0 and number < ${Number(recent)}`)
   }
 
-  /** Returns undefined if the inbox is empty, or if another reader has made this batch. */
+  /** Returns undefined if the inbox is empty, or if another reader has already appended a batch with this number. */
   async #collect(number: number): Promise<ChangeBatch | undefined> {
     const { inbox, log, nowUs, query, append, deleteFromInbox } = this.#database
     const rows = await query(

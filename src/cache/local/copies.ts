@@ -2,7 +2,7 @@
 // recent invalidations, so that a value that was invalidated during its read is not kept as a copy.
 import type { Item, MemoryBudget } from './memory-budget.js'
 
-/** At this size the recent invalidations are forgotten, and reads that are running keep no copy. */
+/** When this many recent invalidations are remembered, all are forgotten. Reads that are running then keep no copy. */
 const RECENT_MAX = 10_000
 /** The memory that one name takes in the index, apart from its characters. */
 const INDEX_BYTES = 250
@@ -20,8 +20,8 @@ export class Copies {
   }
 
   /**
-   * Registers a copy under the names of its entry and its tags. Returns undefined if it is too large, or if one of the
-   * names was invalidated after the generation `since`.
+   * Registers a copy under the names of its entry and its tags. Returns undefined if the copy is too large, or if one
+   * of the names was invalidated after the generation `since`.
    */
   add(names: readonly string[], since: number, bytes: number, onRemoved: () => void): Item | undefined {
     if (since < this.#forgottenAt || names.some((name) => (this.#recent.get(name) ?? 0) > since)) return undefined

@@ -23,7 +23,10 @@ export class LocalReader<Key extends CacheKey, Value> {
   readonly #source: Source<Key, Value>
   readonly #reader: Reader<Key, Value>
   readonly #epoch: Epoch
-  /** Simple keys index this map directly, because building an entry name takes longer than the rest of a hit. */
+  /**
+   * A key that is not an object indexes this map directly, because building an entry name takes longer than the rest of
+   * a hit.
+   */
   readonly #byKey = new Map<CacheKey, Copy<Value>>()
   readonly #byName = new Map<CacheKey, Copy<Value>>()
 
@@ -54,7 +57,8 @@ export class LocalReader<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { copies, subscriber, time } = this.#context
-    // After an idle period the copies are not trusted. A fresh status from the store makes them usable again.
+    // After an idle period, the copies may have missed invalidations and are not used. Asking the store for its status
+    // (the epoch and the last message number) shows whether they are still valid.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const local = targets.map(({ key }) => this.get(key))

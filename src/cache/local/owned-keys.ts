@@ -16,8 +16,8 @@ import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
 /**
- * How long an entry stays uncached after a failed write. The commit may still take effect until the database ends the
- * idle transaction of `fence.transaction`.
+ * How long an entry stays uncached after a failed write. The write's commit may still arrive late. That is possible
+ * until the database ends the transaction, through the idle timeout that `fence.transaction` sets.
  */
 const FAILED_WRITE_MS = 30_000
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
@@ -58,7 +58,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { subscriber, time } = this.#context
-    // The store has no values of this namespace, but it carries the invalidations of other processes.
+    // The store has no values of this namespace, but it is still needed to deliver the invalidations of other
+    // processes.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const payloads = new Map<string, Payload | undefined>(
@@ -87,8 +88,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Rejects with NotOwnerError unless this process owns all keys. Their partitions do not move before `end` is called:
-   * the next owner would cache the row before the commit.
+   * Rejects with NotOwnerError unless this process owns all keys. The keys' partitions are not handed to another
+   * process before `end` is called. Otherwise the next owner could cache the old row before the commit.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
     let end = (): void => {}

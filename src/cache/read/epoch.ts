@@ -14,8 +14,8 @@ import type { LoadLimit } from './load-limit.js'
 export interface Status {
   readonly epoch: string
   /**
-   * The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs`. Those two times come from
-   * the clock of this process.
+   * The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs`. `askedMs` and `answeredMs`
+   * come from the clock of this process.
    */
   readonly storeMs: number
   readonly askedMs: number

@@ -48,7 +48,8 @@ export async function storeLoaded<Key extends CacheKey, Value>(
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
         const entry: Entry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
-        // With a ttl of 0, the fill expires at once. It is still sent, because it removes the previous, expired value.
+        // With a ttl of 0, nothing is stored. The request is still sent, because it removes the previous, expired
+        // value.
         if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
         return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleMs }
       })
@@ -74,7 +75,8 @@ async function unchangedTags(
   const names = tags.map(tagName)
   const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
   if (counter < before || !isSameCounter(counter, before)) return new Map()
-  // A version above the counter comes from an earlier counter, which the store lost before the load.
+  // A version above `counter` was issued by an earlier counter, which the store lost before the load. So such a tag is
+  // unchanged too.
   const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)
   return new Map(pairs.filter(([, version]) => version <= before || version > counter))
 }

@@ -1,5 +1,6 @@
-// Resolves misses with one load for all processes (single-flight). In each process, the reads of a key share a flight.
-// The flight asks the store for a ticket, and either loads the value or waits for the process that has the ticket.
+// Resolves misses with one load for all processes (single-flight). In each process, the concurrent reads of a key share
+// one attempt to get its value, called a flight. The flight asks the store for a ticket, and either loads the value or
+// waits for the process that has the ticket.
 //
 // A read that joins a flight may have begun after a write that the flight's value lacks. So an outcome is valid only
 // for reads that began before the load, or before the store confirmed the value. The same holds for an error.
@@ -39,7 +40,7 @@ interface Flight<Key> extends Miss<Key> {
   resolve(outcome: Outcome): void
 }
 
-/** The read that starts flights. */
+/** The read that starts flights. Its `number` is its place in the order in which reads began. */
 export interface Starter<Key, Value> {
   readonly number: number
   readonly loader: Loader<Key, Value>
@@ -170,8 +171,8 @@ export class Flights<Key extends CacheKey, Value> {
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
-      // If a retry times out, all waiting reads get the error, even those that began after the load. Otherwise a loader
-      // that reads its own key would start loads for ever.
+      // If a read's second or later flight times out, all waiting reads get the error, even those that began after the
+      // load. Otherwise a loader that reads its own key would start loads for ever.
       const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
       const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
       for (const flight of failed) flight.resolve(failure)

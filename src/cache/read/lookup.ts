@@ -9,7 +9,7 @@ import type { CacheKey } from '../types.js'
 import type { Epoch, Status } from './epoch.js'
 import type { Source, Target } from './source.js'
 
-/** The most entries, and the most tags, that a namespace remembers. */
+/** Bound the number of entries and of tag names in `#knownTags`. The first bound also applies to `#judged`. */
 const KNOWN_ENTRIES_MAX = 10_000
 const KNOWN_TAGS_MAX = 50_000
 
@@ -67,8 +67,8 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Checks that the epoch's status is still trusted after the last read has returned. The store may have restarted
-   * during the reads, which begins a new epoch.
+   * Decodes the entries, and first fetches the epoch again if the known one is too old or the connection has broken.
+   * The store may have restarted during the reads, which begins a new epoch.
    */
   #withStatus(
     targets: readonly Target<Key>[],
@@ -107,8 +107,9 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Returns by how much the entry's ttl has to be shortened, or NaN if the entry is a miss. A longer ttl is a miss,
-   * unless the ttl is a function, whose result may be random or depend on the time.
+   * Returns by how much the entry's ttl has to be shortened, or NaN if the entry is a miss. An entry is a miss if it
+   * lacks a tag, or if its ttl is longer than the options of this process allow. But if `ttlMs` is a function, a longer
+   * ttl is only shortened, because the function's result may be random or depend on the time.
    */
   #judge({ key }: Target<Key>, entry: Entry, value: Value): number {
     const source = this.#source

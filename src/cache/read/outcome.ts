@@ -1,5 +1,5 @@
 // The result of a flight: a load that concurrent reads of one key share. Reads are numbered in the order in which they
-// begin. The result says up to which number reads may use its value or its error (see flights.ts).
+// begin. The result carries the number of the last read that may use its value or its error (see flights.ts).
 import type { Entry } from '../backend/entry.js'
 
 /** An encoded value, or the loaded value itself if it cannot be encoded. */

@@ -32,7 +32,9 @@ interface Read<Key, Value> extends Starter<Key, Value> {
   readonly answers: Answer<Value>[]
 }
 
-/** A miss, and its index in `answers`. `hasStale`: it has an expired value that `staleIfErrorMs` allows. */
+/**
+ * A miss, and its index in `answers`. `hasStale` is true if the key has an expired value that `staleIfErrorMs` allows.
+ */
 type Unanswered<Key> = Miss<Key> & { readonly index: number; readonly hasStale: boolean }
 
 export class Reader<Key extends CacheKey, Value> {
@@ -134,7 +136,7 @@ export class Reader<Key extends CacheKey, Value> {
       if (isFresh(hit)) this.#source.verifier?.onHit(target.key)
       if (isFresh(hit)) return
       const list = isUsable ? expired : misses
-      // The fields are listed, because a spread would double the time of a crowd that misses one key.
+      // The fields are copied one by one. With `...target`, many concurrent misses of one key would take twice as long.
       const { key, name } = target
       list.push({ key, name, index, hasStale, unusable: startOf(found?.texts.get(name)) })
     })
@@ -256,8 +258,9 @@ export class Reader<Key extends CacheKey, Value> {
 const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name === 'AbortError'
 
 /**
- * Whether a read gets the error of a load that another read has started. Another loader can fail for a reason of its
- * caller, so the read tries once more. Further tries would make a crowd of callers load one after the other.
+ * Whether a read gets the error of a load that another read has started. If the other read passed a different loader,
+ * the error may concern only that caller. So this read tries once more. It tries only once, because many waiting
+ * callers would otherwise load one after the other.
  */
 function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean {
   if (read.number > failure.loadedAfter || isAbort(failure.error)) return false

@@ -9,7 +9,10 @@ import type { CacheKey } from '../types.js'
 import type { Loader, Source, Target } from './source.js'
 
 const RECHECK_MS = 10_000
-/** A follower that is further behind may not deliver an invalidation before the second check. */
+/**
+ * Checks pause while a follower (a reader of database changes) lags by more than this. Its invalidation could otherwise
+ * arrive after the second check.
+ */
 const LAG_MS_MAX = RECHECK_MS / 2
 /** Hits are not sampled while this many keys wait for a check. */
 const PENDING_MAX = 1_000
@@ -25,7 +28,9 @@ const detached = new AsyncResource('HoldfastVerifier')
 export interface Cached {
   readonly version: unknown
   readonly payload: string
-  /** Up to a tenth of the ttl too high, because an entry stores only its randomly shortened expiry. */
+  /**
+   * The entry's age. It can be too high by a tenth of the ttl, because it is computed from a randomly shortened expiry.
+   */
   readonly ageMs: number
 }
 
@@ -42,7 +47,7 @@ interface Check<Key> extends Target<Key> {
   readonly suspect?: Cached
 }
 
-/** One for each namespace. It runs one load at a time. */
+/** Each namespace has its own verifier, which runs one load at a time. */
 export class Verifier<Key extends CacheKey, Value> {
   readonly #context: Context
   readonly #source: Source<Key, Value>

@@ -22,7 +22,9 @@ export interface Change {
   readonly namespace: string
   /** The key or the tag. */
   readonly key?: CacheKey
-  /** Reloads keys, and never rejects. All changes of a namespace share this function, so they can be grouped by it. */
+  /**
+   * Reloads keys, and never rejects. All changes of a namespace share this function, so it also serves to group them.
+   */
   readonly reload?: ((keys: readonly CacheKey[]) => Promise<void>) | undefined
   wasCached?: boolean
 }

@@ -44,12 +44,12 @@ export interface JournalEntry {
 export interface Backlog {
   /** The age of the scope's oldest entry. Undefined if the scope has no entry, and 0 if the age is unknown. */
   readonly ageMs: number | undefined
-  /** The namespace's oldest entry, if it belongs to another cache. */
+  /** Set if the oldest entry with this namespace name belongs to another cache that uses the same journal. */
   readonly foreign: { readonly owner: string; readonly ageMs: number } | undefined
 }
 
 interface Request extends JournalScope {
-  /** Rolls the transaction back, and makes its `tx` unusable. */
+  /** When this signal aborts, the transaction is rolled back and its `tx` becomes unusable. */
   readonly signal: AbortSignal
 }
 

@@ -24,7 +24,7 @@ const FAILURES_PER_ROUND = 100
 /** Shorter lock conflicts are normal on a busy database, and are not reported. */
 const LOCKED_MS = 2_000
 const LOCKED_RETRY_MS = 100
-/** Entries of another cache that are this old are probably left over from a changed prefix or schema. */
+/** If another cache's journal entries are this old, they were probably left behind when a prefix or schema changed. */
 const STRANDED_MS = 600_000
 
 interface SaverContext {
@@ -61,8 +61,9 @@ export class Saver<Key extends CacheKey, Value> {
   /** How many entries are still to be saved one at a time, to find the entry that made a batch time out. */
   #singles = 0
   /**
-   * Whether the next batch may retry failed entries. True after a batch that had the maximum size or was the last.
-   * Failed entries are the oldest and are taken first, so retrying them in every batch would starve the other entries.
+   * Whether the next batch may retry failed entries. Failed entries are the oldest and are taken first, so retrying
+   * them in every batch would starve the other entries. So a retry waits until a batch was allowed the full
+   * `maxEntries`, or has left no more entries to take.
    */
   #mayRetry = true
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
@@ -89,7 +90,10 @@ export class Saver<Key extends CacheKey, Value> {
     return [{ is: 'unsaved-age', name: this.#scope.namespace, ms }]
   }
 
-  /** Waits for `appended`, then saves entries until `timeUp` aborts. Unsaved entries stay in the journal. */
+  /**
+   * Waits for the running writes to the journal (`appended`), then saves entries until `timeUp` aborts. Unsaved entries
+   * stay in the journal.
+   */
   async close(appended: Promise<void>, timeUp: AbortSignal): Promise<void> {
     timeUp.addEventListener('abort', () => this.#closed.abort(timeUp.reason))
     const locked = (): Failure<Key>[] => [...this.#failures.values()].filter(({ cause }) => this.#isLocked(cause))

@@ -89,7 +89,7 @@ export class Transactions {
     tree.openScopes++
     this.#openScopes++
     try {
-      // Query builders start when they are awaited, and that has to happen inside the scope.
+      // A query builder runs its query only when it is awaited. So the result of `work` is awaited inside the scope.
       return await this.#current.run(scope, async () => await work())
     } catch (error) {
       tree.hasFailed = true

@@ -33,7 +33,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
   readonly #update: Update<Key>
   readonly #scope: JournalScope
   readonly #entries: EntryReader<Key, Value>
-  /** The running deletes, by entry name. A later `set` of the key waits for them. They never reject. */
+  /** The running deletes, by entry name. A later `set` of the key waits for the delete. The promises never reject. */
   readonly #deletes = new Map<string, Promise<void>>()
   #nextAppend: Append<Key> | undefined
   #appended: Promise<void> = Promise.resolve()
@@ -77,7 +77,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
 
   /**
    * Drops the unsaved values of these keys and deletes their rows, in one transaction. The journal gets no entry for a
-   * delete, because a process of version 0.2 would pass that entry to its `save`.
+   * delete, because a process that runs Holdfast 0.2 would pass that entry to its `save`.
    */
   delete(targets: readonly Target<Key>[]): Promise<void> {
     const deleteRows = this.#journal.delete
@@ -101,7 +101,10 @@ export class WriteBehind<Key extends CacheKey, Value> {
     return done
   }
 
-  /** The journal is read first. In the other order, an entry that is saved between the two queries would be missed. */
+  /**
+   * Makes a loader read the journal first, and then the database. In the other order, an entry that is saved between
+   * the two queries would be missed.
+   */
   withJournal(loader: Loader<Key, Value>): Loader<Key, Value> {
     const run = async (targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]> => {
       const unsaved = await this.#journal.newest(
@@ -128,8 +131,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
-   * The saver has to wait while an attempt runs. So an attempt that finds a row locked fails at once instead of
-   * waiting, and is repeated later.
+   * While an attempt to delete runs, no journal entries of the namespace can be saved. So an attempt that finds a row
+   * locked fails at once instead of waiting, and is repeated later.
    */
   async #drop(names: readonly string[], use: (tx: never) => Promise<unknown>): Promise<void> {
     const { time } = this.#context

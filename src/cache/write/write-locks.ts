@@ -50,8 +50,8 @@ export class WriteLocks {
         void this.release(holds)
         throw error
       }
-      // The timeout of the first lock runs while this call waits for later keys. If less than half of the timeout is
-      // left for the write, release the locks and start over.
+      // While this call waits for later keys, the first lock is already using up its timeout. If less than half of the
+      // timeout is left for the write, release the locks and start over.
       const nowMs = this.#context.time.now()
       if (holds.every(({ sinceMs }) => nowMs - sinceMs <= timeoutMs / 2)) return holds
       await this.release(holds)

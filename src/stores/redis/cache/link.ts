@@ -22,7 +22,8 @@ export const linkOf = (client: object): ClientLink =>
     const link: ClientLink = { breaks: 0, error: undefined }
     const emitter = client as Emits
     for (const event of BREAKS) emitter.on?.(event, () => link.breaks++)
-    // A listener for 'error' would keep the client from reporting errors that the application does not handle.
+    // `errorMonitor` only observes. A listener for 'error' would keep the client from reporting errors that the
+    // application does not handle.
     emitter.on?.(errorMonitor, (error) => {
       link.error = error
     })

@@ -1,7 +1,7 @@
 // The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
-// slot: its text, the ticket in `:load`, and the hash `:writes`. A marker records a write in progress. The hash maps
-// each marker's token to its expiry. The hash's field `lock` names the holder of the lock, and `next` the first waiting
-// writer.
+// slot: its text, the ticket in `:load`, and the hash `:writes`. The hash has a marker for each strong write in
+// progress: a field that maps the write's token to an expiry time. The hash's field `lock` names the holder of the
+// lock, and its field `next` names the first waiting writer.
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
@@ -41,8 +41,8 @@ end
 `
 
 /**
- * The run id changes with a restart, and the replication id with a promotion or a restore from another server. A server
- * that hides both has an empty identity.
+ * A server's identity is its run id plus its replication id. The run id changes with a restart. The replication id
+ * changes with a promotion, or with a restore from another server. If a server hides both ids, its identity is empty.
  */
 const IDENTITY = `
 local function field(section, name)
@@ -56,9 +56,12 @@ local identity = field('server', 'run_id') .. field('replication', 'master_repli
 const EPOCH_MS = 30 * 86_400_000
 
 /**
- * Keys: the number of the last message, the history, the epoch of the cache, then the epochs to read. Arguments: the
- * identities of a Cluster's primaries, and the history and the message number that the caller has seen. Each write
- * begins with DEL, so that Redis allows it at maxmemory.
+ * Keys: the number of the last message, the history (a hash of the servers' identities), the epoch of the cache, then
+ * the epochs to read. Arguments: the identities of a Cluster's primaries, then the history and the message number that
+ * the caller last saw.
+ *
+ * A DEL comes before each SET. At maxmemory Redis still allows DEL, and after that first write it allows the rest of
+ * the script too.
  */
 const STATUS = `${IDENTITY}
 local sequence = call('GET', KEYS[1])
@@ -91,8 +94,8 @@ return answer
 `
 
 /**
- * Keys: three for each entry. Arguments: token, timeout, then for each entry the prefix that marks its text as
- * unusable.
+ * Keys: three for each entry. Arguments: token, timeout, then for each entry the start of a text that the caller has
+ * already read and cannot use.
  */
 const CLAIM = `${PRUNE}
 local now, own, answers = clock(), ARGV[1] .. ' ', {}
@@ -114,8 +117,8 @@ return answers
 `
 
 /**
- * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each. SET comes before DEL, because Redis
- * stops applying maxmemory to a script after its first write.
+ * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each entry. SET comes before DEL, so that
+ * a full server refuses the new entry. Redis checks maxmemory only at a script's first write.
  */
 const FILL = `
 local now, answers = clock(), {}
@@ -144,14 +147,17 @@ return {}
 `
 
 /**
- * The recent invalidations of tags expire this long after the last one. Each is stored as its number and the tag's
- * SHA-1.
+ * The hash of recent tag invalidations expires this long after its last update. For each invalidation, it holds the
+ * value of the tag counter and the SHA-1 of the tag's key.
  */
 const RECENT_TAGS_MS = 600_000
 
 /**
- * Keys: the counter, the recent invalidations, then the tags. Arguments: the ttl of the tags in ms, and the earlier
- * reading of the counter. Version 0.2 does not record its invalidations, so they count as forgotten.
+ * Keys: the tag counter, the hash of recent tag invalidations, then the tags. Arguments: the ttl of the tags in ms, and
+ * the value that the counter had before the caller's load.
+ *
+ * Holdfast 0.2 increments the counter without adding to the hash. If the hash lacks an invalidation, the script assumes
+ * that each missing tag may have been invalidated.
  */
 const TAG_VERSIONS = `
 local counter = call('GET', KEYS[1]) or startCounter(KEYS[1])
@@ -264,8 +270,8 @@ return {}
 `
 
 /**
- * The steps 'entry' and 'publish' for one entry. This is the most common write, so it avoids the cost of defining
- * functions.
+ * The steps 'entry' and 'publish' for one entry. This is the most common write, so it has its own script, which
+ * normally skips the cost of defining the Lua helpers.
  */
 const INVALIDATE_ONE = `
 redis.call('DEL', KEYS[1], KEYS[2])

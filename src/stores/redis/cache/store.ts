@@ -35,13 +35,16 @@ export interface RedisCacheStoreOptions {
   readonly prefix?: string
 }
 
-/** The key with the number of the last message, and the channel of the messages. */
+/** Names both the channel of the invalidation messages and the key that holds the number of the last message. */
 const MESSAGES = '{meta}:changes'
 /** The identity of the servers on which the epoch of the cache began. */
 const HISTORY = '{meta}:history'
 const TAG_COUNTER = '{meta}:tags'
 const RECENT_TAGS = '{meta}:recent-tags'
-/** The most entries in one command. Clients spread a command into a function call, which limits its length. */
+/**
+ * The most entries in one command. Clients spread a command into a function call, and JavaScript limits the number of
+ * arguments.
+ */
 const ITEMS_MAX = 2_000
 
 /**
@@ -147,7 +150,8 @@ class RedisCacheStore implements Backend {
         return this.#run('invalidateOne', [name, ticketKey(name), MESSAGES], [name])
       }
       const steps = part.map(stepOf)
-      // In a Cluster, only tags and epochs are in the slot of the message number.
+      // In a Cluster, a script can use only one slot. Only tags and epochs share the slot of `MESSAGES`, so the message
+      // for entries needs a separate call.
       if (!this.#server.clustered || name.startsWith('{meta}')) steps.push(publishing(part))
       else isPublished = false
       return this.#runSteps(steps)
@@ -188,7 +192,8 @@ class RedisCacheStore implements Backend {
 
   async probe(): Promise<void> {
     await this.#run('probe', ['{meta}:probe'], [])
-    // Reads need the status of all primaries, so they would otherwise wait again for a primary that does not answer.
+    // Reads need an answer from every primary, so the probe asks them all. Otherwise the store would count as up, and
+    // reads would wait again for a primary that does not answer.
     if (this.#server.driver.cluster) await this.#identitiesOfPrimaries()
   }
 
