@@ -28,7 +28,10 @@ export class HeldErrors {
     return new LeaseHeldError(taken.key, { ...taken, ...details, task }, taken.waitedMs, isObserved)
   }
 
-  /** A key such as `order#42` is also the key of a partition, if a group of that name has a plan. */
+  /**
+   * Names the schedule or the group of partitions that uses this key, if any. For example, `order#42` is the key of a
+   * partition if the store has a plan for the group `order`.
+   */
   async #taskOf(key: string): Promise<string | undefined> {
     const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
     if (name === undefined) return undefined

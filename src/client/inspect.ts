@@ -27,8 +27,8 @@ export interface ScheduleInfo {
   /** The run that was started last. */
   readonly lastRun: LastRun | undefined
   /**
-   * The first scheduled time after that run. It lies in the past if it was missed, or if that run is still going beyond
-   * it.
+   * The first scheduled time after `lastRun`. It lies in the past if it was missed, or if `lastRun` is still going at
+   * that time.
    */
   readonly nextRun: Date | undefined
 }
@@ -79,8 +79,9 @@ export async function inspect(context: Context, key: string, times: CallTimes): 
 }
 
 /**
- * The call fails at its timeout, unless the store is known to be slow. Either way the request stays open for `lateMs`,
- * because a late answer is how the client learns that the store is slow.
+ * Options for a store call. The caller gets an error at the timeout, unless the store is known to be slow. In both
+ * cases the request stays open for another `lateMs`, because only a late answer shows the client that the store is
+ * slow.
  */
 const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
 

@@ -56,7 +56,7 @@ export class LeaseHandle implements Lease {
   /** When the latest confirmation of a renewal arrived. */
   #confirmedMs = -NEVER
   #renewalFailures = 0
-  /** The error of the last renewal, if it failed. */
+  /** The error of the most recent renewal, if it failed. */
   #renewalError: unknown
   /** Created on demand, because a signal is expensive and many holders never read it. */
   #controller: AbortController | undefined
@@ -200,7 +200,7 @@ export class LeaseHandle implements Lease {
   #reportLoss(error: LeaseLostError): void {
     const { events } = this.#context
     const event = { type: 'lost', key: this.key, token: this.token, reason: error.reason } as const
-    // Running out is the normal end of a lease that is not renewed.
+    // A lease with `renew: false` normally ends at its deadline, so that loss gets no warning.
     if (!this.settings.renew && error.reason === 'deadline') events.emit(event)
     else events.report(event, lostLease(error, this.#renewalError))
   }
@@ -229,9 +229,9 @@ export class LeaseHandle implements Lease {
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
-      // Ignore this failure if an earlier renewal was confirmed after this one was sent. Otherwise retries would never
-      // end on a slow store. The exception is when no renewal is scheduled: the next one came due while this one was
-      // pending, and was skipped. Then a retry is needed.
+      // Ignore this failure if the confirmation of an earlier renewal arrived after this renewal was sent. Otherwise
+      // retries would never end on a slow store. But do retry if no renewal is scheduled. That happens if the next
+      // renewal came due while this one was pending, and was therefore skipped.
       if (this.#confirmedMs > sentMs && this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
@@ -258,7 +258,8 @@ export class LeaseHandle implements Lease {
   /** Releases the claim at the store. If that may leave an orphaned lease, it also withdraws the claim (G6). */
   async sendRelease(): Promise<void> {
     const { caller, store, releases } = this.#context
-    // Read before sending: a delayed acquire can be applied after the release, and still be answered before it.
+    // Checked before the release is sent. A pending acquire may be applied after the release, yet answered before it. A
+    // later check would miss that acquire.
     const hadPendingAcquire = this.claim.pendingAcquires > 0
     let released: Released
     try {

@@ -26,7 +26,8 @@ export async function acquireAll(
   try {
     for (const key of [...new Set(keys)].sort(byText)) {
       const waitMs = Math.max(0, startedMs + settings.waitMs - timeline.now())
-      // The first lease forwards the caller's signal. From then on, losing a lease also ends the wait for the next.
+      // The caller's signal reaches `controller` through the first lease. Later waits use `controller`, so they also
+      // end if an earlier lease is lost.
       const signal = leases.length === 0 ? settings.signal : controller.signal
       const result = await queues.acquire(key, { ...settings, waitMs, signal })
       if (isTaken(result)) {

@@ -124,7 +124,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
     if (this.#loop !== undefined) this.cancel(this.#loop.waiter, refusal)
   }
 
-  /** Runs the acquire loop for one caller. The acquire request also releases `previous`. */
+  /** Runs the acquire loop for one caller. If `previous` is given, the acquire request also releases that lease. */
   async #acquire(waiter: Waiter, previous?: LeaseHandle): Promise<void> {
     const pauseMs = previous === undefined && waiter.place !== undefined && this.#mustYield() ? YIELD_MS : 0
     this.#handoversInARow = previous === undefined ? 0 : this.#handoversInARow + 1
@@ -159,7 +159,8 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   handOver(lease: LeaseHandle, nowMs: number): boolean {
-    // An unanswered acquire could grant the old claim again. Preventing that takes a withdrawal, not a handover.
+    // An unanswered acquire could grant the old claim again after the handover. Only a withdrawal prevents that, so the
+    // lease takes the normal release path, which withdraws the claim.
     if (lease.claim.pendingAcquires > 0) return false
     const next = this.#waiting?.first()
     if (next === undefined || this.#mustYield()) return false
@@ -229,6 +230,9 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 }
 
-/** The store's rule, applied to this client's leases: a key has no more holders than the smallest of their limits. */
+/**
+ * Whether the waiter could hold the key beside these leases. As in the store, a key may have no more holders than the
+ * smallest `limit` among them.
+ */
 const hasRoom = (leases: readonly LeaseHandle[], { settings }: Waiter) =>
   leases.length < settings.limit && leases.every((lease) => leases.length < lease.settings.limit)

@@ -1,5 +1,6 @@
-// `minHoldMs` keeps a key taken after its holder has released it. Instead of a release, the client sends a last renewal
-// that sets the expiry to the end of the minimum time, so the key stays taken even if the process exits.
+// `minHoldMs` keeps a key taken after its holder has released it. Instead of a release, the client sends one last
+// renewal (`last: true`), which moves the expiry to the end of `minHoldMs`. So the key stays taken even if the process
+// exits.
 
 import { backoffMs } from '../core/backoff.js'
 import { isPermanent, StoreError } from '../core/errors.js'
@@ -58,8 +59,8 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
       alarms.cancel(timeout)
       if (outcome.is === 'lost')
         return outcome.reason === 'revoked' ? lease.sendRelease() : lease.finishRelease(outcome)
-      // A withdrawal at `untilMs` wakes the next waiter on time. Some stores ignore `last` and keep the longer expiry.
-      // There the withdrawal also ends the lease.
+      // A withdrawal at `untilMs` wakes the next waiter on time. Some stores ignore `last` and never shorten an expiry.
+      // On those stores, the withdrawal is also what ends the lease.
       alarms.set(untilMs, () => !context.closing && withdrawals.add(grant.key, grant.claim, settings), false)
       return lease.finishRelease({ is: 'released' })
     } catch (error) {

@@ -4,8 +4,8 @@ import type { LeaseKind } from '../core/telemetry.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
 /**
- * The suffix of a leader's claim. The mark is in the claim, because stores and other versions of Holdfast never
- * interpret a claim, whereas `meta` belongs to the user.
+ * A suffix that marks a claim as a leader's. The claim is a safe place for the mark, because stores and other versions
+ * of Holdfast never interpret it. `meta` cannot be used, because it belongs to the user.
  */
 const LEADER_MARK = '.leader'
 

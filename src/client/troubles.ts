@@ -1,4 +1,4 @@
-// The warnings of a client that has no listener: a lost lease, and a store that keeps failing.
+// The warnings that a client prints if no listener receives its events: a lost lease, and a store that keeps failing.
 import type { LeaseLostError, LostReason } from '../core/errors.js'
 import type { Events } from '../core/events.js'
 import type { CallObserver } from '../core/store-call.js'
@@ -14,7 +14,7 @@ const NEXT_STEPS: Partial<Record<LostReason, string>> = {
   maxHold: 'Find out where the work hangs, or raise maxHoldMs',
 }
 
-/** `renewalError` is the error of the last renewal, if that failed. */
+/** `renewalError` is the error of the most recent renewal, if that renewal failed. */
 export function lostLease(error: LeaseLostError, renewalError: unknown): Trouble {
   return {
     code: 'HOLDFAST_LEASE_LOST',
@@ -58,7 +58,7 @@ export class StoreHealth implements CallObserver {
       { type: 'store-failing', key, failingForMs, cause },
       {
         code: 'HOLDFAST_STORE_FAILING',
-        // One outage is one warning, however many keys it concerns.
+        // The store's name serves as the key, so that an outage gives one warning, however many keys it affects.
         key: this.#storeName,
         summary: `the ${this.#storeName} store has failed for ${seconds} s, last for ${JSON.stringify(key)}`,
         cause,

@@ -1,5 +1,6 @@
-// The callers that wait in a key's local queue, first in, first out. They send nothing to the store. Their timeouts and
-// retry policies still apply: an attempt is refused locally, based on this client's leases or the store's last refusal.
+// The callers that wait in a key's local queue, first in, first out. They send nothing to the store, but their timeouts
+// and retry policies still apply. The client itself refuses their attempts, based on its own leases or on the store's
+// last refusal.
 
 import { Fifo } from '../core/fifo.js'
 import type { Context } from './context.js'

@@ -20,7 +20,8 @@ export interface Taken {
   readonly remainingMs: number
   readonly waitedMs: number
   /**
-   * Set if this client's own leases are enough to block the caller. If they fill a semaphore, `permits` is its limit.
+   * Set if this client's own leases are enough to block the caller. If those leases fill a semaphore, `permits` is the
+   * semaphore's limit.
    */
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }

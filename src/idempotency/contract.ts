@@ -92,7 +92,10 @@ export interface Records {
   readonly name: string
   readonly contract: 1
   readonly capabilities: RecordsCapabilities
-  /** Starts a run. If the running claim repeats its request, it gets the same answer, and the later expiry applies. */
+  /**
+   * Starts a run. If the running claim repeats its request, it gets the same answer, and its run lasts at least `ttlMs`
+   * from then.
+   */
   begin(request: BeginRequest, call?: CallOptions): Promise<Begun>
   /** Extends a run to `ttlMs` from now. Returns `lost` if it has expired or was taken over. */
   extend(run: RunId, ttlMs: number, retentionMs: number, call?: CallOptions): Promise<'extended' | 'lost'>
@@ -121,7 +124,7 @@ export interface TransactionRecords<Transaction> {
 /** Records that are written in the application's transaction, with a synchronous driver. */
 export interface SyncTransactionRecords<Transaction> {
   readonly inSyncTransaction: {
-    /** For records that also have `inTransaction`: whether this transaction needs that instead. */
+    /** Whether this transaction is asynchronous, and must use `inTransaction`. Only for records that offer both. */
     isAsynchronous?(tx: unknown): boolean
     /** Throws InvalidArgumentError outside a transaction. */
     begin(tx: Transaction, request: BeginRequest): Begun

@@ -25,8 +25,8 @@ export interface RecordState {
 }
 
 /**
- * How long an ended or withdrawn claim is refused. Counts from when its run would have expired, if that is in the
- * future.
+ * How long an ended or withdrawn claim is refused. The period starts when the claim's run would have expired, or at
+ * once if that time has passed.
  */
 export const ENDED_RETENTION_MS = 60_000
 

@@ -1,5 +1,5 @@
-// Paces repeats: calls that wait for another run of their key. They poll with backoff, at the slowest about twice a
-// second. If the run is in this process, the waiting calls are woken as soon as the run ends.
+// Lets a call of `once` wait while another call runs the work of the same key. The waiting call polls with backoff, at
+// the slowest about twice a second. If the run is in this process, the call is woken as soon as the run ends.
 import { backoffMs } from '../core/backoff.js'
 import type { Records } from './contract.js'
 import type { OnceSettings } from './options.js'

@@ -59,8 +59,9 @@ export interface Listed {
  * Removes the registers from a sorted listing, and lists each schedule under its name if the name starts with `prefix`.
  */
 export async function* withoutRegisters(records: AsyncIterable<LeaseRecord>, prefix: string): AsyncIterable<Listed> {
-  // A task's keys (`name#...`) sort after its name. Only keys that continue the name with a character below `#` can
-  // come between. So keys are grouped by their stem, the text before the first character that is `#` or lower.
+  // A task's keys (`name#...`) must be handled together with its key `name`. In the sorted listing, they are separated
+  // only by keys that continue the name with a character below `#`. So keys are grouped by their stem: the text before
+  // the first character that is `#` or lower.
   const stemOf = (key: string): string => key.split(/[^$-\uffff]/, 1)[0] ?? ''
   let related = new Map<string, LeaseRecord>()
   let stem = ''

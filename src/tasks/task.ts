@@ -94,7 +94,8 @@ export class BackgroundTask implements Task {
     const { context, drainMs } = this.#host
     this.abort()
     return new Promise((resolve, reject) => {
-      // A timeout leaves the lease held, because the function still runs and would overlap with the next leader's.
+      // After a timeout the lease stays held. The function is still running, and must not overlap with the next
+      // leader's function.
       const timeout = context.alarms.set(context.timeline.now() + drainMs, () =>
         reject(new DrainTimeoutError([this.key], drainMs)),
       )
@@ -110,10 +111,10 @@ export class BackgroundTask implements Task {
   }
 
   /**
-   * Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error.
-   * A function that ignores its signal for `drainMs` is reported. With `abandonsOverdue`, this method then returns
-   * without waiting for the function, so that the task goes on. Without it, the method does so only when `maxHoldMs` is
-   * over too.
+   * Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error. A
+   * function that ignores its signal for `drainMs` is reported as overdue. With `abandonsOverdue`, this method then
+   * stops waiting for the function, so that the task goes on. Without `abandonsOverdue`, it keeps waiting until
+   * `maxHoldMs` is over too.
    */
   async runWork(lease: Lease, work: () => unknown, abandonsOverdue = false): Promise<Failure | undefined> {
     const { context, drainMs } = this.#host
@@ -132,8 +133,8 @@ export class BackgroundTask implements Task {
         alarm = setAlarm(abortedMs + drainMs, onOverdue)
       }
     })
-    // Hung work might have nothing that keeps the process alive. So this alarm keeps it alive until the task is
-    // stopped.
+    // Hung work may leave the event loop empty, and the process would then exit. So this alarm keeps the process alive,
+    // unless the task has been stopped.
     const setAlarm = (atMs: number, fire: () => void): Alarm => alarms.set(atMs, fire, !this.stopped)
     const onStop = (): void => {
       if (alarm === undefined || alarm.atMs <= timeline.now()) return

@@ -1,4 +1,4 @@
-// Derives the margin and the grace period from the ttl. They must ensure that the command is dead before the lease
+// Derives the margin and the grace period from the ttl. Both are chosen so that the command is dead before the lease
 // expires in the store.
 import { usageError } from '../exit.js'
 import { exactDuration } from '../text.js'

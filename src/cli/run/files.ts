@@ -4,8 +4,8 @@ import { existsSync, readdirSync, readlinkSync } from 'node:fs'
 
 /**
  * Lists the inherited descriptors (Linux only). Call it before this process opens a file. Node's own descriptors are
- * excluded. The first that Node opens is an epoll instance. The later ones are anonymous inodes, or pipes with both
- * ends in this process.
+ * excluded. Node opens an epoll instance first, so all lower descriptors are inherited. A higher descriptor counts as
+ * Node's if it is an anonymous inode, or a pipe with both ends in this process.
  */
 export function inheritedFiles(): number[] {
   if (!existsSync('/proc/self/fd')) return []

@@ -31,9 +31,9 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
 }
 
 interface CampaignOptions {
-  /** Gets the pause before the retry. */
+  /** Called after a failure, with the length of the pause before the retry. */
   onFailure?(pauseMs: number): void
-  /** Releases the lease although `work` still runs `drainMs` after its signal aborted. */
+  /** Whether to release the lease even if `work` is still running `drainMs` after its signal aborted. */
   readonly abandonsOverdue?: boolean
 }
 

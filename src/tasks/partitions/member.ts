@@ -15,7 +15,7 @@ export class Member {
   readonly #task: BackgroundTask
   readonly #planner: Planner
   readonly #backoff = new Backoff()
-  /** How long a leaving process still serves a partition while waiting for its next owner to notice the new plan. */
+  /** How long a leaving process keeps serving a partition, so that the next owner has time to notice the new plan. */
   readonly #handoverMs: number
   #membership: Lease | undefined
   #workingSinceMs: number | undefined
@@ -59,8 +59,8 @@ export class Member {
       const next = this.#planner.holders.get(plan[partition.number] ?? Number.NaN)
       if (plan[partition.number] === token) partition.assign()
       else if (plan.length === 0) void partition.leave(this.#handoverMs)
-      // A member that died soon after it joined stays listed for a ttl. So the oldest member watches the partitions of
-      // a new member, and takes them if they stay free.
+      // A member that dies soon after joining stays listed for a ttl, and its partitions would have no owner for that
+      // long. So the oldest member watches the partitions of a new member, and takes them if they stay free.
       else if (next !== undefined) void partition.yieldTo(next, isOldest && next.heldMs < 2 * ttlMs)
     }
 

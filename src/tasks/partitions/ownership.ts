@@ -11,14 +11,17 @@ import type { Group } from './group.js'
 import { Term } from './term.js'
 
 export class Ownership {
-  /** The running calls of `run` and writes of a cache, each with the function that gives up waiting for it. */
+  /**
+   * The running calls of `partitions.run`, and the running writes of a cache. A call maps to a function that lets the
+   * next call for its id start without waiting for it.
+   */
   readonly #calls = new Map<Promise<unknown>, (() => void) | undefined>()
   readonly #group: Group
   readonly #election: BackgroundTask
   readonly #lease: Lease
   #term: Term
   #isPrepared = false
-  /** When the current term was ended for a move. */
+  /** When this process began to move the partition to another process. */
   #movingSinceMs: number | undefined
   /** Set until the calls that outlasted the previous term have ended. */
   #blocked: { readonly sinceMs: number; reportedMs: number } | undefined
@@ -74,8 +77,8 @@ export class Ownership {
       return
     }
     this.#movingSinceMs ??= this.#now()
-    // If the term is still going after `drainMs`, its `work` is ignoring the signal. Aborting the election gets that
-    // reported.
+    // If the move is still unfinished after `drainMs`, then `work` is ignoring its signal. Abort the election (the task
+    // that holds the lease), because that task reports overdue work.
     const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
     if (this.#calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
     else this.#term.end()
@@ -120,7 +123,10 @@ export class Ownership {
     while (this.#calls.size > 0) await Promise.all(this.#calls.keys())
   }
 
-  /** With `forceMoves` or `maxHoldMs`, a call that ignores its signal for `drainMs` stops blocking its id. */
+  /**
+   * With `forceMoves` or `maxHoldMs`: if a call ignores its signal for `drainMs`, the next call for the same id may
+   * start.
+   */
   #abandonCalls(endedMs: number): void {
     const { host, forceMoves, leaseOptions } = this.#group
     if (this.#calls.size === 0 || !(forceMoves || Number.isFinite(host.settings(leaseOptions).maxHoldMs))) return

@@ -1,7 +1,7 @@
 // One partition in this process. The plan says which member (process) should own each partition. While the plan names
-// this process, the process campaigns for the partition's lease. The plan can name a process that has died. So an owner
-// releases the lease only when the next owner is waiting for it. And if a partition stays free, another member takes it
-// regardless of the plan.
+// this process, it runs an election: a background task that waits for the partition's lease. The plan can name a
+// process that has died. So an owner releases the lease only when the next owner is waiting for it. And if a partition
+// stays free, another member takes it regardless of the plan.
 
 import { type Holder, inspect } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
@@ -42,7 +42,10 @@ export class Partition {
     return this.#ownership?.accepting
   }
 
-  /** The latest ownership. It is active only while `this.lease` or `ownership.leaseOfCalls` is defined. */
+  /**
+   * This process's most recent period as the owner. It may be over, unless `this.lease` or `ownership.leaseOfCalls` is
+   * defined.
+   */
   get ownership(): Ownership | undefined {
     return this.#ownership
   }
@@ -59,8 +62,9 @@ export class Partition {
   }
 
   /**
-   * Called at each poll while the plan names `next`, another member. The last owner takes the partition back if it
-   * stays free. With `standsIn`, this process does so even if it was not the last owner. Never rejects.
+   * Called at each poll while the plan assigns the partition to another member, `next`. If the partition stays free,
+   * its last owner takes it back. With `standsIn`, this process takes it even if it was not the last owner. Never
+   * rejects.
    */
   async yieldTo(next: Holder, standsIn: boolean): Promise<void> {
     this.#role = 'yielding'
@@ -70,8 +74,8 @@ export class Partition {
     try {
       if (election === undefined) await this.#takeIfFree(standsIn)
       else if (election.lease === undefined) election.abort()
-      // Move only to a member that has lived for `settleMs`. Otherwise a process in a crash loop would get the
-      // partition, since it also waits for the lease briefly.
+      // Move only to a member that has lived for `settleMs`. A process in a crash loop also waits briefly for the
+      // lease, and would otherwise get the partition.
       else if (next.heldMs >= this.#group.settleMs) await this.#moveIfAwaited(election, next)
     } catch {
       // The member's own poll reports a failing store.
@@ -97,7 +101,7 @@ export class Partition {
     if (this.#election?.lease?.held === true) return undefined
     const nowMs = this.#now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
-      // A caller waits for this lookup, so it gets only the call timeout.
+      // A caller waits for this lookup, so `lateMs: 0` ends it at the call timeout.
       const owner = inspect(host.context, keyOf(this.number), { ...host.settings(undefined), lateMs: 0 }).then(
         ({ holders }) => {
           const other = holders.find(({ token }) => token !== this.#ownToken)

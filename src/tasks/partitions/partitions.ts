@@ -91,7 +91,10 @@ function reportBlocked({ host, keyOf }: Group, partition: number, id: string): v
   )
 }
 
-/** As in `hold`, a lost lease fails the call: a value from memory may be older than a write of the next owner. */
+/**
+ * As in `hold`, the call fails if the lease was lost. The next owner may have written meanwhile, so a value that the
+ * call read from memory may be stale.
+ */
 async function outcomeUnder(lease: PartitionLease, work: Call<unknown>): Promise<Outcome> {
   let outcome: Outcome
   try {

@@ -4,7 +4,7 @@ export interface Field {
   readonly name: string
   readonly min: number
   readonly max: number
-  /** The highest value of `*` and of `3/2`. Default `max`. */
+  /** The highest value that an open range, such as `*` or `3/2`, reaches. Default `max`. */
   readonly last?: number
   /** The names of the values, from `min` on. */
   readonly names?: readonly string[]
@@ -57,7 +57,7 @@ export function valuesOf(text: string, { min, max, last = max, names }: Field): 
   return values
 }
 
-/** Adds `L` for the last day, and `W` for the nearest day from Monday to Friday. */
+/** Parses the day of the month. It also accepts `L` (the last day) and `W` (the nearest day from Monday to Friday). */
 export function dayTestOf(text: string): DayTest | undefined {
   return anyOf(text, (item) => {
     const [, base = item, nearest] = /^(l|\d+)(w)$/.exec(item) ?? []
@@ -70,7 +70,7 @@ export function dayTestOf(text: string): DayTest | undefined {
   })
 }
 
-/** Adds `#2` for the second such weekday of the month, and `L` or `#L` for the last. */
+/** Parses the weekday. It also accepts `#2` (the second such weekday of the month), and `L` or `#L` (the last). */
 export function weekdayTestOf(text: string): DayTest | undefined {
   return anyOf(text.replace(/^\+/, ''), (item) => {
     const [, base = item, nth] = /^(.*?[^*?#])(?:#0*([1-5])|#?l)$/.exec(item) ?? []
@@ -89,7 +89,7 @@ function anyOf(list: string, testOf: (item: string) => DayTest | undefined): Day
 
 const weekdayOf = ({ firstWeekday }: CalendarDay, day: number): number => (firstWeekday + day - 1) % 7
 
-/** The result stays within the month. */
+/** The day from Monday to Friday that is nearest to `day`, within the same month. */
 function nearestWorkday(date: CalendarDay, day: number): number {
   const weekday = weekdayOf(date, day)
   if (weekday === 0) return day === date.lastDay ? day - 2 : day + 1

@@ -26,13 +26,16 @@ function fieldsOf(pattern: string): string[] | undefined {
   return fields.length === 6 ? fields : undefined
 }
 
-/** AWS requires `?` in its third or fifth field, where no other dialect has one. */
+/**
+ * Recognizes a pattern from AWS, which requires `?` in the third or fifth of six fields. No other dialect has `?`
+ * there.
+ */
 function isFromAws(pattern: string): boolean {
   const fields = pattern.trim().split(/\s+/)
   return fields.length === 6 && (fields[2] === '?' || fields[4] === '?')
 }
 
-/** The result continues a sentence whose subject is the pattern. */
+/** Describes a syntax error in words that follow the name of the pattern: "must have…" or "is invalid…". */
 export function syntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
   const fields = fieldsOf(pattern)

@@ -21,7 +21,10 @@ export type Schedule = string | CronSchedule | number | Timetable
 /** Returns the first scheduled time after `afterMs`, or Infinity if the schedule has ended. */
 export type NextTime = (afterMs: number) => number
 
-/** When daylight saving ends, a cron library can return a past time. It is then asked again with these offsets. */
+/**
+ * When daylight saving ends, a cron library can return a past time. The library is then asked again, each time for a
+ * moment that is later by the next of these offsets.
+ */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
 export function nextTimeOf(when: number | Timetable): NextTime {

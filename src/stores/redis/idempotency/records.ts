@@ -123,7 +123,7 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   }
 }
 
-/** Nearly all operations of a kind have the same call, so the last one is reused. */
+/** Nearly all operations of a kind share the same arguments, so the latest `ScriptCall` is reused. */
 const lastCalls: Partial<Record<Kind, ScriptCall>> = {}
 
 /** `args` are the arguments that a batch shares. A run waits for its claim and its result, and so do the replicas. */

@@ -16,7 +16,7 @@ export class LeaseCalls {
   readonly #retentionMs: number
   readonly #inbox: string
   readonly #floorOf: (name: string) => string
-  /** Nearly all acquires of a process have the same call, so the last one is reused. */
+  /** Nearly all acquires of a process share the same arguments, so the latest `ScriptCall` is reused. */
   #last: { holder: string; ttlMs: number; pollMs: number | undefined; call: ScriptCall } | undefined
 
   constructor(retentionMs: number, inbox: string, floorOf: (name: string) => string) {
@@ -26,8 +26,8 @@ export class LeaseCalls {
   }
 
   /**
-   * Arguments: holder, ttl, ttl of the record, the waiter's poll interval with its channel (0: no waiting), and the
-   * name of the Redis key with the lower bound for tokens.
+   * Arguments: holder; ttl of the lease; ttl of the record in Redis; the waiter's poll interval and wake-up channel, or
+   * 0 if the caller does not wait; the name of the Redis key that stores the lower bound for tokens.
    */
   acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
     const last = this.#last
@@ -77,7 +77,8 @@ export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
 }
 
 /**
- * For a local handover, the new token and the previous claim. For a renewal with the option `last`, the text `last`.
+ * Encodes the rarely used options of a renewal. For a local handover, the result is the new token and the previous
+ * claim. With the option `last`, it is the text `last`.
  */
 export function rareOfRenewal({ succeeds, last }: RenewRequest): string {
   if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`

@@ -23,13 +23,15 @@ type Scan = (args: readonly string[]) => Promise<unknown>
 type Send = (command: Command) => Promise<unknown>
 
 /**
- * The sorted names of the keys in Redis that begin with `prefix`. A script leaves out all but the selected records. In
- * a Cluster behind a proxy a script sees only one shard, so there the names of all strings are returned.
+ * The sorted names of the keys in Redis that begin with `prefix`. Where possible, a script filters the names by
+ * `selection`. In a Cluster behind a proxy, a script sees only one shard. So there the names of all string keys with
+ * the prefix are returned.
  */
 async function namesOf(server: Server, prefix: string, selection: Selection): Promise<string[]> {
   await server.ready()
   if (!server.clustered) {
-    // A Cluster behind one address refuses keys of two slots. With a hash tag in the prefix, one shard has all keys.
+    // These two keys detect a Cluster behind a single address: it refuses the script if they are in different slots. If
+    // the prefix has a hash tag, the script is accepted. That is correct, because one shard then has all keys.
     const keys = [`${prefix}\0a`, `${prefix}\0b`]
     try {
       return await scanAll([(args) => server.run('a listing', 'scan', keys, [selection, ...args])], prefix)
@@ -46,8 +48,8 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
 }
 
 /**
- * A script without keys may read all slots of its master. So the scan uses such a script if the script runs on the
- * intended master. Otherwise it uses a plain SCAN.
+ * Returns a scan of the master that `send` addresses. A script without keys may read all slots of its master, but might
+ * be routed to another master. So the script is used only if the node ids match. Otherwise a plain SCAN is used.
  */
 async function scanOf(server: Server, send: Send, selection: Selection): Promise<Scan> {
   const plain: Scan = (args) => send(['scan', ...args])

@@ -75,9 +75,9 @@ if saveAll then saveAll() end
 return out
 `
 
-// Lua converts numbers in the arguments of a command to text, which takes time. So the client sends the ttl as text. If
-// a token is ahead of the clock by more than the ttl, its record must be kept longer, so the general protocol handles
-// that case.
+// The client sends the record's ttl as text (`keptMs`), because Lua would take time to convert a number for a command.
+// That ttl is too short for a token that is ahead of the clock by more than the lease's ttl. So the fast path leaves
+// such a token to the general protocol.
 
 const BEFORE_ACQUIRES = `
 local holder, ttl, keptMs, floorName = ARGV[1], ARGV[2] + 0, ARGV[3], ARGV[5]
@@ -120,8 +120,8 @@ const FAST_RENEW = `
   end
 `
 
-// Only the expiry is overwritten. A record without an expiry is free, and its claim field names the last released
-// claim. The ttl of the key in Redis stays as it is.
+// The fast release only sets the record's expiry to 0. Such a record is free, and its claim field names the claim that
+// was released last. The ttl of the key in Redis stays as it is.
 const FAST_RELEASE = `
   if isPlain then
     local expires, holds = take('>xdxxxxxxxxxxxxxxxxHc0', v)
@@ -136,8 +136,8 @@ const FAST_RELEASE = `
 export const scriptOf = (text: string): Script => ({ text, sha: createHash('sha1').update(text).digest('hex') })
 
 /**
- * Replaces the constants (`local A, B = 1, 2`) by their values. A script defines its functions anew in each call, and
- * binding the constants to them takes a tenth of a call on a small semaphore.
+ * Replaces the constants (`local A, B = 1, 2`) by their values. A script defines its functions anew in each call.
+ * Capturing the constants in those functions would take a tenth of the time of a call on a small semaphore.
  */
 function withConstantsInlined(lua: string): string {
   const values = new Map<string, string>()

@@ -1,5 +1,5 @@
-// Reads the clock of the Redis server that stores a given key. `TIME` is sent inside a script, because the Redis
-// permissions that Holdfast asks for cover only its scripts.
+// Reads the clock of the Redis server that stores a given key. `TIME` itself takes no key. So it is called from a
+// script that declares the key, which a Cluster routes to the right server.
 import { createHash } from 'node:crypto'
 import type { Server } from '../driver/server.js'
 
