@@ -126,7 +126,10 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
 /** Nearly all operations of a kind share the same arguments, so the latest `ScriptCall` is reused. */
 const lastCalls: Partial<Record<Kind, ScriptCall>> = {}
 
-/** `args` are the arguments that a batch shares. A run waits for its claim and its result, and so do the replicas. */
+/**
+ * `args` are the arguments that a batch shares. A run waits for `begin` and `finish`, so these two calls are urgent.
+ * They are also the calls that replicas must confirm.
+ */
 function callOf(kind: Kind, args: readonly string[]): ScriptCall {
   const last = lastCalls[kind]
   if (last?.args.every((arg, i) => arg === args[i])) return last
