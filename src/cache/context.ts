@@ -31,7 +31,7 @@ export class Context {
   /** Distinguishes this cache's entries in a write-behind journal from the entries of other caches. */
   readonly storePrefix: string
   readonly types: CacheTypes
-  /** Whether a namespace is 'eventual'. */
+  /** Whether any namespace of this cache has the consistency 'eventual'. */
   hasEventual = false
   readonly connection: Connection
   readonly loadLimit: LoadLimit
@@ -95,7 +95,9 @@ export class Context {
     for (const epoch of this.#epochs.values()) epoch.forget()
   }
 
-  /** Throws after `close`, except inside a running transaction or change handler, whose invalidations must be sent. */
+  /**
+   * Throws after `close`. A running transaction or change handler is exempt, because its invalidations must be sent.
+   */
   checkOpen(): void {
     if (this.#closing === undefined || this.transactions.isInside || this.transactions.isCollecting) return
     throw new ClosedError('this cache is closed')

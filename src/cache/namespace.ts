@@ -83,7 +83,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     await transactions.submit(changes)
     if (!this.#isStrong || !transactions.isInside) return
     await invalidator.markCached(changes)
-    // Sets markers without the lock: the lock's holder may be waiting for a row that this transaction has changed.
+    // Marks the keys, so that their reads go to the database, but does not lock them. Waiting for a lock could
+    // deadlock: its holder may be waiting for a row that this transaction has changed.
     await this.#hold(changes, { lock: false })
   }
 
@@ -114,7 +115,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
       throw new InvalidArgumentError('save', save, `is missing: ${advice}`)
     }
     const { name, key: ownKey } = this.#source.target(key)
-    // Inside a transaction the saved row may still be rolled back.
+    // Inside a transaction the saved row is not cached, because it may still be rolled back.
     const mayCache = version !== undefined && !transactions.isInside
     await this.update(ownKey, async () => {
       const saved = await save(ownKey, value)

@@ -4,7 +4,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, CacheTypes, NamespaceOptions } from './types.js'
 
-/** Every entry must expire, because only the ttl limits a stale value whose invalidation was lost. */
+/** Every entry must expire, because if an invalidation is lost, only the ttl removes the stale value. */
 export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
 const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']

@@ -2,7 +2,10 @@
 import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
-/** How long a status from the store is trusted. Counts from the request, in case the process paused afterwards. */
+/**
+ * How long a process relies on the store's status (its epochs and last message number) without asking again. The time
+ * counts from the request and not from the answer, because the process may have paused in between.
+ */
 export const TRUST_MS = 800
 export const REFRESH_MS = TRUST_MS / 2
 /** How long `clear` waits, so that no process still trusts the old epoch. */

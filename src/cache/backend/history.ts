@@ -9,8 +9,8 @@ import type { Backend, Position, StoreStatus } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
 /**
- * The number of checks after an invalidation: 30 seconds of them. Redis Sentinel demotes an old primary after about 10
- * seconds.
+ * How many times the status is requested after an invalidation. These checks last 30 seconds, which is enough because
+ * Redis Sentinel demotes an old primary after about 10 seconds.
  */
 const CHECKS = 30_000 / REFRESH_MS
 

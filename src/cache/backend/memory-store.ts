@@ -36,7 +36,7 @@ interface Marker {
 export class MemoryCacheStore implements Backend {
   readonly kind = 'cache-store'
   readonly link: Link = { breaks: 0, error: undefined }
-  /** Memory cannot go back in time, so only a simulation changes the history. */
+  /** Identifies the store's data. In Redis a restart or a failover changes it. Here only a simulation changes it. */
   protected history = 'memory'
   protected historyOfEpoch = this.history
   /** Entries and tags. Only these are evicted. */

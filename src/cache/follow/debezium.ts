@@ -10,7 +10,7 @@ export interface Field {
   readonly parameters?: { readonly scale?: string }
 }
 
-/** Stands for a large value that an update has not changed. */
+/** Debezium sends this text in place of a large value that an update has not changed. */
 const UNAVAILABLE = '__debezium_unavailable_value'
 const DAY_MS = 86_400_000
 const TICKS_PER_SECOND: Readonly<Record<string, bigint>> = {
@@ -19,7 +19,7 @@ const TICKS_PER_SECOND: Readonly<Record<string, bigint>> = {
   NanoTimestamp: 1_000_000_000n,
 }
 
-/** Returns the old row and the new row, as far as the message has them. */
+/** Returns the old row and the new row, or undefined for a row that the message lacks. */
 export function debeziumRows(message: ChangedRow, schema: Field | undefined): (ChangedRow | undefined)[] {
   const rowOf = (side: string, old?: ChangedRow): ChangedRow | undefined => {
     const row: unknown = message[side]
@@ -54,7 +54,7 @@ function decode(value: unknown, { name = '', parameters }: Field = {}): unknown 
   return perSecond === undefined ? value : timestampOf(BigInt(value as number | string), perSecond)
 }
 
-/** `base64` has the digits as one integer in two's complement. */
+/** `base64` encodes the number without its decimal point, as an integer in two's complement. */
 function decimalOf(base64: string, scale: number): unknown {
   const bytes = Array.from(atob(base64), (character) => BigInt(character.charCodeAt(0)))
   const unsigned = bytes.reduce((sum, byte) => (sum << 8n) + byte, 0n)

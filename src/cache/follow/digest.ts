@@ -1,4 +1,4 @@
-// A short name for a long description, to notice that the description has changed.
+// Hashes a description, such as the code of the handlers. Comparing hashes shows whether the description has changed.
 
 /** Returns 8 hexadecimal digits (FNV-1a). */
 export function digest(description: unknown): string {

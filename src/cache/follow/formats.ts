@@ -4,11 +4,13 @@ import { debeziumRows, type Field } from './debezium.js'
 import { parseExactly } from './exact-json.js'
 import type { ChangedRow, RowChange } from './types.js'
 
-/** Canal's names for the statements that change rows without listing them. ERASE is DROP TABLE. */
+/** Canal's names for the statements that change rows without listing them. ERASE stands for DROP TABLE. */
 const CANAL_CLEARS = ['TRUNCATE', 'ERASE', 'RENAME', 'ALTER']
 const decoder = new TextDecoder()
 
-/** Each row is returned under `table` and under `database.table`, since a handler can have either name. */
+/**
+ * Each row is returned under `table` and under `database.table`, because a handler can be registered under either name.
+ */
 export function changesIn(message: unknown, schema?: Field): RowChange[] {
   if (message === null) return [] // Debezium sends this tombstone after each delete
   if (message instanceof Uint8Array) return changesIn(decoder.decode(message))

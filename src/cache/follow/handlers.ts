@@ -9,7 +9,7 @@ import { digest } from './digest.js'
 import { reportLost } from './trouble.js'
 import type { ChangeHandlers, RowChange } from './types.js'
 
-/** A handler is given up after it has run for one to two of these periods. */
+/** The interval of the check for a hung handler. A handler counts as hung after one to two intervals. */
 const HUNG_MS = 10_000
 
 export const CLEAR_ALL: Change = { invalidation: { kind: 'epoch', name: CACHE_EPOCH }, namespace: '' }

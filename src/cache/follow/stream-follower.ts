@@ -1,7 +1,7 @@
 // Follows an async iterable of change messages. The next message is requested only after the store has applied the
 // invalidations of the current message, so a generator can acknowledge a message after its `yield`. If the store loses
-// invalidations, an iterable cannot replay them. So the follower counts its commands in the store. If that count drops,
-// the store has lost data, and the follower clears the cache.
+// invalidations, an iterable cannot replay them. So the follower keeps a count in the store, and raises it with each
+// batch of invalidations. If that count drops, the store has lost data, and the follower clears the cache.
 
 import { chunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'

@@ -48,7 +48,7 @@ export interface ChangeLog {
   end(): Promise<string>
   /** The next committed changes. Undefined if the log does not contain the position. */
   read(position: string): Promise<ChangeBatch | undefined>
-  /** Returns the position `byMs` earlier, or the oldest position of the log if that is later. */
+  /** Returns the position `byMs` earlier. If the log does not reach back that far, returns its oldest position. */
   rewind(position: string, byMs: number): Promise<string>
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
@@ -59,9 +59,9 @@ export interface ChangeLog {
 
 /** Signs in the database's catalog that changes may be missing from the log. The strings contain no spaces. */
 export interface Inspection {
-  /** Changes when columns or triggers are altered, or when a write could not be recorded. */
+  /** This text changes when columns or triggers are altered, or when a write could not be recorded. */
   readonly structure: string
-  /** Changes when a partition is added, emptied or removed, which is routine. */
+  /** This text changes when a partition of a table is added, emptied or removed, which is routine. */
   readonly partitions: string
   /** Whether changes go unrecorded at this moment. */
   readonly isBlind: boolean

@@ -19,7 +19,7 @@ const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
 export function deepFreeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
   // The user's codec may return cycles, or objects that are frozen only at the top level. So an object that is already
-  // frozen is not entered, and counts as changeable.
+  // frozen is not searched further. It counts as changeable, because its contents may be.
   if (Object.isFrozen(value)) return false
   const mutators = MUTATORS.get(Object.getPrototypeOf(value))
   if (mutators !== undefined) Object.defineProperties(value, mutators)

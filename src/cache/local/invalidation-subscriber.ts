@@ -1,11 +1,11 @@
 // Applies the invalidation messages of all processes to the in-memory copies of this process. Messages can be lost, so
 // they are numbered, and the process regularly asks the store for the last number. If no message is missing, the copies
-// are trusted for `TRUST_MS` from that request.
+// are trusted for `TRUST_MS`, counted from that request.
 import { type Backend, isSameCounter } from '../backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
-/** If messages are found missing this many times and none arrives in between, the subscription is replaced. */
+/** If this many checks find messages missing, and no message arrives in between, the subscription is replaced. */
 const SILENT_GAPS_MAX = 3
 
 /** The number of the last message, and when the store was asked for it. */

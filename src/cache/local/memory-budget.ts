@@ -12,7 +12,10 @@ export interface Item {
 /** An estimate: two bytes for each character, and the objects around them. */
 export const bytesFor = (name: string, text: string): number => 2 * (name.length + text.length) + 400
 
-/** An estimate of the objects, lists and members that a text decodes to. A frozen date carries its own methods. */
+/**
+ * Estimates the memory of the objects, lists and members that a text decodes to. A date counts extra, because freezing
+ * gives it its own overrides of the setters.
+ */
 export function objectBytesFor(text: string): number {
   const count = (part: string): number => {
     let found = 0

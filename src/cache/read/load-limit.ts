@@ -1,5 +1,5 @@
-// Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once.
-// The reads of a loader count as part of its load, so they need no slot.
+// Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once. Each
+// running load occupies a slot. If a loader itself reads from the cache, those reads use the slot of its load.
 
 import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
 import { Fifo } from '../../core/fifo.js'
@@ -7,7 +7,7 @@ import { AsyncSlot } from '../async-slot.js'
 import type { Time } from '../time.js'
 
 const WAITING_MAX = 1_000
-/** How long the limit applies after an outage or a loss of all entries, when nearly every read is a miss. */
+/** The length of the warm-up: the time after an outage or a loss of all entries, when nearly every read is a miss. */
 const WARM_UP_MS = 10_000
 
 /** What ends the wait for a slot, other than a free slot. */
@@ -47,7 +47,10 @@ export class LoadLimit {
     this.#warmAtMs = this.#time.now() + WARM_UP_MS
   }
 
-  /** Runs a load once a slot is free. `failure` is the error of the current outage; only then can a load be refused. */
+  /**
+   * Runs a load once a slot is free. `failure` is set during an outage of the store. A load can be refused without
+   * waiting only during an outage.
+   */
   async run<Result>(
     name: string,
     failure: StoreError | undefined,
