@@ -14,8 +14,8 @@ export type TryHeld<T> =
   | { readonly held: false; readonly by: string; readonly remainingMs: number }
 
 /**
- * A client that holds leases in one store. `createLeases` makes it. Users implement this interface in test doubles, so
- * new methods are added to `LeaseClient` instead.
+ * A client that holds leases in one store. `createLeases` makes it. Add new methods to `LeaseClient`, not here: users
+ * implement this interface in test doubles, which a new method would break.
  */
 export interface Leases {
   /**
@@ -35,7 +35,7 @@ export interface Leases {
    */
   hold<T>(key: string, work: Work<T>): Promise<T>
   hold<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
-  /** Runs `work` if the key is free, and otherwise names its holder. Rejects as `hold` does. */
+  /** Runs `work` if the key is free, and otherwise returns the holder's name. Rejects as `hold` does. */
   tryHold<T>(key: string, work: Work<T>): Promise<TryHeld<T>>
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /**
@@ -51,7 +51,8 @@ export interface Leases {
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
    * Aborts the signals of all leases, keeps renewing them until they are released, and closes the store. If work still
-   * runs after `drainMs`, it rejects with `DrainTimeoutError`. Those leases count as lost, and their ttl frees them.
+   * runs after `drainMs`, it rejects with `DrainTimeoutError`. That work's leases count as lost, and expire after their
+   * ttl.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */

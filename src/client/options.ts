@@ -15,15 +15,18 @@ import type { RetryPolicy } from './retry.js'
 export interface LeaseOptions {
   /** How long a grant lasts if it is not renewed. A fraction is rounded up. Default 30,000. */
   ttlMs?: number | undefined
-  /** How long before its expiry at the store a lease counts as lost. Default: a tenth of the ttl, at least 20. */
+  /**
+   * The holder treats its lease as lost this long before it expires in the store. Default: a tenth of the ttl, at least
+   * 20.
+   */
   marginMs?: number | undefined
-  /** The interval between renewals, which jitter and batching shorten by up to 15 %. Default: half of the ttl. */
+  /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the ttl. */
   renewEveryMs?: number | undefined
   /** Whether the client renews by itself. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a call is repeated. Default: an eighth of the ttl, at most 2,000. With the
-   * default, a late answer still counts, for up to half of the ttl (at most 15 s).
+   * How long to wait for the store before a call is repeated. Unless you set this option, a late answer is still
+   * accepted within half of the ttl (at most 15 s). Default: an eighth of the ttl, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */
@@ -40,15 +43,15 @@ export interface LeaseOptions {
 /** How long, and how, to wait for a lease. */
 export interface WaitOptions {
   /**
-   * How long to wait. 0: one attempt. `Infinity`: until the signal aborts. On NATS and Kubernetes, if the holder looks
-   * dead, even one attempt waits up to that holder's ttl. Default 10,000.
+   * How long to wait for the key. 0 means one attempt, `Infinity` no limit. On NATS and Kubernetes, one attempt can
+   * last a whole ttl, because it waits for a dead holder's lease to expire. Default 10,000.
    */
   waitMs?: number | undefined
   /** Ends the wait, and aborts `lease.signal` once the lease is held. */
   signal?: AbortSignal | undefined
   /**
-   * When a waiter asks the store again. Default: at each wake-up, and about once a second (every 2 to 4 s while it
-   * watches the key on NATS or Kubernetes).
+   * When a waiting caller asks the store again. Default: after each wake-up, and about once a second (on NATS and
+   * Kubernetes, every 2 to 4 s while wake-ups work).
    */
   retry?: RetryPolicy | undefined
 }
@@ -87,15 +90,15 @@ export interface ClientOptions extends LeaseOptions {
   onEvent?: EventListener | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
-  /** How often in a row a key may pass between callers of this client ahead of other processes. Default 16. */
+  /** How many local handovers of a key may happen in a row before other processes get a turn. Default 16. */
   maxHandovers?: number | undefined
   /** How long `close` waits for work to end. Default 10,000. */
   drainMs?: number | undefined
-  /** Whether `close` closes the store as well. Default true; give false when clients share a store. */
+  /** Whether `close` also closes the store. Set false if clients share it. Default true. */
   closeStore?: boolean | undefined
-  /** Time and timers. Default: this machine's. */
+  /** The source of time and timers. Default: this machine's. */
   clock?: Clock | undefined
-  /** Claims and jitter. Default: the platform's generator. */
+  /** Randomness for claims and jitter. Default: the platform's generator. */
   random?: Random | undefined
 }
 

@@ -10,8 +10,8 @@ import type { QueueRequest } from '../protocol/contract.js'
 /** The input of a retry policy. */
 export interface Situation {
   /**
-   * The number of attempts so far, at least 1. An extra request after a wake-up does not count. An attempt also counts
-   * if the client refuses it without asking the store, because another of its callers holds or requests the key.
+   * The number of attempts so far, at least 1. It includes attempts that never reached the store because another caller
+   * of this client held or was requesting the key. It excludes extra requests after wake-ups.
    */
   readonly attempt: number
   /** How long the caller has waited. */

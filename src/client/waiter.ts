@@ -20,8 +20,8 @@ export interface Taken {
   readonly remainingMs: number
   readonly waitedMs: number
   /**
-   * Set if this client's own leases are enough to block the caller. If those leases fill a semaphore, `permits` is the
-   * semaphore's limit.
+   * Set if the caller cannot get the key because of leases that this same client holds, whatever other processes hold.
+   * `permits` is set if the key is a semaphore and this client holds all its permits. It is their number.
    */
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }

@@ -25,8 +25,8 @@ export class RequestLimit {
   #inFlight = 0
   #isSending = false
   /**
-   * The start of the store's silence: its latest answer, or the time when the queue stopped being empty, whichever is
-   * later.
+   * The time from which the store counts as silent. It is reset by each answer, and when a request enters the empty
+   * queue.
    */
   #answeredMs = 0
 
@@ -58,7 +58,10 @@ export class RequestLimit {
     this.#sendNext(this.#answeredMs)
   }
 
-  /** A request has timed out, and runs on. While the store is silent, the queued requests wait for its outcome. */
+  /**
+   * A request has timed out, but a late answer would still be accepted. If the store was silent for a whole timeout, no
+   * queued request is sent in its place. They wait until `answeredLate` or `failedLate` reports the outcome.
+   */
   overdue({ timeoutMs }: LimitedRequest): void {
     this.#inFlight--
     const nowMs = this.#timeline.now()
@@ -71,7 +74,7 @@ export class RequestLimit {
     this.failedLate(request)
   }
 
-  /** An overdue request has failed, or its time is over. */
+  /** A request that was reported to `overdue` has failed, or the wait for its late answer has ended. */
   failedLate({ timeoutMs }: LimitedRequest): void {
     if (this.#waiting.size === 0) return
     const nowMs = this.#timeline.now()

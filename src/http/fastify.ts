@@ -115,7 +115,8 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
       current.answered = true
       const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())
       current.captured(response)
-      // Deleting the entry lets Fastify respond to errors of later hooks.
+      // If a later hook throws, Fastify sends an error response. The request must have left `inFlight` by then, or
+      // that response would be blocked as a second one.
       const answer = await current.settled.finally(() => inFlight.delete(request))
       // Undo any change to the status or the headers that the handler made after it responded.
       clearHeaders(reply)

@@ -95,7 +95,7 @@ function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
 }
 
 /**
- * The clocks are read before the remaining time, so a freeze between the two readings can only make the deadline
- * earlier.
+ * `now()` must be read before `remainingMs`. If the process freezes between the two reads, the deadline then comes out
+ * too early, which is safe. In the other order it would come out too late.
  */
 const deadlineOf = (lease: Lease): Instant => later(now(), lease.remainingMs)

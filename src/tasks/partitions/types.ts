@@ -11,13 +11,13 @@ export interface PartitionOptions extends LeaseOptions {
   /** Runs when this process becomes the owner, before `work` starts and before `run` accepts calls. Default none. */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * Partitions are rebalanced once no process has joined or left for this long, and at the latest after six times as
-   * long. Default 10,000.
+   * Rebalancing waits until no process has joined or left for this long. It waits at most six times `settleMs`. Default
+   * 10,000.
    */
   settleMs?: number | undefined
   /**
-   * Whether a partition moves although a call or `work` still runs `drainMs` after its signal aborted. Set it only if
-   * their writes are fenced. Default false.
+   * If true, a partition moves even if `work` or a call of `run` ignores its aborted signal for `drainMs`. Set it only
+   * if your writes are fenced. Default false.
    */
   forceMoves?: boolean | undefined
 }
@@ -32,11 +32,11 @@ export interface PartitionLease extends Lease {
 export interface Partitions {
   /** The partitions for which `run` accepts calls in this process, in ascending order. */
   readonly owned: readonly number[]
-  /** The partition of an id. It depends only on the id and on `count`. A whole number counts as its text. */
+  /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
    * The lease of the id's partition if `run` would accept a call, else undefined. It does no I/O, so it can guard reads
-   * from memory. The object stays the same for as long as this process owns the partition without a break.
+   * from memory. It returns the same object until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
@@ -45,8 +45,8 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over and leaves. Each partition is served until its next owner is waiting for the lease, which
-   * takes up to two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. This process serves each partition until the next owner is ready, for
+   * up to two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

@@ -5,16 +5,17 @@ import type { LeaseOptions } from '../../client/options.js'
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
   /**
-   * How late a run may start. With 0, a run is skipped if no process was up at its time. A process that was up always
-   * has at least 5 seconds, and `restartInterrupted` has at least a day. Default 3,600,000 (an hour).
+   * How late a run may start. With 0, runs missed while all processes were down are skipped. Whatever the value, a
+   * process that was already up may start 5 seconds late, and `restartInterrupted` may restart a run for a day. Default
+   * 3,600,000 (an hour).
    */
   maxLateMs?: number | undefined
   /**
-   * Whether a run starts again if its process died, or if its signal aborted before it returned. It is given up after
-   * three starts, not counting those that `stop` or `close` ended. Default false.
+   * If true, a run starts again after a crash, or after its signal aborted it. It is given up after three starts.
+   * Starts that `stop` or `close` interrupted do not count. Default false.
    */
   restartInterrupted?: boolean | undefined
-  /** Whether `stop` and `close` abort a run's signal only after nine tenths of `drainMs`. Default false. */
+  /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
   finishOnShutdown?: boolean | undefined
 }
 

@@ -17,7 +17,10 @@ const DUPLICATE_KEY = 1062
 export interface MysqlChangesOptions {
   /** The table of changes. The log and the triggers are named after it. Default `holdfast_changes`. */
   readonly table?: string
-  /** The columns that triggers record, by the name of the handler. Default: whole rows. */
+  /**
+   * The columns to record for each table, as in `{ users: ['id'] }`. Name the tables as in the handlers of `follow`.
+   * Default: whole rows.
+   */
   readonly columns?: Readonly<Record<string, readonly string[]>>
 }
 

@@ -163,8 +163,8 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
 
 /**
  * Runs one statement, and commits it if the session has no autocommit. If a transaction is open despite autocommit, the
- * application has left it open, so the statement fails with OpenTransactionError. The procedures handle both cases
- * themselves.
+ * application has left it open, so the statement fails with OpenTransactionError. A CALL skips both steps, because
+ * Holdfast's stored procedures commit and check for an open transaction themselves.
  */
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement

@@ -30,8 +30,9 @@ type Send = (command: Command) => Promise<unknown>
 async function namesOf(server: Server, prefix: string, selection: Selection): Promise<string[]> {
   await server.ready()
   if (!server.clustered) {
-    // These two keys detect a Cluster behind a single address: it refuses the script if they are in different slots. If
-    // the prefix has a hash tag, the script is accepted. That is correct, because one shard then has all keys.
+    // The address may be a proxy in front of a Cluster. Two dummy keys in different slots detect that: a Cluster
+    // refuses the script with CROSSSLOT, and the code below runs instead. If the prefix has a hash tag, both keys are
+    // in one slot and the script runs. Its result is then complete, because all keys with the prefix are in that slot.
     const keys = [`${prefix}\0a`, `${prefix}\0b`]
     try {
       return await scanAll([(args) => server.run('a listing', 'scan', keys, [selection, ...args])], prefix)
@@ -48,8 +49,9 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
 }
 
 /**
- * Returns a scan of the master that `send` addresses. A script without keys may read all slots of its master, but might
- * be routed to another master. So the script is used only if the node ids match. Otherwise a plain SCAN is used.
+ * Returns a scan of the master that `send` addresses. The scan script is sent without keys, so that it may read all
+ * slots of that master. But a call without keys might be routed to another master. To detect that, CLUSTER MYID is sent
+ * both directly and inside a script. If the two ids differ, a plain SCAN is used instead of the script.
  */
 async function scanOf(server: Server, send: Send, selection: Selection): Promise<Scan> {
   const plain: Scan = (args) => send(['scan', ...args])

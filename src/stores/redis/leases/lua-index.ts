@@ -1,7 +1,8 @@
 // The indexed layout of a large record, in Lua. A call reads and writes only the bytes of the entries that it needs.
 //
-// The layout is still the MessagePack of lua-record.ts, so every version reads it. A gap is an entry that has expired,
-// padded to any size. Gaps replace removed entries, reserve room for new ones, and hide the directory:
+// The record is valid MessagePack in the format of lua-record.ts, so older versions of Holdfast can read it. A gap is
+// filler of any size. It is encoded as an expired entry, so those versions ignore it. Gaps overwrite removed entries
+// and reserve room for new ones. One gap contains the directory, which says where the lists and their indexes are:
 //
 //   front    the fixed part and the first four fields of the tail
 //   ended    [gap with the directory, entries…, gap]
@@ -11,8 +12,8 @@
 //              buckets  (hash of the claim, offset), with linear probing
 //              log      (expiry, offset), sorted. An item is stale if its entry was removed or has another expiry
 //
-// When the room is used up, the record is written anew with room for as many changes as it has entries. An older
-// version rewrites the record without the indexes. Offsets count from 0.
+// When the reserved room is used up, the whole record is rewritten. A record with n entries then gets room for n more
+// changes. If an older version of Holdfast writes the record, it drops the indexes. Offsets count from 0.
 
 const FORMATS = String.raw`
 -- Only this layout begins its tail with a 32-bit array. The gap is ['', 0, 0, 0, 0, '', 0, 0, 1, padding].
