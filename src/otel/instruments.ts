@@ -2,7 +2,7 @@
 import type { Attributes, Histogram, MeterProvider, Observable } from '@opentelemetry/api'
 
 const SECONDS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 2.5, 5, 10, 30, 120, 600, 3_600]
-/** The alert for late renewals reads the bucket 0.25. */
+/** Buckets for the share of the ttl left at a renewal. Keep 0.25: the alert for late renewals uses it. */
 const SHARES = [0.1, 0.25, 0.4]
 
 /** The metrics that are read when they are collected: name, type, unit and description. */

@@ -42,7 +42,7 @@ export function isBusy(error: unknown): boolean {
   return code === 'BUSY' || code === 'LOCKED'
 }
 
-/** The message of the error for a `holdfast_file` without its row. */
+/** The error message for when the table `holdfast_file` has lost its only row. */
 export const NO_FILE_ROW = 'the table holdfast_file is empty'
 
 export const isMissingTable = (error: unknown): boolean => messageOf(error).includes('no such table')
