@@ -3,8 +3,8 @@
 import { type Clock, systemClock } from '../../../core/clock.js'
 
 /**
- * The highest value that `tokenBeforeFirst` or `leastToken` has returned. A new store starts at least 1,000 above it, even within the same
- * millisecond.
+ * The highest value that `tokenBeforeFirst` or `leastToken` has returned. A new store starts at least 1,000 above it,
+ * even within the same millisecond.
  */
 let latest = 0
 
