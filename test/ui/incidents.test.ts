@@ -66,7 +66,7 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   await logged(await named(page, 'On'), /HOLDFAST_WORK_FAILED.*the disk is full/)
 
   await openProblem(page, 'Key stuck', 'invoice:42')
-  expect(adviceFor('Key stuck')).toMatch(/Its log tells what it waits for.*`holdfast revoke KEY`/)
+  expect(adviceFor('Key stuck')).toMatch(/Look in the holder's log.*`holdfast revoke KEY`/)
   await logged(await named(page, 'Held by'), /waiting for the bank/)
   expect(await at.holdfast('revoke', 'invoice:42')).toMatchObject({ code: 0 })
   expect(await served).toBe('served')
