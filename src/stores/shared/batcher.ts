@@ -12,7 +12,7 @@ const BATCH_MAX = 500
 const SLOW_MS = 50
 const SLOW_STATEMENTS_MAX = 4
 /**
- * Used to queue a microtask: in Node, `then` on a resolved promise takes less than half the time of `queueMicrotask`.
+ * Queues microtasks: in Node, `then` on a resolved promise takes less than half the time of `queueMicrotask`.
  */
 const END_OF_TURN = Promise.resolve()
 

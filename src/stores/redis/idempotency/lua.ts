@@ -1,6 +1,6 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
-// atomically, by the server's clock. In each script `key` is the key of the record, and `asker` the caller's claim. A
-// run is one execution of the caller's function for a key.
+// atomically, by the server's clock. In each script `key` is the key of the record, and `ownClaim` the caller's claim.
+// A run is one execution of the caller's function for a key.
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /** How long an ended claim is refused after its run would have expired, in µs: ENDED_RETENTION_MS of the protocol. */
@@ -46,28 +46,29 @@ local retention = keptMs * 1000 - ttl`
  * ignored, since a server without free memory can still replay a result.
  */
 const BEGIN = `local stored = redis.pcall('SET', key, struct.pack('${FORM}', 0xF2, 1, now + ttl,
-  now + ttl + retention, now, 1, 0, #asker, asker, #asked, asked, #ownHolder, ownHolder), 'PX', keptMs, 'NX')
+  now + ttl + retention, now, 1, 0,
+  #ownClaim, ownClaim, #ownFingerprint, ownFingerprint, #ownHolder, ownHolder), 'PX', keptMs, 'NX')
 if stored and stored.ok then return now end
 ${START}
 local function run(token, attempt, after)
-  write(1, now + ttl, now + ttl + retention, token, attempt, after, asker, asked, ownHolder, '')
+  write(1, now + ttl, now + ttl + retention, token, attempt, after, ownClaim, ownFingerprint, ownHolder, '')
   if attempt == 1 and after == 0 then return number(token) end
   return { 1, number(token), attempt, after }
 end
 if state == nil then return run(math.max(now, (token or 0) + 1), 1, 0) end
 local nextToken = math.max(now, token + 1)
 if state == 0 then
-  if claim == asker then return { -1 } end
+  if claim == ownClaim then return { -1 } end
   return run(nextToken, attempt + 1, 0)
 end
 local over = state == 1 and now >= expires
-if fingerprint ~= asked then return { -2, over and 0 or state } end
+if fingerprint ~= ownFingerprint then return { -2, over and 0 or state } end
 if state >= 2 then return { 2, state, number(token), attempt, string.sub(v, at) } end
 if over then
   if takesOver then return run(nextToken, attempt + 1, 1) end
   return { 4, holder, number(token), attempt, number((now - expires) / 1000) }
 end
-if claim ~= asker then return { 3, holder, number(token), number(math.ceil((expires - now) / 1000)) } end
+if claim ~= ownClaim then return { 3, holder, number(token), number(math.ceil((expires - now) / 1000)) } end
 expires = math.max(expires, now + ttl)
 write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
 return { 1, number(token), attempt, after }
@@ -77,7 +78,7 @@ return { 1, number(token), attempt, after }
 const BEFORE_EXTEND = 'local ttl, retention = ARGV[1] * 1000, ARGV[2] * 1000'
 
 const EXTEND = `${START}
-if state ~= 1 or claim ~= asker or now >= expires then return 0 end
+if state ~= 1 or claim ~= ownClaim or now >= expires then return 0 end
 expires = math.max(expires, now + ttl)
 write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
 return 1
@@ -92,13 +93,13 @@ local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
 const FINISH = `${READ}
 if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
   local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('${FORM}', v)
-  if state == 1 and claim == asker and now < keep then
+  if state == 1 and claim == ownClaim and now < keep then
     redis.call('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs)
     return 1
   end
 end
 ${RECORD}
-if state == nil or claim ~= asker then return 0 end
+if state == nil or claim ~= ownClaim then return 0 end
 if state ~= 1 then return state == ending and 1 or 0 end
 if ending >= 2 then
   write(ending, 0, keptUntil, token, attempt, after, claim, fingerprint, holder, result)
@@ -112,9 +113,9 @@ return 1
 
 const WITHDRAW = `${START}
 if state == nil then
-  expires, token, attempt, claim = 0, token or 0, 0, asker
+  expires, token, attempt, claim = 0, token or 0, 0, ownClaim
   free()
-elseif state == 1 and claim == asker then
+elseif state == 1 and claim == ownClaim then
   if after == 1 then
     write(1, math.min(expires, now), keep, token, attempt, after, claim, fingerprint, holder, '')
   else
@@ -154,11 +155,11 @@ return out
 `)
 }
 
-/** One script for each operation. `asked` is the caller's fingerprint. */
+/** One script for each operation. */
 export const recordScripts: Readonly<Record<'begin' | 'extend' | 'finish' | 'withdraw' | 'inspect', Script>> = {
-  begin: batched(BEGIN, ['asker', 'asked'], BEFORE_BEGIN),
-  extend: batched(EXTEND, ['asker'], BEFORE_EXTEND),
-  finish: batched(FINISH, ['asker', 'result'], BEFORE_FINISH),
-  withdraw: batched(WITHDRAW, ['asker']),
+  begin: batched(BEGIN, ['ownClaim', 'ownFingerprint'], BEFORE_BEGIN),
+  extend: batched(EXTEND, ['ownClaim'], BEFORE_EXTEND),
+  finish: batched(FINISH, ['ownClaim', 'result'], BEFORE_FINISH),
+  withdraw: batched(WITHDRAW, ['ownClaim']),
   inspect: batched(INSPECT, []),
 }
