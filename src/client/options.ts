@@ -25,8 +25,8 @@ export interface LeaseOptions {
   /** Whether the client renews by itself. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a call is repeated. Unless you set this option, a late answer is still
-   * accepted within half of the ttl (at most 15 s). Default: an eighth of the ttl, at most 2,000.
+   * How long to wait for the store before a call is repeated. By default, a later answer still counts for half of the
+   * ttl (at most 15 s). If you set this option, it does not. Default: an eighth of the ttl, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */

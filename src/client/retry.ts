@@ -10,8 +10,8 @@ import type { QueueRequest } from '../protocol/contract.js'
 /** The input of a retry policy. */
 export interface Situation {
   /**
-   * The number of attempts so far, at least 1. It includes attempts that never reached the store because another caller
-   * of this client held or was requesting the key. It excludes extra requests after wake-ups.
+   * The number of attempts so far, at least 1. An attempt also counts if it only waited behind another caller of this
+   * client. Extra requests after wake-ups do not count.
    */
   readonly attempt: number
   /** How long the caller has waited. */

@@ -61,7 +61,7 @@ const rows: readonly Row[] = [
     title: 'etcd',
     can: etcdCapabilities,
     costs:
-      'one transaction each, up to 32 in a request, on the disks of a majority; a keep-alive for 1,000 and a read for 128 renewals',
+      'one transaction each, written to the disks of a majority; 32 share a request. Renewals need one keep-alive per 1,000 and one read per 128',
     serverTtlMsMin: 2_000,
   },
   {
@@ -74,7 +74,7 @@ const rows: readonly Row[] = [
     id: 'kubernetes',
     title: 'Kubernetes',
     can: kubernetesCapabilities,
-    costs: 'one PUT each, of the control plane; a second more for the first grant of a name',
+    costs: 'one PUT to the API server; the first grant of a key takes 1 s longer',
   },
   {
     id: 'quorum',
@@ -95,7 +95,7 @@ const TOKENS = {
   microseconds: 'the clock in µs',
   revision: "the cluster's revision",
   sequence: "the stream's sequence",
-  transitions: 'creation second and `leaseTransitions`',
+  transitions: "the Lease's creation time and `leaseTransitions`",
 }
 
 const ms = (value: number) => (value < 1_000 ? `${value} ms` : `${value / 1_000} s`)

@@ -16,8 +16,8 @@ export interface PartitionOptions extends LeaseOptions {
    */
   settleMs?: number | undefined
   /**
-   * If true, a partition moves even if `work` or a call of `run` ignores its aborted signal for `drainMs`. Set it only
-   * if your writes are fenced. Default false.
+   * If true, a partition that should move waits at most `drainMs` for `work` and for calls of `run`. Set it only if
+   * your writes are fenced. Default false.
    */
   forceMoves?: boolean | undefined
 }

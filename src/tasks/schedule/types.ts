@@ -5,9 +5,9 @@ import type { LeaseOptions } from '../../client/options.js'
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
   /**
-   * How late a run may start. With 0, runs missed while all processes were down are skipped. Whatever the value, a
-   * process that was already up may start 5 seconds late, and `restartInterrupted` may restart a run for a day. Default
-   * 3,600,000 (an hour).
+   * How late a run may start. With 0, runs missed while all processes were down are skipped. If a process was up, a
+   * delay of 5 seconds is always allowed. Restarts by `restartInterrupted` may be a day late. Default 3,600,000 (an
+   * hour).
    */
   maxLateMs?: number | undefined
   /**

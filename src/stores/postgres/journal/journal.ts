@@ -22,9 +22,8 @@ import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql 
 
 /**
  * A transaction of the journal waits this long for a lock of the application. That is far below Postgres's
- * `deadlock_timeout` of 1 s, so in a deadlock the journal's transaction usually gives up first. Postgres can still
- * abort
- * the application's statement, if its one deadlock check for that statement happens during the journal's wait.
+ * `deadlock_timeout` of 1 s, so in a deadlock the journal's transaction usually gives up first. Postgres checks a
+ * waiting statement for deadlocks once. If that happens during the journal's wait, it aborts the application instead.
  */
 const LOCK_TIMEOUT_MS = 50
 /** A lock timeout, and a deadlock. */
