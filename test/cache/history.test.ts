@@ -3,7 +3,7 @@
 import { expect, it, onTestFinished, type TestContext, vi } from 'vitest'
 import { slotOf } from '../../src/stores/redis/driver/slot.js'
 import { bundled } from '../bundled.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
+import { cli, cliOrNothing, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import type { Call, Program } from './history-process.js'
 import { Remote } from './remote.js'
@@ -82,16 +82,7 @@ it('in a planned Sentinel failover, no read is old from two seconds after the pr
   const replication = await started(RedisReplication.start())
   const [primary, replica] = replication.servers as [RedisServer, RedisServer]
   for (const port of replication.sentinelPorts) {
-    await cli(
-      port,
-      'sentinel',
-      'set',
-      replication.name,
-      'down-after-milliseconds',
-      '60000',
-      'failover-timeout',
-      '60000',
-    )
+    await cli(port, 'sentinel', 'set', replication.name, 'failover-timeout', '60000')
     // The old primary then goes on for about 4 seconds instead of 11.
     await cli(port, 'sentinel', 'debug', 'info-period', '500', 'publish-period', '750')
   }
@@ -100,19 +91,12 @@ it('in a planned Sentinel failover, no read is old from two seconds after the pr
   const from = now()
   const failOver = () => cli(replication.sentinelPorts[0] as number, 'sentinel', 'failover', replication.name)
   await waitUntil('the start of the failover', async () => (await failOver()) === 'OK', WAIT_MS)
-  await waitUntil(
-    'the demotion',
-    async () => (await cli(primary.port, 'role').catch(() => '')).startsWith('slave'),
-    WAIT_MS,
-  )
+  await waitUntil('the demotion', async () => (await cliOrNothing(primary.port, 'role')).startsWith('slave'), WAIT_MS)
   await judge(context, replica.port, 'any', from)
 })
 
 it('when a lagging replica takes over in a Cluster, no read is old from two seconds after the move', async (context) => {
   const cluster = await started(RedisCluster.start({ replicas: true }))
-  for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
-    await cli(port, 'config', 'set', 'cluster-node-timeout', '60000')
-  }
   // The node that fails has entries, and another node has their epoch.
   const meta = await cluster.ownerOf(slotOf('{meta}'))
   const key = (await cluster.ownerOf(slotOf('a'))).port === meta.port ? 'b' : 'a'

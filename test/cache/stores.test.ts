@@ -9,7 +9,7 @@ import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../src/core/clock.js'
 import { slotOf } from '../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
+import { RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 import { type Connected, clientKind, clientKinds, topologyKinds } from '../stores/redis/clients.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
@@ -25,10 +25,6 @@ beforeAll(async () => {
     RedisCluster.start(),
     RedisReplication.start(),
   ])
-  // A busy machine must not cause a failover.
-  for (const { port } of cluster.nodes) await cli(port, 'config', 'set', 'cluster-node-timeout', '60000')
-  for (const port of replication.sentinelPorts)
-    await cli(port, 'sentinel', 'set', replication.name, 'down-after-milliseconds', '60000')
 })
 afterAll(() => Promise.all([server, oneAddress, cluster, replication].map((one) => one?.stop())))
 

@@ -15,6 +15,12 @@ export { pass, waitUntil }
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
+/** How long a server may be silent outside `failOverTo`. A busy machine must not cause a failover. */
+const SILENCE_MS = 600_000
+/** An election with split votes is repeated only after about ten seconds. */
+const FAILOVER_MS = 120_000
+/** The time limit for a test that calls `failOverTo`. */
+export const FAILOVER_TEST_MS = 2 * FAILOVER_MS
 
 /**
  * Runs a command on a server and gives its answer as text, as `redis-cli` does: an error as its message, a list line by
@@ -48,7 +54,11 @@ export async function cli(
 const textOf = (answer: unknown): string =>
   Array.isArray(answer) ? answer.map(textOf).join('\n') : String(answer ?? '')
 
-const cliOrNothing = (port: number, ...command: string[]) => cli(port, ...command).catch(() => '')
+/** For polls of a server that starts or changes its role. Sentinel kills all connections of such a server. */
+export const cliOrNothing = (port: number, ...command: string[]) => cli(port, ...command).catch(() => '')
+
+const promotionOf = ({ port }: RedisServer) =>
+  waitUntil('the promotion', async () => (await cliOrNothing(port, 'role')).startsWith('master'), FAILOVER_MS)
 
 /** One process of Redis. */
 export class RedisServer {
@@ -126,6 +136,10 @@ export class RedisServer {
   }
 }
 
+async function setNodeTimeout(nodes: readonly RedisServer[], ms: number): Promise<void> {
+  await Promise.all(nodes.map(({ port }) => cliOrNothing(port, 'config', 'set', 'cluster-node-timeout', String(ms))))
+}
+
 /** Three masters that share the slots, each with a replica if that is asked for. */
 export class RedisCluster {
   readonly nodes: readonly RedisServer[]
@@ -160,6 +174,7 @@ export class RedisCluster {
         (await cliOrNothing(port, 'info', 'replication')).includes('master_link_status:up'),
       )
     }
+    await setNodeTimeout(nodes, SILENCE_MS)
     return cluster
   }
 
@@ -212,6 +227,17 @@ export class RedisCluster {
     throw new Error(`the node on port ${port} has no replica`)
   }
 
+  /** Lets the nodes notice that the master of this replica was killed, and waits until the replica serves its slots. */
+  async failOverTo(replica: RedisServer): Promise<void> {
+    const all = [...this.nodes, ...this.replicas]
+    await setNodeTimeout(all, 2_000)
+    await promotionOf(replica)
+    await setNodeTimeout(all, SILENCE_MS)
+    for (const { port } of all) {
+      await waitUntil('the cluster', async () => !(await cliOrNothing(port, 'cluster', 'info')).includes('state:fail'))
+    }
+  }
+
   async stop(): Promise<void> {
     await Promise.all([...this.nodes, ...this.replicas].map((node) => node.stop()))
   }
@@ -238,9 +264,13 @@ export class RedisReplication {
     for (let i = 0; i < 3; i++) {
       const sentinel = await RedisServer.sentinel(
         `sentinel monitor holdfast ${HOST} ${primary.port} 2`,
-        'sentinel down-after-milliseconds holdfast 1000',
+        `sentinel down-after-milliseconds holdfast ${SILENCE_MS}`,
         'sentinel failover-timeout holdfast 5000',
       )
+      // After a stall of two seconds a sentinel would do nothing for 30 seconds (TILT mode).
+      await cli(sentinel.port, 'sentinel', 'debug', 'tilt-trigger', String(SILENCE_MS))
+      // The sentinels find each other by these messages.
+      await cli(sentinel.port, 'sentinel', 'debug', 'publish-period', '100')
       sentinels.push(sentinel)
     }
     for (const { port } of sentinels) {
@@ -250,6 +280,7 @@ export class RedisReplication {
         return field('num-other-sentinels') === '2' && field('num-slaves') === '1'
       })
     }
+    for (const { port } of sentinels) await cli(port, 'sentinel', 'debug', 'publish-period', '2000') // the default
     return new RedisReplication([primary, replica], sentinels)
   }
 
@@ -257,10 +288,24 @@ export class RedisReplication {
     return this.sentinels.map(({ port }) => port)
   }
 
-  /** The port of the primary, as the sentinels see it. */
-  async primary(): Promise<number> {
-    const port = this.sentinels[0]?.port ?? 0
+  /** The port of the primary, as the sentinel on this port sees it. */
+  async primary(port = this.sentinels[0]?.port ?? 0): Promise<number> {
     return Number((await cli(port, 'sentinel', 'get-master-addr-by-name', this.name)).split('\n')[1])
+  }
+
+  /** Lets the sentinels notice that the primary was killed, and waits until all of them name the replica instead. */
+  async failOverTo(replica: RedisServer): Promise<void> {
+    await this.#setDownAfter(1_000)
+    await promotionOf(replica)
+    for (const port of this.sentinelPorts) {
+      await waitUntil('the new primary', async () => (await this.primary(port)) === replica.port, FAILOVER_MS)
+    }
+    await this.#setDownAfter(SILENCE_MS)
+  }
+
+  async #setDownAfter(ms: number): Promise<void> {
+    const setting = ['down-after-milliseconds', String(ms)]
+    await Promise.all(this.sentinelPorts.map((port) => cli(port, 'sentinel', 'set', this.name, ...setting)))
   }
 
   async stop(): Promise<void> {

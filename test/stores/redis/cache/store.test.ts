@@ -8,7 +8,7 @@ import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
+import { cli, FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
 import { pass, waitUntil } from '../../../servers/waiting.js'
 import { type Connected, clientKind, repeatingClient } from '../clients.js'
 
@@ -109,17 +109,17 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
   it.each(['Sentinel', 'Cluster'])(
     'a %s fails over: the new primary gets the invalidation',
     async (topology) => {
-      const { connecting, node, replica } = await (topology === 'Cluster' ? inCluster() : throughSentinel())
+      const { servers, connecting, node, replica } = await (topology === 'Cluster' ? inCluster() : throughSentinel())
       const { table, rows, cachedVersion } = await open(connecting, QUICK)
       await cachedVersion(1)
       await waitUntil('replication', async () => (await cli(replica.port, 'keys', ENTRY)) === ENTRY)
       await node.kill()
       await rows.update(1, async () => table.write(1))
       expect(await versionOf(rows.get(1))).toBe(2)
-      await waitUntil('the failover', async () => (await cli(replica.port, 'role')).startsWith('master'), 120_000)
+      await servers.failOverTo(replica)
       expect(await cachedVersion(1)).toBe(2)
     },
-    240_000,
+    FAILOVER_TEST_MS,
   )
 
   it('a subscription that is closed while it connects leaves no connection behind', async () => {
@@ -134,13 +134,13 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
 
   async function inCluster() {
     const cluster = await started(RedisCluster.start({ replicas: true }))
-    return { ...(await cluster.shardOf(slotOf(ENTRY))), connecting: kind.cluster(cluster) }
+    return { servers: cluster, ...(await cluster.shardOf(slotOf(ENTRY))), connecting: kind.cluster(cluster) }
   }
 
   async function throughSentinel() {
     const replication = await started(RedisReplication.start())
     const [node, replica] = replication.servers as [RedisServer, RedisServer]
-    return { node, replica, connecting: kind.sentinel(replication) }
+    return { servers: replication, node, replica, connecting: kind.sentinel(replication) }
   }
 })
 

@@ -5,7 +5,14 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { cli, RedisCluster, RedisReplication, waitUntil } from '../../../servers/redis.js'
+import {
+  cli,
+  FAILOVER_TEST_MS,
+  RedisCluster,
+  RedisReplication,
+  type RedisServer,
+  waitUntil,
+} from '../../../servers/redis.js'
 import { type ClientKind, clientKind, clientKinds, topologyKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, request } from '../harness.js'
 
@@ -252,35 +259,40 @@ describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, t
 })
 
 describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
-  it('after a failover the connection for wake-ups goes to the new primary, and the waiter is woken', async () => {
-    const failing = await RedisReplication.start()
-    const clock = new VirtualClock()
-    const here = new Listening(await routeOf(name, 'through Sentinel', failing), clock)
-    /** The clock moves so little that no probe is due. */
-    const comes = (what: string, condition: () => boolean) =>
-      waitUntil(what, async () => {
-        await clock.advance(2)
-        return condition()
-      })
-    const startMs = clock.monoMs()
-    const key = await here.waitedFor()
-    const [primary, replica] = failing.servers
-    await waitUntil(
-      'the record on the replica',
-      async () => (await cli(replica?.port ?? 0, 'exists', `holdfast:${key}`)) === '1',
-    )
-    const before = here.wakeUps
-    await primary?.kill()
-    // node-redis may miss the message of its sentinel, and then finds the new primary at its next command.
-    await waitUntil('an answer of the new primary', () => here.store.inspect(key).catch(() => undefined))
-    await comes('a wake-up after the failover', () => here.wakeUps > before)
-    const then = here.wakeUps
-    await waitUntil('the release', () => here.store.release(grantOf(key, 'a')).catch(() => undefined))
-    await comes('a wake-up from the new primary', () => here.wakeUps > then)
-    expect(clock.monoMs() - startMs).toBeLessThan(5_000)
-    await here.end()
-    await failing.stop()
-  })
+  it(
+    'after a failover the connection for wake-ups goes to the new primary, and the waiter is woken',
+    async () => {
+      const failing = await RedisReplication.start()
+      const clock = new VirtualClock()
+      const here = new Listening(await routeOf(name, 'through Sentinel', failing), clock)
+      /** The clock moves so little that no probe is due. */
+      const comes = (what: string, condition: () => boolean) =>
+        waitUntil(what, async () => {
+          await clock.advance(2)
+          return condition()
+        })
+      const startMs = clock.monoMs()
+      const key = await here.waitedFor()
+      const [primary, replica] = failing.servers as [RedisServer, RedisServer]
+      await waitUntil(
+        'the record on the replica',
+        async () => (await cli(replica.port, 'exists', `holdfast:${key}`)) === '1',
+      )
+      const before = here.wakeUps
+      await primary.kill()
+      await failing.failOverTo(replica)
+      // node-redis may miss the message of its sentinel, and then finds the new primary at its next command.
+      await waitUntil('an answer of the new primary', () => here.store.inspect(key).catch(() => undefined))
+      await comes('a wake-up after the failover', () => here.wakeUps > before)
+      const then = here.wakeUps
+      await waitUntil('the release', () => here.store.release(grantOf(key, 'a')).catch(() => undefined))
+      await comes('a wake-up from the new primary', () => here.wakeUps > then)
+      expect(clock.monoMs() - startMs).toBeLessThan(5_000)
+      await here.end()
+      await failing.stop()
+    },
+    FAILOVER_TEST_MS,
+  )
 })
 
 describe('a wake-up', () => {

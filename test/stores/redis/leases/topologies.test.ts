@@ -7,7 +7,14 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { driverOf } from '../../../../src/stores/redis/driver/client.js'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
+import {
+  cli,
+  FAILOVER_TEST_MS,
+  RedisCluster,
+  RedisReplication,
+  RedisServer,
+  waitUntil,
+} from '../../../servers/redis.js'
 import { type ClientKind, type Connected, clientKind, clientKinds, topologyKinds } from '../clients.js'
 import { fresh, granted, grantOf, HOUR_MS, request, waitInQueue } from '../harness.js'
 
@@ -147,7 +154,7 @@ describe('in a Cluster', () => {
   })
 })
 
-describe.concurrent('a Cluster with replicas', () => {
+describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, () => {
   /** A lease with a waiter in the queue. The master of its shard is killed, and a replica takes over. */
   async function takenOver(kind: ClientKind, ttlMs: number) {
     const cluster = await RedisCluster.start({ replicas: true })
@@ -161,7 +168,7 @@ describe.concurrent('a Cluster with replicas', () => {
     const waiter = await waitInQueue(client, key, 'b')
     await waitUntil('the record on the replica', async () => (await readOf(replica, 'exists', full)) === '1')
     await node.kill()
-    await waitUntil('the failover', async () => /role:master/.test(await cli(replica.port, 'info', 'replication')))
+    await cluster.failOverTo(replica)
     const end = async () => {
       await waiter.close()
       await holds.close({ drainMs: 0 }).catch(() => {})
@@ -182,7 +189,7 @@ describe.concurrent('a Cluster with replicas', () => {
   it.each(topologyKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
-      const { lease, waiter, replica, full, end } = await takenOver(kind, 60_000)
+      const { lease, waiter, replica, full, end } = await takenOver(kind, HOUR_MS)
       let before = Number.POSITIVE_INFINITY
       await waitUntil('a renewal on the new master', () => {
         const left = lease.remainingMs
@@ -224,7 +231,7 @@ describe('a Cluster with a shard down', () => {
   })
 })
 
-describe('through Sentinel', () => {
+describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
   it.concurrent.each(topologyKinds)(
     'a failover through Sentinel keeps a lease, and its release wakes the waiter: $name',
     async (kind) => {
@@ -233,18 +240,18 @@ describe('through Sentinel', () => {
       const store = redisStore(connected.client)
       const leases = createLeases({ store })
       const key = fresh()
-      const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 200 })
+      const lease = await leases.acquire(key, { ttlMs: HOUR_MS, renewEveryMs: 200 })
       const waiter = await waitInQueue(connected.client, key, 'b')
-      const [primary, replica] = replication.servers
+      const [primary, replica] = replication.servers as [RedisServer, RedisServer]
       await waitUntil(
         'the record on the replica',
-        async () => (await cli(replica?.port ?? 0, 'exists', `holdfast:${key}`)) === '1',
+        async () => (await cli(replica.port, 'exists', `holdfast:${key}`)) === '1',
       )
-      await primary?.kill()
-      await waitUntil('the failover', async () => (await replication.primary()) === replica?.port)
+      await primary.kill()
+      await replication.failOverTo(replica)
       await waitUntil('a renewal on the new primary', async () => {
         const record = await store.inspect(key).catch(() => null)
-        return record !== null && record.remainingMs > 59_000
+        return record !== null && record.remainingMs > HOUR_MS - 1_000
       })
       expect(lease.held).toBe(true)
       await lease.release()
