@@ -55,14 +55,33 @@ it.each(['Postgres', 'Redis Cluster'] as const)(
   600_000,
 )
 
+/** A client with its own connections, like another process. */
+async function clientOf(url: string, options: Partial<ClientOptions> = {}, atEnd = onTestFinished) {
+  const { store, end } = await connect(url)
+  const leases = createLeases({ store, ttlMs: 120_000, callTimeoutMs: 20_000, waitMs: 50_000, ...options })
+  atEnd(() => leases.close().finally(end))
+  return leases
+}
+
+it.concurrent.for(STORES)(
+  'on %s, all places of a process that was killed with -9 expire within one ttl',
+  async (name, context) => {
+    const leases = await clientOf(urls[name], {}, context.onTestFinished)
+    const program = start('holdfast', 'places', urls[name], 'crash', '3', '3000')
+    await program.said('holding')
+    program.kill('SIGKILL')
+    await program.ended
+    for (const { remainingMs } of (await leases.inspect('crash')).holders)
+      expect(remainingMs).toBeLessThanOrEqual(3_000)
+    const places = await Promise.all([1, 2, 3].map(() => leases.acquire('crash', { limit: 3 })))
+    const tokens = places.map(({ token }) => token).sort((a, b) => a - b)
+    expect((await leases.inspect('crash')).holders.map(({ token }) => token)).toEqual(tokens)
+    await Promise.all(places.map((place) => place.release()))
+  },
+)
+
 describe.each(STORES)('%s', (name) => {
-  /** A client with its own connections, like another process. */
-  async function client(options: Partial<ClientOptions> = {}) {
-    const { store, end } = await connect(urls[name])
-    const leases = createLeases({ store, ttlMs: 120_000, callTimeoutMs: 20_000, waitMs: 50_000, ...options })
-    onTestFinished(() => leases.close().finally(end))
-    return leases
-  }
+  const client = (options?: Partial<ClientOptions>) => clientOf(urls[name], options)
 
   it('60 callers of three clients fill the five places of a semaphore, and never exceed them', async () => {
     const clients = [await client(), await client(), await client()]
@@ -101,19 +120,6 @@ describe.each(STORES)('%s', (name) => {
       expect(before).toEqual([0, reads])
     })
     await Promise.all(readers)
-  })
-
-  it('all places of a process that was killed with -9 expire within one ttl', async () => {
-    const leases = await client()
-    const program = start('holdfast', 'places', urls[name], 'crash', '3', '3000')
-    await program.said('holding')
-    program.kill('SIGKILL')
-    await program.ended
-    for (const { remainingMs } of (await leases.inspect('crash')).holders)
-      expect(remainingMs).toBeLessThanOrEqual(3_000)
-    const places = await Promise.all([1, 2, 3].map(() => leases.acquire('crash', { limit: 3 })))
-    expect((await leases.inspect('crash')).holders.map(({ token }) => token)).toEqual(places.map(({ token }) => token))
-    await Promise.all(places.map((place) => place.release()))
   })
 
   it.each([1, 2])('a revoked holder with limit %i can finish, unless the revoke was forced', async (limit) => {

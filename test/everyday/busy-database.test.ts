@@ -1,6 +1,6 @@
 // A long transaction is open and has locked rows of the application, and one process has used up its pool.
 import { now } from './feature.js'
-import { everyday, TTL_MS, USUAL_STORES } from './stage.js'
+import { everyday, USUAL_STORES } from './stage.js'
 
 /** Features name the rows to lock by creating tables that begin with `busy_`. */
 const TABLES = "select tablename from pg_tables where tablename like 'busy\\_%'"
@@ -14,7 +14,7 @@ everyday('busy-database', 'work goes on beside a long transaction and a full poo
       await long.query(`select * from ${tablename} order by 1 limit 1 for update`)
     }
     const releasePool = await first.useUpPool()
-    await stage.worksIn(first, now() + TTL_MS)
+    await stage.worksIn(first, now() + stage.ttlMs)
     releasePool()
     await stage.goesOn()
   } finally {

@@ -24,6 +24,8 @@ export interface Settings {
   readonly shortLife: boolean
   /** In a short life, the lock makes only its call that never waits. */
   readonly triesOnly?: boolean
+  /** In a short life, no other process runs, so this one waits until it has served all partitions. */
+  readonly isAlone?: boolean
   /** The ports of a Redis Cluster, which the feature `cache` uses in place of the single server. */
   readonly clusterPorts?: readonly number[]
   /** Multiplies the number of keys. */

@@ -2,17 +2,17 @@
 import { expect } from 'vitest'
 import { pass } from '../servers/waiting.js'
 import { now } from './feature.js'
-import { everyday, everydayOf, storesOf, TTL_MS } from './stage.js'
+import { everyday, everydayOf, storesOf } from './stage.js'
 
 everyday(
   'short-lives',
   'processes that make one call each get the work done',
   ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
   async (stage) => {
-    const live = async () => (await stage.start({ shortLife: true, ttlMs: 30_000 })).exited()
+    const live = async (isAlone = false) => (await stage.start({ shortLife: true, ttlMs: 30_000, isAlone })).exited()
     await Promise.all([live(), live()])
     const since = now()
-    await live()
+    await live(true)
     expect(stage.idleJobs(since)).toEqual([])
   },
 )
@@ -32,7 +32,7 @@ everydayOf(
     await stage.goesOn()
     expect(await live()).toBe(0)
     await holder.kill()
-    await pass(2 * TTL_MS)
+    await pass(2 * stage.ttlMs)
     expect(await live()).toBe(1)
   },
 )

@@ -5,13 +5,13 @@ import { cli, RedisCluster, type RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { WITHIN_MS } from './process.js'
-import { everyday, everydayOf, TTL_MS } from './stage.js'
+import { everyday, everydayOf } from './stage.js'
 
 everyday('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (stage) => {
   const [old] = await stage.startTwo()
   await (stage.server as RedisServer).freeze()
   await stage.worksIn(await stage.start())
-  await stage.goesOn(undefined, now() + TTL_MS)
+  await stage.goesOn(undefined, now() + stage.ttlMs)
   await old.stop()
 })
 

@@ -3,7 +3,7 @@ import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
 import { pass } from '../servers/waiting.js'
 import { now } from './feature.js'
-import { everyday, everydayOf, storesOf, TTL_MS } from './stage.js'
+import { everyday, everydayOf, storesOf } from './stage.js'
 
 everyday(
   'slow-server',
@@ -12,7 +12,7 @@ everyday(
   async (stage) => {
     const proxies = (await stage.startTwo()).map((process) => process.proxyTo(stage.server))
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
-    await pass(2 * TTL_MS)
+    await pass(2 * stage.ttlMs)
     for (const proxy of proxies) proxy.heal()
   },
 )

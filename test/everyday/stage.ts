@@ -2,16 +2,29 @@
 // safe, does the work go on, and does it say so?
 import { readdirSync } from 'node:fs'
 import pg from 'pg'
-import { expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { waitUntil } from '../servers/waiting.js'
 import { type EventName, type Feature, type Line, now, type Scene, type StoreKind } from './feature.js'
 import { Process, type Settings, WITHIN_MS } from './process.js'
 import { type Server, type Servers, startServers } from './servers.js'
 
-export const TTL_MS = 4_000
+/** The ttl in events that wait for leases to expire, and in which a lost lease is an expected warning. */
+const SHORT_TTL_MS = 4_000
 
-const DEFAULTS: Settings = {
-  ttlMs: TTL_MS,
+/** In these events a lost lease fails the test. A lease survives a stall of 40 % of its ttl. */
+const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
+  'busy-database': 6_000,
+  'crash-loop': 6_000,
+  'short-lives': 6_000,
+  'silent-member': 6_000,
+  'changed-code': 10_000,
+  neighbours: 10_000,
+  'rolling-deploy': 10_000,
+  'ten-times': 10_000,
+  'wrong-clock': 10_000,
+}
+
+const DEFAULTS: Omit<Settings, 'ttlMs'> = {
   tenant: 'shop',
   release: 1,
   hangs: false,
@@ -36,7 +49,15 @@ export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'n
 
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
 export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {
-  declare(event, title, stores, play, FEATURES)
+  if (stores.length <= 2) {
+    declare(event, title, stores, play, FEATURES)
+    return
+  }
+  // More than two stages with all features overload a small machine.
+  for (let first = 0; first < stores.length; first += 2) {
+    const pair = stores.slice(first, first + 2)
+    describe(pair.join(' and '), () => declare(event, title, pair, play, FEATURES))
+  }
 }
 
 /** Like `everyday`, for a scene that concerns only the named feature. */
@@ -46,10 +67,8 @@ export function everydayOf(feature: string, ...args: Parameters<typeof everyday>
 }
 
 function declare(...[event, title, stores, play, features]: [...Parameters<typeof everyday>, typeof FEATURES]): void {
-  // More than two stages with all features overload a small machine.
-  const concurrent = stores.length <= 2 || features !== FEATURES
   for (const store of stores) {
-    it(`on ${store}, ${title}`, { concurrent, timeout: 4 * WITHIN_MS }, async () => {
+    it(`on ${store}, ${title}`, { concurrent: true, timeout: 4 * WITHIN_MS }, async () => {
       const stage = new Stage({ event, store }, await startServers({ event, store }), features)
       try {
         await stage.prepare()
@@ -86,6 +105,10 @@ export class Stage {
     return this.servers.members[0] as Server
   }
 
+  get ttlMs(): number {
+    return LONGER_TTLS_MS[this.scene.event] ?? SHORT_TTL_MS
+  }
+
   get lines(): Line[] {
     return this.processes.flatMap(({ lines }) => lines)
   }
@@ -97,7 +120,8 @@ export class Stage {
   async start(settings: Partial<Settings> = {}): Promise<Process> {
     const features = this.#features.map(([name]) => name)
     const name = `process-${this.processes.length + 1}`
-    const process = new Process({ ...DEFAULTS, ...settings, name, features, store: this.scene.store })
+    const { ttlMs } = this
+    const process = new Process({ ...DEFAULTS, ttlMs, ...settings, name, features, store: this.scene.store })
     this.processes.push(process)
     await process.start(this.servers)
     return process
@@ -123,7 +147,7 @@ export class Stage {
     const window = { from: now(), to: Number.POSITIVE_INFINITY }
     this.#unsafe.push(window)
     await step()
-    window.to = now() + TTL_MS
+    window.to = now() + this.ttlMs
     await this.goesOn(undefined, window.to)
   }
 

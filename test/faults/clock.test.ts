@@ -7,7 +7,7 @@ import { FakeClock, folder, type Program, start, waitUntil } from './harness.js'
 
 const KEY = 'k'
 const HOUR_S = 3_600
-const TTL_MS = 2_000
+const TTL_MS = 2_500
 
 async function two() {
   const home = folder()
@@ -41,14 +41,15 @@ describe('the clock of the machine', () => {
 
   it('set back by an hour: the holder keeps its lease for several ttls, and no other process gets it', async () => {
     const { clock, first, second } = await two()
-    const held = await first.ask('acquire', { key: KEY, ttlMs: TTL_MS })
+    // With frequent renewals, the lease survives a stall of two seconds.
+    const held = await first.ask('acquire', { key: KEY, ttlMs: TTL_MS, renewEveryMs: 100 })
     clock.stepClock(-HOUR_S)
     // Wait for two ttls, after which a store that miscounts would have freed the key.
     const refused = await second.ask('acquire', { key: KEY, ttlMs: TTL_MS, waitMs: 2 * TTL_MS })
     expect(refused).toMatchObject({ is: 'failed', code: 'LEASE_HELD' })
     expect(await first.ask('check', { key: KEY })).toMatchObject({ held: true })
     await first.ask('release', { key: KEY })
-    const taken = await second.ask('acquire', { key: KEY, ttlMs: TTL_MS, waitMs: 20_000 })
+    const taken = await second.ask('acquire', { key: KEY, ttlMs: 60_000, waitMs: 20_000 })
     expect(taken.is).toBe('granted')
     expect(taken.token).toBeGreaterThan(Number(held.token))
     // The second process may have released before it checked `held` twice, and then reports no period.
@@ -61,7 +62,7 @@ describe('the clock of the machine', () => {
     await first.freeze()
     clock.stepClock(-HOUR_S)
     const askedMs = performance.now()
-    const taken = await second.ask('acquire', { key: KEY, ttlMs: TTL_MS, waitMs: 60_000 }, 60_000)
+    const taken = await second.ask('acquire', { key: KEY, ttlMs: 60_000, waitMs: 60_000 }, 60_000)
     expect(taken.is).toBe('granted')
     expect(performance.now() - askedMs).toBeLessThan(30_000)
     expect(taken.token).toBeGreaterThan(Number(held.token))

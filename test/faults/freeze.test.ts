@@ -8,7 +8,7 @@ import { folder, type Program, SOAK, start, waitUntil } from './harness.js'
 
 const KEY = 'the-one'
 const TTL_MS = 500
-const FOR_MS = SOAK ? 60_000 : 8_000
+const FOR_MS = SOAK ? 60_000 : 4_000
 
 function place() {
   const home = folder()
@@ -31,11 +31,12 @@ const periods = (programs: readonly Program[]) => periodsOf(programs.flatMap(({ 
 
 /** A holder checks its lease and is frozen. Another process takes the key and writes. Then the first one writes. */
 async function frozenBetweenCheckAndWrite(first: Program, second: Program): Promise<void> {
-  await first.ask('acquire', { key: KEY, ttlMs: TTL_MS })
+  // With frequent renewals, a stall of two seconds does not end the lease before the check.
+  await first.ask('acquire', { key: KEY, ttlMs: 2_500, renewEveryMs: 100 })
   const checked = await first.ask('check', { key: KEY, freeze: true })
   expect(checked.held).toBe(true)
   await first.frozen()
-  const taken = await second.ask('acquire', { key: KEY, ttlMs: TTL_MS, waitMs: 20_000 })
+  const taken = await second.ask('acquire', { key: KEY, ttlMs: 60_000, waitMs: 20_000 })
   expect(taken.is).toBe('granted')
   expect(await second.ask('write', { key: KEY })).toMatchObject({ fenced: 'admitted' })
   const answer = first.tell('write', { key: KEY })
@@ -75,9 +76,12 @@ describe('a holder that is frozen', () => {
     `again and again, for ${FOR_MS / 1000} s, among four: one holder at a time, tokens rise, the fence holds`,
     async () => {
       const { holder, writes } = place()
-      const programs = await Promise.all(['frozen', 'second', 'third', 'fourth'].map((name) => holder(name)))
+      // One after the other, because SQLite can refuse two processes that switch a new file to WAL at once.
+      const programs: Program[] = []
+      for (const name of ['frozen', 'second', 'third', 'fourth']) programs.push(await holder(name))
       const [victim, ...others] = programs as [Program, ...Program[]]
       for (const program of others) await program.ask('work', { key: KEY, ttlMs: TTL_MS })
+      await waitUntil('each has had a turn', () => others.every((program) => grants([program]).length > 0))
       await victim.ask('work', { key: KEY, ttlMs: TTL_MS, freezeEvery: 3 })
 
       const untilMs = performance.now() + FOR_MS

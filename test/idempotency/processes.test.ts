@@ -22,8 +22,8 @@ import { pgPool } from '../stores/postgres/clients.js'
 vi.setConfig({ testTimeout: 120_000 })
 
 const PAYER = fileURLToPath(new URL('./programs/payer.mjs', import.meta.url))
-/** Short, but a loaded machine must start a process and send a renewal within it. */
-const TTL_MS = 3_000
+/** Short, but a run with this ttl survives a stall of two seconds. */
+const TTL_MS = 6_000
 const request = (key: string) => ({ key, fingerprint: fingerprintOf({ amount: 100 }) })
 
 type StoreName = 'sqlite' | 'redis' | 'postgres' | 'mysql'
@@ -103,18 +103,31 @@ async function killed(program: Program, until: string): Promise<void> {
 
 const names = ['sqlite', 'redis', 'postgres', 'mysql'] as const
 
-describe.each(names)('on %s', (store) => {
-  async function open(run: (opened: Opened & { provider: Provider }) => Promise<void>): Promise<void> {
-    const opened = stores[store]()
-    try {
-      await run({ ...opened, provider: new Provider() })
-    } finally {
-      await opened.close()
-    }
-  }
+type Run = (opened: Opened & { store: StoreName; provider: Provider }) => Promise<void>
 
+async function open(store: StoreName, run: Run): Promise<void> {
+  const opened = stores[store]()
+  try {
+    await run({ ...opened, store, provider: new Provider() })
+  } finally {
+    await opened.close()
+  }
+}
+
+/** Runs on all stores at once. A failure names its store. */
+async function onAll(run: Run): Promise<void> {
+  const failures: Error[] = []
+  await Promise.all(
+    names.map((store) =>
+      open(store, run).catch((cause) => failures.push(new Error(`on ${store}: ${cause}`, { cause }))),
+    ),
+  )
+  if (failures.length > 0) throw failures[0]
+}
+
+describe('on all stores at once, since each waits for a ttl', () => {
   it('a process killed between effect and record leaves the outcome unknown; onUnknown finds and records the effect', () =>
-    open(async ({ address, records, provider }) => {
+    onAll(async ({ store, address, records, provider }) => {
       const key = freshKey()
       await killed(provider.payer(store, address, key, 'once', { hang: 'after', ttlMs: TTL_MS }), 'effect')
       const repeat = once(records, { ...request(key), waitMs: 30_000 }, () => 'paid again')
@@ -130,7 +143,7 @@ describe.each(names)('on %s', (store) => {
     }))
 
   it('a process killed before the effect looks the same, and running again is safe with the same outward key', () =>
-    open(async ({ address, records, provider }) => {
+    onAll(async ({ store, address, records, provider }) => {
       const key = freshKey()
       await killed(provider.payer(store, address, key, 'once', { hang: 'before', ttlMs: TTL_MS }), 'running')
       expect(provider.effects(key)).toBe(0)
@@ -143,12 +156,12 @@ describe.each(names)('on %s', (store) => {
     }))
 
   it('a frozen runner cannot overwrite the record of the next run, and says what it did', () =>
-    open(async ({ address, records, provider }) => {
+    onAll(async ({ store, address, records, provider }) => {
       const key = freshKey()
-      const frozen = provider.payer(store, address, key, 'once', { ttlMs: TTL_MS, workMs: 1_000 })
+      const frozen = provider.payer(store, address, key, 'once', { ttlMs: TTL_MS, freeze: 'after' })
       await go(frozen)
       await heard(frozen, 'effect')
-      await frozen.freeze()
+      await frozen.frozen()
       expect(await once(records, { ...request(key), waitMs: 30_000, onUnknown: 'run' }, () => 'by the next run')).toBe(
         'by the next run',
       )
@@ -157,8 +170,21 @@ describe.each(names)('on %s', (store) => {
       expect(await once(records, request(key), () => 'again')).toBe('by the next run')
     }))
 
+  it('a run that goes on for longer than its ttl is renewed by its process', () =>
+    onAll(async ({ store, address, records, provider }) => {
+      const key = freshKey()
+      const long = provider.payer(store, address, key, 'once', { ttlMs: TTL_MS, workMs: 2 * TTL_MS })
+      await go(long)
+      await heard(long, 'effect')
+      const result = await once(records, { ...request(key), waitMs: 45_000, onUnknown: 'run' }, () => 'taken over')
+      expect(result).toMatchObject({ paidBy: long.pid })
+      expect(provider.effects(key)).toBe(1)
+    }))
+})
+
+describe.each(names)('on %s', (store) => {
   it('of 50 calls from 5 processes at once one has the effect, and all get its result', () =>
-    open(async ({ address, provider }) => {
+    open(store, async ({ address, provider }) => {
       const all = Array.from({ length: 10 }, freshKey)
       const options = { times: 10, workMs: 50 }
       const payers = Array.from({ length: 5 }, () => provider.payer(store, address, all.join(), 'once', options))
@@ -173,24 +199,6 @@ describe.each(names)('on %s', (store) => {
         expect(new Set(answers).size).toBe(1)
       }
     }))
-})
-
-describe('on all of them at once, since it takes its time', () => {
-  it('a run that goes on for longer than its ttl is renewed by its process', async () => {
-    const provider = new Provider()
-    const runs = names.map(async (store) => {
-      const { address, records, close } = stores[store]()
-      const key = freshKey()
-      const long = provider.payer(store, address, key, 'once', { ttlMs: 2 * TTL_MS, workMs: 5 * TTL_MS })
-      await go(long)
-      await heard(long, 'effect')
-      const result = await once(records, { ...request(key), waitMs: 45_000, onUnknown: 'run' }, () => 'taken over')
-      expect(result, store).toMatchObject({ paidBy: long.pid })
-      expect(provider.effects(key), store).toBe(1)
-      await close()
-    })
-    await Promise.all(runs)
-  })
 })
 
 describe.each(['postgres', 'mysql'] as const)('in a transaction of %s', (store) => {

@@ -93,7 +93,7 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
     return () =>
       quorumStore(
         nodes.map((open) => open()),
-        { nodeTimeoutMs: 2_000 },
+        { nodeTimeoutMs: 5_000 },
       )
   },
 }

@@ -15,6 +15,8 @@ it('100,000 verified reads beside correct writers report nothing, and a forgotte
     for (const each of [reader, ...writers]) each.kill()
     return redis.stop()
   })
+  // A writer that starts late would miss the reads.
+  await Promise.all(writers.map((writer) => writer.call('connect')))
   const writes = writers.map((writer) => writer.call('writeCorrectly'))
   await reader.call('readUntilVerified', 100_000)
   for (const writer of writers) await writer.call('stopWriting')

@@ -24,6 +24,7 @@ const increment = (id: number) => redis.hincrby('counters', String(id), 1)
 let isWriting = true
 
 const functions = {
+  connect: () => redis.ping(),
   /** Each invalidation comes 20 ms after its commit, so that checks see differences. Returns the number of writes. */
   async writeCorrectly(): Promise<number> {
     let writes = 0

@@ -26,9 +26,9 @@ if (args[0] === 'release') {
   })
 } else if (args[0] === 'forget') {
   // The documented choice: a lease that is held keeps its process, and is renewed.
-  await leases.acquire('k', { ttlMs: 2_000 })
+  await leases.acquire('k', { ttlMs: 3_000, renewEveryMs: 200 })
   setTimeout(async () => {
     say(`holder ${(await store.inspect('k')).state}`)
-  }, 3_000).unref()
+  }, 3_500).unref()
 }
 say('done')

@@ -8,7 +8,9 @@ import { connect } from './stores.mjs'
 
 const [url, bankUrl, table, count, ending] = args
 const { store, end } = await connect(url)
-const leases = createLeases({ store, prefix: `${table}/`, ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 })
+const times = { ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 }
+// Without a listener, a lease that is lost in a stall would print a warning.
+const leases = createLeases({ store, prefix: `${table}/`, ...times, onEvent() {} })
 const bank = new pg.Pool({ connectionString: bankUrl, max: 1 })
 const fence = postgresFence()
 const below = (bound) => Math.floor(Math.random() * bound)

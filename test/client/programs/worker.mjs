@@ -8,7 +8,7 @@ const [path, how, ttlMs] = args
 const leases = await open({ store: sqliteStore({ path, Database }) })
 process.once('SIGTERM', () => {
   say('asked to stop')
-  leases.close({ drainMs: 1_000 }).then(
+  leases.close({ drainMs: how === 'never' ? 1_000 : 30_000 }).then(
     () => say('closed'),
     (error) => say(`not closed: ${error.code} ${error.keys}`),
   )

@@ -3,7 +3,7 @@
 // on the machine's monotonic clock.
 //
 //   time                            says what time it is
-//   acquire  key ttlMs waitMs       asks for the lease
+//   acquire  key ttlMs waitMs       asks for the lease; also takes renewEveryMs
 //   check    key freeze             reads `held`; with `freeze` stops itself before the next line is read
 //   write    key                    writes the plain register, and the fenced one
 //   release  key
@@ -131,9 +131,9 @@ async function work({ key, ttlMs, freezeEvery = 0 }) {
 
 const operations = {
   time: () => ({ wallMs: Date.now(), monoUs: nowUs() }),
-  async acquire({ key, ttlMs, waitMs = 0 }) {
+  async acquire({ key, ttlMs, renewEveryMs, waitMs = 0 }) {
     try {
-      const lease = await acquire(key, { ttlMs, waitMs })
+      const lease = await acquire(key, { ttlMs, renewEveryMs, waitMs })
       held.set(key, { lease, seen: trackPeriod(lease, key) })
       return { is: 'granted', token: lease.token }
     } catch (error) {
@@ -142,7 +142,7 @@ const operations = {
   },
   check({ key, freeze = false }, answer) {
     const { lease, seen } = held.get(key)
-    answer({ held: seen.look(), remainingMs: lease.remainingMs, atUs: nowUs() })
+    answer({ atUs: nowUs(), held: seen.look(), remainingMs: lease.remainingMs })
     if (freeze) freezeMyself()
   },
   write: ({ key }) => ({ fenced: write(held.get(key).lease) }),

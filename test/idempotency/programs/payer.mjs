@@ -76,6 +76,7 @@ async function work({ key, attempt, afterUnknown, signal }) {
   appendFileSync(effects, `${key} ${process.pid}\n`)
   say({ effect: key })
   if (options.hang === 'after') await pass(1e9)
+  if (options.freeze === 'after') process.kill(process.pid, 'SIGSTOP')
   await pass(Number(options.workMs ?? 0))
   return { paidBy: process.pid }
 }

@@ -26,4 +26,8 @@ export function run(app) {
 }
 
 /** Of two short lives at the same time, each may get only one partition. */
-export const runOnce = (app) => untilDone((done) => share(app, done))
+export function runOnce(app) {
+  const served = new Set()
+  const wanted = app.settings.isAlone ? 2 : 1
+  return untilDone((done) => share(app, (job) => served.add(job).size >= wanted && done()))
+}

@@ -60,12 +60,13 @@ export const busyCases: Case[] = [
       blocker.exec('COMMIT')
       assert.ok(blockedMs >= 700, `the event loop stood still for ${blockedMs} ms only`)
 
+      naive.exec('PRAGMA busy_timeout = 20000')
       naive.exec('BEGIN')
       naive.prepare('SELECT token FROM holdfast_lease').all()
       blocker.exec("UPDATE holdfast_lease SET holder = 'another'")
       const startMs = performance.now()
       assert.throws(() => naive.exec("UPDATE holdfast_lease SET holder = 'naive'"))
-      assert.ok(performance.now() - startMs < 700, 'refused at once, in spite of the timeout')
+      assert.ok(performance.now() - startMs < 10_000, 'refused at once, in spite of the timeout')
       naive.exec('ROLLBACK')
     },
   },

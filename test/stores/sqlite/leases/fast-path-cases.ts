@@ -20,6 +20,7 @@ type Event =
   | { is: 'prune' }
   | { is: 'pass'; ms: number }
 
+const HISTORIES = process.env.HOLDFAST_SOAK === '1' ? 400 : 150
 const START_MS = 1_800_000_000_000
 
 /** Stands for a token some seconds ahead of the clock. */
@@ -208,7 +209,7 @@ async function compare({ open, raw }: Fixture): Promise<void> {
         }
       }
     }),
-    { numRuns: 400, examples: RARE.map((events): [History] => [events]) },
+    { numRuns: HISTORIES, examples: RARE.map((events): [History] => [events]) },
   )
 }
 

@@ -85,11 +85,12 @@ describe('processes', () => {
       const Database = await loadDriver('libsql')
       const store = sqliteStore({ path, Database })
       for (let round = 0; round < 4; round++) {
-        const { child, said } = start({ job: 'write', driver, name: `p${round}` })
+        const { child, said, ended } = start({ job: 'write', driver, name: `p${round}` })
         await waitUntil(() => said.length > 2)
         child.kill('SIGKILL')
         const answer = await store.acquire(request(`mine ${round}`, 'a'))
         expect(answer.is).toBe('granted')
+        await ended
       }
       await store.close()
       const db = new Database(path)
