@@ -20,6 +20,9 @@ export interface Step {
 /** The folders with a lock file whose packages only tests use. */
 const CLIENT_FOLDERS = ['test/clients', 'test/clients/orms']
 
+/** Optimising SQLite takes the compiler minutes. Only the benchmarks need that, and CI does not measure them. */
+const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
+
 /** Tests that compute gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
 
@@ -123,7 +126,7 @@ async function installClients(job: Job): Promise<void> {
     const cwd = join(ROOT, folder)
     if (!isInstalled(cwd)) {
       job.print(`installing the packages of ${folder} with npm ci\n`)
-      await job.check(['npm', ...NPM_CI], { cwd, env: compileForThisNode() })
+      await job.check(['npm', ...NPM_CI], { cwd, env: { ...compileForThisNode(), ...(process.env.CI && UNOPTIMISED) } })
     }
     await job.check(['npm', 'run', '--silent', '--if-present', 'generate'], { cwd })
   }
