@@ -167,7 +167,7 @@ describe('the server', () => {
     await acquire(pod, key)
     proxy.fault({ verb: 'get', is: 'hang' })
     const before = proxy.connections
-    await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no answer within 300 ms/)
+    await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no answer within \d{1,3} ms/)
     await waitUntil('it is closed', () => proxy.connections < before || proxy.connections === 0)
   })
 

@@ -53,8 +53,6 @@ export class NatsBench {
       servers: `nats://127.0.0.1:${port}`,
       reconnectTimeWait: 100,
       maxReconnectAttempts: -1,
-      pingInterval: 500,
-      maxPingOut: 2,
     })
     this.#connections.push(connection)
     return connection

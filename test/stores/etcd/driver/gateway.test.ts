@@ -87,7 +87,7 @@ describe('the JSON gateway of etcd', () => {
     await store.close()
   })
 
-  it.each<[string, () => Partial<EtcdStoreOptions>, RegExp]>([
+  it.concurrent.each<[string, () => Partial<EtcdStoreOptions>, RegExp]>([
     ['is switched off', () => ({ endpoints: [withoutGateway.url] }), /switched off \(--enable-grpc-gateway=false\)/],
     [
       'is below another path',
@@ -113,9 +113,9 @@ describe('the JSON gateway of etcd', () => {
   ])('that %s is an error that says what to do, and ends a wait after 15 s', async (_, options, advice) => {
     const error = { code: 'STORE_ERROR', outcome: 'none', message: expect.stringMatching(advice) }
     const store = open({ ...options(), clock: fast })
+    const fromMs = fast.monoMs() // The 15 s count from the first failure.
     await expect(store.acquire(ask('k'))).rejects.toMatchObject({ outcome: 'none', permanent: false })
     const client = createLeases({ store })
-    const fromMs = fast.monoMs()
     await expect(client.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({ ...error, permanent: true })
     expect(fast.monoMs() - fromMs).toBeGreaterThan(14_000)
     await client.close()

@@ -90,9 +90,16 @@ describe('etcdFence', () => {
       throw new TypeError('fetch failed', { cause })
     }
     for (const more of [{}, { fetch: unreachable as EtcdFetch }]) {
-      const fence = etcdFence({ endpoints, ...more })
-      // The first request chooses an endpoint, and would avoid one that loses its replies.
+      // The first request chooses the endpoint that answers first. That must be the proxy, before it loses replies.
+      let isChoosing = true
+      const send: EtcdFetch = more.fetch ?? fetch
+      const fence = etcdFence({
+        endpoints,
+        fetch: (url, init) =>
+          isChoosing && url.startsWith(`${server.url}/`) ? Promise.reject(new Error('not yet')) : send(url, init),
+      })
       await fence.put(grant(30), 'first', '0', { resource: 'first' }).catch(() => {})
+      isChoosing = false
       const before = await versionOf('paid')
       const { bytesSwallowed } = proxy.counts
       if (more.fetch === undefined) proxy.swallowReplies()

@@ -9,6 +9,8 @@ import { useFirstEndpoint } from '../first-endpoint.js'
 
 const HOUR_MS = 3_600_000
 const MANY = 64
+/** A timeout that runs out only after the batch was sent, also on a busy machine. */
+const SHORT_MS = 2_500
 /** More than the smaller of the servers takes. */
 const HUGE = 'x'.repeat(50_000)
 
@@ -171,7 +173,7 @@ describe.concurrent('etcd: batches of operations', () => {
     const [short, long] = [fresh(), fresh()]
     proxy.hang()
     const patient = reported(store.acquire(ask(long), { timeoutMs: 60_000 }))
-    const hasty = await reported(store.acquire(ask(short), { timeoutMs: 300 }))
+    const hasty = await reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
     expect(hasty).toMatchObject({ outcome: 'unknown', message: expect.stringMatching(/did not answer/) })
     expect(await store.acquire(ask(fresh()), { timeoutMs: 20_000 })).toMatchObject({ is: 'granted' })
     proxy.heal()
@@ -200,7 +202,7 @@ describe.concurrent('etcd: batches of operations', () => {
     const { store } = await open({ endpoints: [url] })
     const [short, long, huge] = [fresh(), fresh(), fresh()]
     proxy.hang()
-    const hasty = reported(store.acquire(ask(short), { timeoutMs: 300 }))
+    const hasty = reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
     const others = [ask(long), ask(huge, 'a', { meta: HUGE })].map((one) =>
       reported(store.acquire(one, { timeoutMs: 60_000 })),
     )

@@ -8,7 +8,7 @@ import { EtcdServer, enableUsers, post, waitUntil } from '../../../servers/etcd.
 import { freePort } from '../../../servers/ports.js'
 import { naiveLock } from './naive.js'
 
-const TTL_MS = 6_000
+const TTL_MS = 30_000
 
 describe.concurrent('etcd, common faults of locks', () => {
   let server: EtcdServer
@@ -37,7 +37,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     return Number((await post(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
   }
 
-  it.each([2_001, 3_900, 10_500])('%i ms are rounded up on the server, never down', async (ttlMs) => {
+  it.each([10_001, 13_900, 20_500])('%i ms are rounded up on the server, never down', async (ttlMs) => {
     const key = fresh()
     const answer = await open().acquire({ ...ask(key), ttlMs })
     const seconds = await grantedSeconds(`holdfast/h/${key}`)

@@ -1,10 +1,12 @@
-// The etcd store under the whole suite on three servers that vote.
-
+// The etcd store under the whole suite on three servers that vote. Only the topology is new, so it runs in the soak.
+import { describe } from 'vitest'
 import { EtcdCluster } from '../../../servers/etcd.js'
 import { etcdConformance } from '../conformance.js'
 
-etcdConformance(
-  'etcd, three members',
-  () => EtcdCluster.start(),
-  ({ urls }) => urls,
-)
+describe.runIf(process.env.HOLDFAST_SOAK === '1')('in the soak', () => {
+  etcdConformance(
+    'etcd, three members',
+    () => EtcdCluster.start(),
+    ({ urls }) => urls,
+  )
+})

@@ -2,6 +2,7 @@
 // were kept alive at the new leader, and accepts keep-alives that the new leader never receives.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
+import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, type EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
@@ -40,7 +41,8 @@ describe('etcd with a leader that was deposed while paused', () => {
     const leader = await cluster.leader()
     const urls = urlsWithout(leader)
     const [url = ''] = urls
-    const client = () => createLeases({ store: etcdStore({ endpoints: urls }), ttlMs: TTL_MS })
+    // Frequent renewals leave most of the ttl for the election.
+    const client = () => createLeases({ store: etcdStore({ endpoints: urls }), ttlMs: TTL_MS, renewEveryMs: 1_000 })
     const [holder, other] = [client(), client()]
     // A leader revokes 16 at a time. Before it gets to the rest, it has learned of the new leader.
     const plain = await Promise.all(Array.from({ length: 24 }, (_, i) => naiveSharing(url, [`plain ${i}`], TTL_MS / 4)))
@@ -77,18 +79,20 @@ describe('etcd with a leader that was deposed while paused', () => {
   it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
     const leader = await cluster.leader()
     const accepted: string[] = []
+    let transactions = 0
     const open = () =>
       etcdStore({
         endpoints: [leader.url, ...urlsWithout(leader)],
         async fetch(url, init) {
+          if (url === `${leader.url}/v3/kv/txn`) transactions++
           const response = await fetch(url, init)
           if (url === `${leader.url}/v3/lease/keepalive`) accepted.push(await response.clone().text())
           return response
         },
       })
     const ask = (key: string, ttlMs = 30_000) => ({ key, claim: 'a', holder: 'h', ttlMs, shares: true })
-    const renew = async (store: EtcdStore, key: string, timeoutMs = 5_000) =>
-      (await store.renew([ask(key)], { timeoutMs }))[0]?.is
+    const renew = async (store: EtcdStore, key: string, call: CallOptions = {}) =>
+      (await store.renew([ask(key)], call))[0]?.is
     // Each store has an etcd lease of 30 s. What follows relies on it.
     const stores = { renewal: open(), grant: open(), move: open() }
     for (const [name, store] of Object.entries(stores)) {
@@ -96,9 +100,14 @@ describe('etcd with a leader that was deposed while paused', () => {
       expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
     }
     expect(await stores.move.acquire(ask('moved', 20_000))).toMatchObject({ is: 'granted' })
-    await depose(leader, TTL_MS, () =>
-      Promise.all(Object.entries(stores).map(([name, store]) => renew(store, name, 800).catch(() => {}))),
-    )
+    await depose(leader, TTL_MS, async () => {
+      const [before, giveUp] = [transactions, new AbortController()]
+      const call = { timeoutMs: 30_000, signal: giveUp.signal }
+      const renewals = Object.entries(stores).map(([name, store]) => renew(store, name, call).catch(() => {}))
+      await waitUntil('the read after each keep-alive', () => transactions >= before + renewals.length)
+      giveUp.abort()
+      await Promise.all(renewals)
+    })
     const kept = expect.stringContaining('"TTL"')
     expect(accepted).toEqual([kept, kept, kept])
     const again = (what: string, work: () => Promise<unknown>) => waitUntil(what, () => work().catch(() => undefined))

@@ -10,6 +10,7 @@ import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { EtcdServer, etcdctl, pass, post, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
 import { waitingFor } from '../../shared/watches/signals.js'
+import { FIRST_CALL } from '../first-endpoint.js'
 import { naivePlace } from './naive.js'
 
 const HOUR_MS = 3_600_000
@@ -85,7 +86,8 @@ describe('etcd behind a proxy', () => {
     }
     const left = async () => (await post(server.url, '/v3/lease/timetolive', { ID: lease.kvs[0]?.lease })).TTL
     const before = Number(await left())
-    await waitUntil('a second to pass', async () => Number(await left()) < before)
+    // The renewal shows only until the time has fallen as low again.
+    await waitUntil('three seconds to pass', async () => Number(await left()) <= before - 3)
     const low = Number(await left())
     await replyLost(
       () => near.renew([{ key, claim: 'b', ttlMs: HOUR_MS }]),
@@ -253,16 +255,16 @@ describe('etcd behind a proxy', () => {
     await store.close()
   })
 
-  it('a waiter whose queue entry is gone queues again, and gets a live lease after waiting longer than a ttl', async () => {
+  it.concurrent('a waiter whose queue entry is gone queues again, and gets a live lease after waiting longer than a ttl', async () => {
     const client = createLeases({ store: far, closeStore: false })
     const key = fresh()
     await far.acquire(request(key, 'holder'))
-    const waiting = client.acquire(key, { ttlMs: 2_000, waitMs: 60_000 })
+    const waiting = client.acquire(key, { ttlMs: 4_000, renewEveryMs: 1_000, waitMs: 60_000 })
     await waitUntil('a queue entry', async () => (await far.inspect(key))?.waiters.length === 1)
     const line = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
     await post(server.url, '/v3/kv/deleterange', line)
     await waitUntil('the place again', async () => (await far.inspect(key))?.waiters.length === 1)
-    await pass(4_000) // two ttls of the waiter
+    await pass(8_000) // two ttls of the waiter
     await far.release(grant(key, 'holder'))
     const lease = await waiting
     await lease.renew()
@@ -271,11 +273,11 @@ describe('etcd behind a proxy', () => {
     await client.close()
   })
 
-  it('negative control: a naive waiter whose etcd lease has expired acquires without holding a key', async () => {
+  it.concurrent('negative control: a naive waiter whose etcd lease has expired acquires without holding a key', async () => {
     const name = fresh()
     const holder = await naivePlace(server.url, name, 120_000)
     expect(await holder.enter()).toBe('in')
-    const waiter = await naivePlace(server.url, name, 2_000)
+    const waiter = await naivePlace(server.url, name, 4_000)
     const entered = waiter.enter()
     await waitUntil('the end of its etcd lease', async () => !(await waiter.stands()))
     await holder.leave()
@@ -284,30 +286,7 @@ describe('etcd behind a proxy', () => {
     expect(await third.enter()).toBe('in') // two holders at once
   })
 
-  it('a compaction, and a stream that broke, lose no wake-up', async () => {
-    const key = fresh()
-    await far.acquire(request(key, 'a'))
-    const ending = new AbortController()
-    let wakeUps = 0
-    const watching = (async () => {
-      for await (const _ of near.watch?.(key, { claim: 'b', signal: ending.signal }) ?? []) wakeUps++
-    })()
-    await waitUntil('the stream', () => proxy.counts.open > 0)
-    proxy.refuse()
-    proxy.cut()
-    await far.release(grant(key, 'a'))
-    for (let i = 0; i < 5; i++) await etcdctl(server.url, 'put', 'noise', String(i))
-    const { header } = (await post(server.url, '/v3/kv/range', { key: btoa('noise') })) as {
-      header: { revision: string }
-    }
-    await etcdctl(server.url, 'compact', header.revision)
-    proxy.heal()
-    await waitUntil('a wake-up', () => wakeUps > 0)
-    ending.abort()
-    await watching
-  })
-
-  it('streams that end at once are reopened with backoff, and reads wake the waiter', async () => {
+  it.concurrent('streams that end at once are reopened with backoff, and reads wake the waiter', async () => {
     let asked = 0
     const store = etcdStore({
       endpoints: [server.url],
@@ -336,10 +315,48 @@ describe('etcd behind a proxy', () => {
     await store.close()
   })
 
+  it.concurrent.each([200, 500, 999, 1_001, 1_500])(
+    'a ttl of %i ms lasts at least so long, and never less',
+    async (ttlMs) => {
+      const key = fresh()
+      const sentMs = performance.now()
+      const answer = await far.acquire(request(key, 'a', { ttlMs }))
+      expect(answer).toMatchObject({ is: 'granted' })
+      const { ttlMs: granted } = answer as { ttlMs: number }
+      expect(granted).toBeGreaterThanOrEqual(ttlMs)
+      await waitUntil('the end of the ttl', async () => (await far.acquire(request(key, 'b'))).is === 'granted')
+      expect(performance.now() - sentMs).toBeGreaterThanOrEqual(ttlMs)
+    },
+  )
+
+  it('a compaction, and a stream that broke, lose no wake-up', async () => {
+    const key = fresh()
+    await far.acquire(request(key, 'a'))
+    const ending = new AbortController()
+    let wakeUps = 0
+    const watching = (async () => {
+      for await (const _ of near.watch?.(key, { claim: 'b', signal: ending.signal }) ?? []) wakeUps++
+    })()
+    await waitUntil('the stream', () => proxy.counts.open > 0)
+    proxy.refuse()
+    proxy.cut()
+    await far.release(grant(key, 'a'))
+    for (let i = 0; i < 5; i++) await etcdctl(server.url, 'put', 'noise', String(i))
+    const { header } = (await post(server.url, '/v3/kv/range', { key: btoa('noise') })) as {
+      header: { revision: string }
+    }
+    await etcdctl(server.url, 'compact', header.revision)
+    proxy.heal()
+    await waitUntil('a wake-up', () => wakeUps > 0)
+    ending.abort()
+    await watching
+  })
+
   it('streams that break on a dead endpoint do not make the store leave the working one', async () => {
     const own = await tcpProxy({ port: server.port })
     const endpoints = [`http://127.0.0.1:${own.port}`, server.url]
     const gateway = new Gateway({ endpoints }, systemClock)
+    await gateway.ask('a read', '/kv/range', { key: btoa('x') }, gateway.deadline(FIRST_CALL))
     const body = JSON.stringify({ create_request: { key: btoa('never written') } })
     let lines = 0
     const streams = Array.from({ length: 3 }, async () => {
@@ -379,17 +396,6 @@ describe('etcd behind a proxy', () => {
     gateway.close()
     await open
     expect(waitingFor(signal)).toBe(0)
-  })
-
-  it.each([200, 500, 999, 1_001, 1_500])('a ttl of %i ms lasts at least so long, and never less', async (ttlMs) => {
-    const key = fresh()
-    const sentMs = performance.now()
-    const answer = await far.acquire(request(key, 'a', { ttlMs }))
-    expect(answer).toMatchObject({ is: 'granted' })
-    const { ttlMs: granted } = answer as { ttlMs: number }
-    expect(granted).toBeGreaterThanOrEqual(ttlMs)
-    await waitUntil('the end of the ttl', async () => (await far.acquire(request(key, 'b'))).is === 'granted')
-    expect(performance.now() - sentMs).toBeGreaterThanOrEqual(ttlMs)
   })
 
   it('renewals that overlap are all renewed, and shorten nothing', async () => {

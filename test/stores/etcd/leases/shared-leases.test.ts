@@ -164,15 +164,21 @@ describe.concurrent('etcd leases that are shared', () => {
   })
 
   it('an acquire whose outcome is unknown leaves nothing on an etcd lease that others keep', async () => {
-    const proxy = await between()
-    const store = open(proxy.port)
+    let losesReply = false
+    const store = etcdStore({
+      endpoints: [server.url],
+      async fetch(url, init) {
+        const response = await fetch(url, init)
+        if (losesReply && url.endsWith('/txn')) throw new TypeError('terminated')
+        return response
+      },
+    })
     const [orphan, stays] = [fresh(), fresh()]
     await store.acquire(ask(stays, 'a'))
-    proxy.swallowReplies()
-    const error = await store.acquire(ask(orphan, 'a'), { timeoutMs: 300 }).catch((thrown) => thrown)
+    losesReply = true
+    const error = await store.acquire(ask(orphan, 'a')).catch((thrown) => thrown)
     expect(error).toMatchObject({ outcome: 'unknown' })
-    proxy.cut()
-    proxy.heal()
+    losesReply = false
     expect(await etcdLeaseOf(orphan)).toBe(await etcdLeaseOf(stays))
     const isOver = async () => (await etcdLeaseOf(orphan)) === undefined
     await renewUntil('the end of the orphaned lease', store, ask(stays, 'a'), isOver)

@@ -10,8 +10,8 @@ import { type EtcdFetch, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer, enableUsers, etcdctl, pass, waitUntil } from '../../../servers/etcd.js'
 import { programPath } from '../../../servers/programs.js'
 
-/** For so long a token of the tests is valid; a simple one counts from its last use. */
-const TOKEN_S = 2
+/** For so long a token of the tests is valid; a simple one counts from its last use, a jwt from a whole second. */
+const TOKEN_S = 3
 
 /** As builds of etcd whose gateway closes the connection where others answer with an error. */
 const hangsUp: EtcdFetch = async (url, init) => {
@@ -34,9 +34,11 @@ describe.concurrent('etcd with users', () => {
         stdio: 'ignore',
       },
     )
+    const jwt = (ttlS: number) => `jwt,pub-key=${certificate},priv-key=${key},sign-method=RS256,ttl=${ttlS}s`
     const flags = {
       simple: ['--auth-token-ttl', String(TOKEN_S)],
-      jwt: ['--auth-token', `jwt,pub-key=${certificate},priv-key=${key},sign-method=RS256,ttl=${TOKEN_S}s`],
+      jwt: ['--auth-token', jwt(TOKEN_S)],
+      lasting: ['--auth-token', jwt(600)], // An expiry would add a login to those that a test counts.
     }
     for (const [kind, more] of Object.entries(flags)) {
       const server = await EtcdServer.start(['--unsafe-no-fsync', ...more])
@@ -50,7 +52,7 @@ describe.concurrent('etcd with users', () => {
   })
 
   /** A client, and how often it has logged in. */
-  function open(kind: string, fetch: EtcdFetch, ttlMs = 8_000) {
+  function open(kind: string, fetch: EtcdFetch, ttlMs = 10_000) {
     const seen = { logins: 0, lost: [] as LeaseEvent[] }
     const store = etcdStore({
       endpoints: [servers[kind]?.url ?? ''],
@@ -64,7 +66,7 @@ describe.concurrent('etcd with users', () => {
     const onEvent = (event: LeaseEvent) => {
       if (event.type === 'lost') seen.lost.push(event)
     }
-    return { store, seen, client: createLeases({ store, ttlMs, renewEveryMs: 2_700, onEvent }) }
+    return { store, seen, client: createLeases({ store, ttlMs, renewEveryMs: 3_700, onEvent }) }
   }
 
   it.each([
@@ -97,8 +99,8 @@ describe.concurrent('etcd with users', () => {
   )
 
   it('a jwt token that a change of users has made void is replaced at once', async () => {
-    const { client, seen } = open('jwt', fetch, 60_000)
-    const url = servers.jwt?.url ?? ''
+    const { client, seen } = open('lasting', fetch, 60_000)
+    const url = servers.lasting?.url ?? ''
     for (const name of ['one', 'two']) {
       const lease = await client.acquire(name)
       const before = seen.logins

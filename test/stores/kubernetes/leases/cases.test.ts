@@ -12,6 +12,9 @@ import { NaiveElector } from './naive.js'
 // With more at once, a busy machine lets a lease expire between two steps of a test.
 vi.setConfig({ maxConcurrency: 5 })
 
+/** For tests that look at requests or failures, to which a timeout would add. */
+const PATIENT_MS = 10_000
+
 let server: KubernetesServer
 beforeAll(async () => {
   server = await KubernetesServer.start()
@@ -77,10 +80,10 @@ it.concurrent(
   'a ttl in ms is rounded up to whole seconds, or refused below one; rounding down admits two holders',
   on(async ({ pod, spec }) => {
     const { client, api } = pod()
-    for (const ttlMs of [1_001, 1_500]) {
+    for (const ttlMs of [30_001, 30_500]) {
       const key = fresh()
-      const lease = await client({ ttlMs, renewEveryMs: 100, callTimeoutMs: 700 }).acquire(key)
-      expect((await spec(key))?.leaseDurationSeconds).toBe(2)
+      const lease = await client({ ttlMs }).acquire(key)
+      expect((await spec(key))?.leaseDurationSeconds).toBe(31)
       expect(lease.remainingMs).toBeLessThanOrEqual(ttlMs)
       await lease.release()
     }
@@ -195,7 +198,7 @@ it.concurrent(
     const key = fresh()
     const { client, events, api } = pod()
     // The pause that the 429 asks for exceeds the timeout, so one renewal fails.
-    const lease = await client({ renewEveryMs: 500, callTimeoutMs: 1_000 }).acquire(key)
+    const lease = await client({ renewEveryMs: 500, callTimeoutMs: 3_000 }).acquire(key)
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
     await naive.turn()
 
@@ -203,7 +206,7 @@ it.concurrent(
     proxy.fault({
       verb: 'update',
       is: 'refuse',
-      refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
+      refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 3 },
       times: 1,
     })
     proxy.fault({ verb: 'update', is: 'applied', times: 1 })
@@ -312,7 +315,7 @@ it.concurrent(
     const key = fresh()
     const account = await namespace.account()
     const { client, events } = pod(account)
-    const lease = await client({ renewEveryMs: 500 }).acquire(key)
+    const lease = await client({ renewEveryMs: 500, callTimeoutMs: PATIENT_MS }).acquire(key)
     await account.allow(['get'])
     const failed = await waitUntil('the report', () => events.find(({ type }) => type === 'renewal-failed'))
     expect(failed).toMatchObject({
@@ -352,7 +355,7 @@ it.concurrent(
   on(async ({ proxy, pod }) => {
     const keys = Array.from({ length: 10 }, fresh)
     const { client, events } = pod()
-    const holder = client({ renewEveryMs: 300 })
+    const holder = client({ renewEveryMs: 300, callTimeoutMs: PATIENT_MS })
     const leases = await Promise.all(keys.map((key) => holder.acquire(key)))
     const from = proxy.requests.length
     const renewed = () => events.filter(({ type }) => type === 'renewed').length
@@ -364,7 +367,7 @@ it.concurrent(
     expect(Math.abs(requests.length - renewals)).toBeLessThanOrEqual(2 * keys.length)
 
     const watching = proxy.requests.length
-    const others = pod().client({ retry: () => 600_000 })
+    const others = pod().client({ retry: () => 600_000, callTimeoutMs: PATIENT_MS })
     const waits = keys.map((key) => others.acquire(key, { waitMs: 600_000 }))
     await waitUntil('the watch', () => proxy.watches === 1)
     await Promise.all(leases.map((lease) => lease.release()))

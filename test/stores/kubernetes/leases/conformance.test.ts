@@ -6,7 +6,8 @@ import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { pass } from '../../../servers/waiting.js'
-import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
+import { casesWithoutExpiry, conformanceOnServer } from '../../../testing/conformance/on-server.js'
+import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { clientOf, type Mounted, mount } from '../harness.js'
 
 // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
@@ -37,12 +38,14 @@ function inPod(namespace: KubernetesNamespace): () => LeaseStore {
   return () => kubernetesStore(pod.api, { namespace: namespace.name })
 }
 
-for (const [name, connect] of [
-  ['kubernetes by client-node', byClientNode],
-  ['kubernetes by the mount of a pod', inPod],
+// The store decides an expiry in the same way with either client, so only the soak waits for each expiry twice.
+for (const [name, connect, cases] of [
+  ['kubernetes by client-node', byClientNode, ownConformance],
+  ['kubernetes by the mount of a pod', inPod, process.env.HOLDFAST_SOAK === '1' ? ownConformance : casesWithoutExpiry],
 ] as const) {
   conformanceOnServer({
     name,
+    cases,
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.
       const open = connect(await server.namespace())

@@ -36,7 +36,7 @@ const versionOf = async (key: string) => (await jobs.lease(key))?.metadata?.reso
 /** A Lease that one claim holds, and the next waits for. */
 async function make() {
   const key = `lost-${++keys}`
-  const [mine, next] = [0, 1].map(() => ({ key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 60_000 }))
+  const [mine, next] = [0, 1].map(() => ({ key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 600_000 }))
   if (mine === undefined || next === undefined) throw new Error('two claims')
   const far = open()
   const { token } = (await far.acquire(mine)) as { token: number }

@@ -77,7 +77,53 @@ describe('types', () => {
   })
 })
 
-describe('the object', () => {
+describe.concurrent('a Lease shared with client-go', () => {
+  it('is not taken from an elector that renews, and is when it stops; the elector is kept out likewise', async () => {
+    const [key, store] = [name(), open()]
+    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 3 })
+    expect(await elector.turn()).toBe(true)
+    const mine = ask(key, 3_000)
+    const untilMs = performance.now() + 6_500
+    await waitUntil('two ttls and more', async () => {
+      expect(await store.acquire(mine)).toMatchObject({ is: 'held', holder: 'host' })
+      expect(await elector.turn()).toBe(true)
+      return performance.now() > untilMs
+    })
+    const granted = await waitUntil('the elector is dead', async () => {
+      const answer = await store.acquire(mine)
+      return answer.is === 'granted' ? answer : undefined
+    })
+    const untilRenewedMs = performance.now() + 6_500
+    await waitUntil('two ttls and more', async () => {
+      expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
+      expect(await elector.turn()).toBe(false)
+      return performance.now() > untilRenewedMs
+    })
+    await store.revoke(key) // the mark stays behind in the annotation, and says nothing of the next
+    await waitUntil('the elector leads', () => elector.turn())
+    expect(await store.renew([mine])).toMatchObject([{ is: 'lost' }])
+    expect(await store.inspect(key)).toMatchObject({ state: 'held', revoked: false, holder: 'host' })
+    await elector.release()
+    const next = await store.acquire(ask(key))
+    expect((next as { token: number }).token).toBeGreaterThan(granted.token)
+  })
+
+  it('that client-go has made itself is shown, and freed by force, as any other', async () => {
+    const [key, store] = [name(), open()]
+    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 60 })
+    expect(await elector.turn()).toBe(true)
+    const held = { key, state: 'held', holder: 'host', changes: 1 }
+    expect(await store.inspect(key)).toMatchObject(held)
+    expect(await store.revoke(key, { force: true })).toMatchObject(held)
+    expect(await store.revoke(key, { force: true })).toBeNull()
+    expect((await leaseAt(key))?.spec?.holderIdentity).toBe('')
+    expect(await store.acquire(ask(key))).toMatchObject({ is: 'granted' })
+    expect(await elector.turn()).toBe(false)
+    expect(await store.inspect(key)).toMatchObject({ state: 'held', holder: 'pod', changes: 1 })
+  })
+})
+
+describe.concurrent('the object', () => {
   it('a Lease names its holder, counts every grant, and keeps its spec when other clients write', async () => {
     const [key, store] = [name(), open()]
     const first = ask(key)
@@ -192,9 +238,10 @@ describe('the object', () => {
   it('a new Lease is granted at the first try, for its whole ttl', async () => {
     const ttlMs = 10_000 // shorter ones, whose calls have less time: first-grant.test.ts
     const leases = createLeases({ store: open(), ttlMs })
+    const startMs = performance.now()
     const lease = await leases.tryAcquire(name())
     // Counted from when the first request was sent, a second of it would be gone.
-    expect(lease?.remainingMs).toBeGreaterThan(0.9 * ttlMs - 900)
+    expect((lease?.remainingMs ?? 0) + performance.now() - startMs).toBeGreaterThan(0.9 * ttlMs + 900)
     await lease?.release()
     await leases.close()
   })
@@ -215,7 +262,7 @@ describe('the object', () => {
   })
 })
 
-describe('names', () => {
+describe.concurrent('names', () => {
   const long = 'Ä'.repeat(200)
   it.each(['my-controller', 'a.b', 'A', 'a b', 'user:42', '-', 'holdfast-k-x', 'é', '🙂', 'x'.repeat(253)])(
     '%s comes back',
@@ -261,52 +308,6 @@ it('a Lease whose times a client gives as Dates, and its watch as text, has not 
   expect(beatOf({ acquireTime, renewTime: '2026-01-01T00:00:11.999999Z' })).not.toBe(text)
 })
 
-describe('a Lease shared with client-go', () => {
-  it('is not taken from an elector that renews, and is when it stops; the elector is kept out likewise', async () => {
-    const [key, store] = [name(), open()]
-    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 2 })
-    expect(await elector.turn()).toBe(true)
-    const mine = ask(key, 2_000)
-    const untilMs = performance.now() + 5_000
-    await waitUntil('two ttls and more', async () => {
-      expect(await store.acquire(mine)).toMatchObject({ is: 'held', holder: 'host' })
-      expect(await elector.turn()).toBe(true)
-      return performance.now() > untilMs
-    })
-    const granted = await waitUntil('the elector is dead', async () => {
-      const answer = await store.acquire(mine)
-      return answer.is === 'granted' ? answer : undefined
-    })
-    const untilRenewedMs = performance.now() + 5_000
-    await waitUntil('two ttls and more', async () => {
-      expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-      expect(await elector.turn()).toBe(false)
-      return performance.now() > untilRenewedMs
-    })
-    await store.revoke(key) // the mark stays behind in the annotation, and says nothing of the next
-    await waitUntil('the elector leads', () => elector.turn())
-    expect(await store.renew([mine])).toMatchObject([{ is: 'lost' }])
-    expect(await store.inspect(key)).toMatchObject({ state: 'held', revoked: false, holder: 'host' })
-    await elector.release()
-    const next = await store.acquire(ask(key))
-    expect((next as { token: number }).token).toBeGreaterThan(granted.token)
-  })
-
-  it('that client-go has made itself is shown, and freed by force, as any other', async () => {
-    const [key, store] = [name(), open()]
-    const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 60 })
-    expect(await elector.turn()).toBe(true)
-    const held = { key, state: 'held', holder: 'host', changes: 1 }
-    expect(await store.inspect(key)).toMatchObject(held)
-    expect(await store.revoke(key, { force: true })).toMatchObject(held)
-    expect(await store.revoke(key, { force: true })).toBeNull()
-    expect((await leaseAt(key))?.spec?.holderIdentity).toBe('')
-    expect(await store.acquire(ask(key))).toMatchObject({ is: 'granted' })
-    expect(await elector.turn()).toBe(false)
-    expect(await store.inspect(key)).toMatchObject({ state: 'held', holder: 'pod', changes: 1 })
-  })
-})
-
 describe('answers of the API server', () => {
   it('a write that timed out is read back and granted if applied; a late write is harmless', async () => {
     const [key, store] = [name(), open()]
@@ -338,8 +339,8 @@ describe('answers of the API server', () => {
     const refusal = { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 }
     proxy.fault({ verb: 'update', is: 'refuse', refusal })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    proxy.fault({ verb: 'update', is: 'refuse', refusal })
-    await expect(store.renew([mine], { timeoutMs: 500 })).rejects.toThrow(/is busy: try again later/)
+    proxy.fault({ verb: 'update', is: 'refuse', refusal: { ...refusal, retryAfterSeconds: 30 } })
+    await expect(store.renew([mine], { timeoutMs: 20_000 })).rejects.toThrow(/is busy: try again later/)
   })
 
   it('the Role of the docs is the one that these tests run with', () => {

@@ -31,7 +31,7 @@ describe('three servers of the installed version', () => {
   afterAll(() => Promise.all(servers.map((server) => server.stop())))
 
   it('a lease in a bucket with three replicas survives the death of the leader, or the bucket is refused', async () => {
-    const options = { reconnectTimeWait: 100, maxReconnectAttempts: -1, pingInterval: 500, maxPingOut: 2 }
+    const options = { reconnectTimeWait: 100, maxReconnectAttempts: -1 }
     const connection = await connect({ ...options, servers: servers.map(({ url }) => url) })
     const kvm = new Kvm(connection)
     const bucket = await waitUntil('a bucket', () => kvm.create('three', { replicas: 3 }).catch(() => undefined))

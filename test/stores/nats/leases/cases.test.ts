@@ -12,8 +12,8 @@ import { counted, NatsBench } from '../harness.js'
 import { naiveElector } from './naive.js'
 
 const TTL_MS = 60_000
-const CALL_MS = 1_000
-const NAIVE_MS = 2_000
+const CALL_MS = 2_500
+const NAIVE_MS = 3_000
 
 let bench: NatsBench
 let buckets = 0
@@ -37,7 +37,7 @@ function client(store: Parameters<typeof createLeases>[0]['store'], options: obj
   return { leases, count }
 }
 
-describe('between a server and its clients', () => {
+describe.concurrent('between a server and its clients', () => {
   it('after an acquire whose response is lost, the next client acquires long before the ttl', async () => {
     const [mine, plain] = [fresh(), fresh()]
     const proxy = await bench.proxy()

@@ -1,4 +1,4 @@
-// The NATS store under the whole suite: on one server, and on a bucket in a cluster of three.
+// The NATS store under the whole suite: on one server, and in the soak also on a bucket in a cluster of three.
 import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, vi } from 'vitest'
@@ -9,11 +9,11 @@ import { pass } from '../../../servers/redis.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 
-vi.setConfig({ maxConcurrency: 40 })
+vi.setConfig({ maxConcurrency: 40, testTimeout: 120_000 })
 
 const topologies = [
   { name: 'one server', start: async () => [await NatsServer.start()] },
-  { name: 'three servers', start: () => NatsServer.cluster() },
+  ...(process.env.HOLDFAST_SOAK === '1' ? [{ name: 'three servers', start: () => NatsServer.cluster() }] : []),
 ]
 
 for (const { name, start } of topologies) {
@@ -42,7 +42,7 @@ for (const { name, start } of topologies) {
           store,
           open: () => natsStore(bucket),
           passMs: pass,
-          ttlMs: 2_500,
+          ttlMs: 4_500, // Some cases wait for half of it, and a busy machine must not use up the rest.
           prune: () => store.prune(),
         }
       },

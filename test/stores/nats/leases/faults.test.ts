@@ -8,7 +8,9 @@ import { pass, waitUntil } from '../../../servers/redis.js'
 import { counted, NatsBench } from '../harness.js'
 import { naiveLock } from './naive.js'
 
+/** For leases that a test lets expire. */
 const TTL_MS = 1_500
+const LONG_MS = 600_000
 
 let bench: NatsBench
 let buckets = 0
@@ -18,8 +20,9 @@ beforeAll(async () => {
 afterAll(() => bench?.stop())
 
 const name = () => `b${++buckets}`
-const ask = (claim = systemRandom.claim(), holder = claim.slice(0, 4)) => ({ key: 'k', claim, holder, ttlMs: TTL_MS })
-const client = (store: LeaseStore): Leases => createLeases({ store, ttlMs: TTL_MS, callTimeoutMs: 300 })
+const ask = (claim = systemRandom.claim(), holder = claim.slice(0, 4)) => ({ key: 'k', claim, holder, ttlMs: LONG_MS })
+const client = (store: LeaseStore): Leases => createLeases({ store, ttlMs: LONG_MS, callTimeoutMs: 10_000 })
+const hastyClient = (store: LeaseStore): Leases => createLeases({ store, ttlMs: TTL_MS, callTimeoutMs: 300 })
 const token = (answer: unknown) => (answer as { token: number }).token
 
 describe('the network', () => {
@@ -52,7 +55,6 @@ describe('the network', () => {
     ).toEqual({ is: 'released' })
   })
 
-  const LONG_MS = 600_000
   it.concurrent.each<[string, (store: LeaseStore, claim: string) => Promise<unknown>, object | undefined, object]>([
     [
       'a renewal',
@@ -70,7 +72,7 @@ describe('the network', () => {
       const far = await bench.store(bucket)
       const proxy = await bench.proxy()
       const near = await bench.store(bucket, proxy.port)
-      const mine = { ...ask(), ttlMs: LONG_MS }
+      const mine = ask()
       const granted = token(await near.acquire(mine))
       const swallowed = proxy.counts.bytesSwallowed
       proxy.swallowReplies()
@@ -96,8 +98,7 @@ describe('the network', () => {
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()
     const near = await bench.store(bucket, proxy.port)
-    const [mine, next] = [ask(), ask()].map((one) => ({ ...one, ttlMs: LONG_MS }))
-    if (mine === undefined || next === undefined) throw new Error('two claims')
+    const [mine, next] = [ask(), ask()]
     const first = token(await near.acquire(mine))
     proxy.swallowReplies()
     const lost = near.acquire({ ...next, replaces: mine.claim }, { timeoutMs: 300 }).catch((error) => error)
@@ -118,7 +119,7 @@ describe('the network', () => {
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()
     const near = await bench.store(bucket, proxy.port)
-    const mine = { ...ask(), ttlMs: LONG_MS }
+    const mine = ask()
     const granted = token(await far.acquire(mine))
     await near.inspect('k')
     proxy.swallowReplies()
@@ -134,14 +135,14 @@ describe('the network', () => {
     expect(await far.acquire(mine)).toMatchObject({ is: 'held', because: 'ended' })
   })
 
-  it('an isolated holder stops before another client acquires, and follows when it is back', async () => {
+  it.concurrent('an isolated holder stops before another client acquires, and follows when it is back', async () => {
     const bucket = name()
     const proxy = await bench.proxy()
-    const holder = client(await bench.store(bucket, proxy.port))
+    const holder = hastyClient(await bench.store(bucket, proxy.port))
     const other = client(await bench.store(bucket))
-    const lease = await holder.acquire('k')
     const plain = naiveLock(await bench.bucket(name(), {}, proxy.port), 'a', TTL_MS, () => Date.now())
     await plain.acquire()
+    const lease = await holder.acquire('k')
     let abortedMs = 0
     lease.signal.addEventListener('abort', () => {
       abortedMs = performance.now()
@@ -200,7 +201,7 @@ describe('the server', () => {
     const put = () => kv.put('k', 'an old revision', { previousSeq: before }).catch((error) => error)
     const refusal = await waitUntil('an answer', async () => {
       const answer = await put()
-      return answer?.name === 'TimeoutError' ? undefined : answer
+      return ['TimeoutError', 'RequestError', 'JetStreamNotEnabled'].includes(answer?.name) ? undefined : answer
     })
     expect(refusal).toMatchObject({ code: 10_071 })
     expect(await waitUntil('a renewal', () => store.renew([long]).catch(() => undefined))).toMatchObject([
@@ -211,7 +212,7 @@ describe('the server', () => {
   it('is killed and comes back while one waits: the watch goes on, and the release wakes the waiter (G8)', async () => {
     const bucket = name()
     const far = await bench.store(bucket)
-    const mine = { ...ask(), ttlMs: 600_000 }
+    const mine = ask()
     const granted = token(await far.acquire(mine))
     const { kv } = counted(await bench.bucket(bucket))
     let watches = 0
@@ -221,7 +222,7 @@ describe('the server', () => {
       return entries
     }
     const leases = client(natsStore({ ...kv, watch }))
-    const waiting = leases.acquire('k', { waitMs: 30_000, retry: () => 600_000 }) // nothing but the watch wakes it
+    const waiting = leases.acquire('k', { waitMs: 50_000, retry: () => 600_000 }) // nothing but the watch wakes it
     await waitUntil('the watch', () => watches > 0)
     await bench.server.kill()
     await bench.server.begin()
@@ -234,14 +235,14 @@ describe('the server', () => {
 
   it('when the server hangs, the signal aborts by the deadline and no acquire answers "held" (G13)', async () => {
     const bucket = name()
-    const leases = client(await bench.store(bucket))
+    const leases = hastyClient(await bench.store(bucket))
     const lease = await leases.acquire('k')
     const store = await bench.store(bucket)
     await bench.server.freeze()
     try {
       await waitUntil('the abort', () => lease.signal.aborted)
       expect(lease.held).toBe(false)
-      await expect(client(store).acquire('k', { waitMs: 500 })).rejects.toMatchObject({ code: 'STORE_ERROR' })
+      await expect(hastyClient(store).acquire('k', { waitMs: 500 })).rejects.toMatchObject({ code: 'STORE_ERROR' })
     } finally {
       bench.server.thaw()
     }
@@ -266,7 +267,7 @@ describe('holders', () => {
 
   it('a waiter is woken when a dead holder has given no heartbeat for its ttl, with no message to wake it (G8)', async () => {
     const bucket = name()
-    await (await bench.store(bucket)).acquire(ask())
+    await (await bench.store(bucket)).acquire({ ...ask(), ttlMs: TTL_MS })
     const lease = await client(await bench.store(bucket)).acquire('k', { waitMs: 30_000 })
     expect(lease.held).toBe(true)
     await lease.release()

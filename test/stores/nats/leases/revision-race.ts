@@ -153,11 +153,9 @@ class Leaders {
   }
 
   /** Asks the JetStream API through each server until one answers. */
-  async #ask(what: string): Promise<Record<string, unknown> | undefined> {
+  async #ask(what: string, timeout = 500): Promise<Record<string, unknown> | undefined> {
     for (const connection of this.#control) {
-      const answer = await connection
-        .request(`$JS.API.STREAM.${what}.${STREAM}`, '', { timeout: 500 })
-        .catch(() => null)
+      const answer = await connection.request(`$JS.API.STREAM.${what}.${STREAM}`, '', { timeout }).catch(() => null)
       const said = answer?.json<Record<string, unknown>>()
       if (said !== undefined && said.error === undefined) return said
     }
@@ -178,7 +176,8 @@ class Leaders {
 
   async #stepDown(): Promise<void> {
     const before = await waitUntil('a leader', () => this.#leader())
-    await waitUntil('the step down', () => this.#ask('LEADER.STEPDOWN'))
+    // A repeat after a timeout would depose the next leader too, and the former one could return.
+    await waitUntil('the step down', () => this.#ask('LEADER.STEPDOWN', 5_000))
     await this.#other(before)
   }
 

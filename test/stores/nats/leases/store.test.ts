@@ -167,7 +167,7 @@ describe('on a server', () => {
     for (let i = 0; i < 5; i++) await store.renew([held])
     await store.release({ ...held, token: 1 })
     expect(counts()).toEqual([1, 13])
-    const leases = createLeases({ store })
+    const leases = createLeases({ store, callTimeoutMs: 10_000 }) // A timeout would add a request.
     for (let pair = 0; pair < 3; pair++) await (await leases.acquire('k')).release()
     expect(counts()).toEqual([1, 19])
     await leases.close()
