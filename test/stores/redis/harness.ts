@@ -32,6 +32,14 @@ export async function granted(store: LeaseStore, key: string, claim: string, mor
   return answer.token
 }
 
+/** Acquires a new key with a short ttl. If a quorum answers too late for that ttl, another key is taken. */
+export const grantedBriefly = (store: LeaseStore, claim: string, ttlMs: number) =>
+  waitUntil('a grant within its ttl', async () => {
+    const key = fresh()
+    const token = await granted(store, key, claim, { ttlMs }).catch(() => undefined)
+    return token === undefined ? undefined : { key, token }
+  })
+
 /**
  * Puts a claim in the queue of a key that another holds, by a store of its own. It asks for the key again when it is
  * woken, and never by itself: when a wake-up is lost, `token` stays pending until the test times out.

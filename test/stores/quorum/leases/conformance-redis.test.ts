@@ -11,9 +11,9 @@ import { connectAll, Masters } from '../masters.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
-/** The suite of the Redis store covers each version of the clients, so only the soak repeats them in a quorum. */
-const kinds = process.env.HOLDFAST_SOAK === '1' ? clientKinds : [clientKind('ioredis 6')]
-const quorums = [[3, clientKind('node-redis 6')] as const, ...kinds.map((kind) => [5, kind] as const)]
+/** The suite of the Redis store covers each client, and the other tests of quorums have five masters. */
+const soakKinds = process.env.HOLDFAST_SOAK === '1' ? clientKinds : []
+const quorums = [[3, clientKind('node-redis 6')] as const, ...soakKinds.map((kind) => [5, kind] as const)]
 
 /**
  * Loads the scripts in advance. The first call of a script is sent twice, and a later call can overtake it. That node

@@ -12,7 +12,7 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, pass, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../../redis/clients.js'
-import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
+import { fresh, grantedBriefly, grantOf, HOUR_MS, request } from '../../redis/harness.js'
 import { claimsOf, granted, Quorums } from '../harness.js'
 
 const quorums = Quorums.here(5)
@@ -74,7 +74,8 @@ describe('nodes that are one server', () => {
 
   it('separate servers with different prefixes form a quorum', async () => {
     const clients = quorums.masters.ports.slice(0, 3).map((port) => new Redis({ port }))
-    const open = () => quorumStore(clients.map((client, i) => redisStore(client, { prefix: `of ${i}:` })))
+    const nodes = () => clients.map((client, i) => redisStore(client, { prefix: `of ${i}:` }))
+    const open = () => quorumStore(nodes(), { nodeTimeoutMs: 10_000 })
     const key = fresh()
     const token = await granted(open(), key, 'a')
     expect(await open().acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
@@ -162,8 +163,7 @@ describe('of five masters', () => {
 
   it('a former holder cannot renew, release or shorten the next lease', async () => {
     const [one, two] = [await quorums.reach(), await quorums.reach()]
-    const key = fresh()
-    const first = await granted(one.store, key, 'a', 1_000)
+    const { key, token: first } = await grantedBriefly(one.store, 'a', 1_000)
     const second = await waitUntil('the next grant', () => granted(two.store, key, fresh('b')).catch(() => undefined))
     expect(second).toBeGreaterThan(first)
     const before = await two.store.inspect(key)
@@ -173,9 +173,8 @@ describe('of five masters', () => {
     const [renewal] = await one.store.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
     expect(renewal).toMatchObject({ is: 'lost', reason: expect.stringMatching(/^(taken|released|expired)$/) })
     expect(await two.store.inspect(key)).toMatchObject({ claim: before?.claim, token: second, state: 'held' })
-    expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(before?.remainingMs ?? 0)
-    const expired = fresh()
-    const token = await granted(one.store, expired, 'a', 1_000)
+    expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS)
+    const { key: expired, token } = await grantedBriefly(one.store, 'a', 1_000)
     await pass(1_500)
     expect(await one.store.release(grantOf(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
   })

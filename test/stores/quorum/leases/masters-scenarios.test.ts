@@ -1,5 +1,5 @@
 // Failure scenarios on real masters. The quorum must pass each, and a naive quorum with the matching flaw must fail it.
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
 import type { Granted, LeaseStore, Refused } from '../../../../src/protocol/contract.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
@@ -8,6 +8,8 @@ import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
 import { claimsOf, granted, Quorums, type Reach } from '../harness.js'
 import type { MakeQuorum } from '../world.js'
 import { good, naive, naiveQuorum } from './naive.js'
+
+vi.setConfig({ maxConcurrency: 20 })
 
 type Answer = Granted | Refused | Error
 const ask = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<Answer> =>
@@ -28,6 +30,8 @@ const cut = ({ proxies }: Reach, ...indexes: number[]) => {
 interface Scenario {
   readonly title: string
   readonly flaw: keyof typeof naive
+  /** Whether it restarts masters. The other scenarios only disturb their own proxies, and run side by side. */
+  readonly restarts?: boolean
   run(make: MakeQuorum): Promise<void>
 }
 
@@ -36,7 +40,7 @@ const scenarios: Scenario[] = [
     title: 'the network splits into two and three nodes, and the two are no majority',
     flaw: 'counts over the servers that answer',
     async run(make) {
-      const [one, two] = [await reach(make, 1_500), await reach(make, 1_500)]
+      const [one, two] = [await reach(make, 4_000), await reach(make, 10_000)]
       cut(one, 2, 3, 4)
       cut(two, 0, 1)
       const key = fresh()
@@ -48,7 +52,7 @@ const scenarios: Scenario[] = [
     title: 'two of four nodes are no majority, three are',
     flaw: 'a majority is half',
     async run(make) {
-      const [one, two] = [await reach(make, 1_500, 4), await reach(make, 1_500, 4)]
+      const [one, two] = [await reach(make, 4_000, 4), await reach(make, 4_000, 4)]
       cut(one, 0, 1)
       cut(two, 2, 3)
       const key = fresh()
@@ -114,6 +118,7 @@ const scenarios: Scenario[] = [
   {
     title: 'a lease that a majority has lost is not restored',
     flaw: 'heals whatever the others say',
+    restarts: true,
     async run(make) {
       const one = await reach(make, 5_000)
       const key = fresh()
@@ -136,19 +141,17 @@ const scenarios: Scenario[] = [
   },
 ]
 
-const byTitle = scenarios.map((scenario): [string, Scenario] => [scenario.title, scenario])
+for (const { title, flaw, restarts = false, run } of scenarios) {
+  const options = { concurrent: !restarts }
 
-describe('on real masters', () => {
-  it.each(byTitle)('%s', async (_, { run }) => run(quorumStore))
-})
+  it(`on real masters, ${title}`, options, () => run(quorumStore))
 
-describe('a naive quorum', () => {
-  it.each(byTitle)('passes without a flaw: %s', async (_, { run }) => run(naiveQuorum(good)))
+  it(`a naive quorum passes without a flaw: ${title}`, options, () => run(naiveQuorum(good)))
 
-  it.each(byTitle)('fails with the matching flaw: %s', async (_, { run, flaw }) => {
+  it(`a naive quorum fails with the matching flaw: ${title}`, options, async ({ expect }) => {
     await expect(run(naiveQuorum({ ...good, ...naive[flaw] }))).rejects.toThrow()
   })
-})
+}
 
 describe('clients that ask at the same moment', () => {
   /** Each client is near some nodes and far from the others, so the vote is split. */

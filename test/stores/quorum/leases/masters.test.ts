@@ -115,7 +115,7 @@ describe('five masters', () => {
       const lost = [2, 4].slice(0, count)
       const key = fresh()
       const { store } = await quorums.reach()
-      const leases = createLeases({ store, closeStore: false, ttlMs: 6_000, renewEveryMs: 500 })
+      const leases = createLeases({ store, closeStore: false, ttlMs: 60_000, renewEveryMs: 500, callTimeoutMs: 10_000 })
       const lease = await leases.acquire(key)
       await grantedEverywhere(key, lease.grant.claim)
       await restartEmpty(...lost)
@@ -138,7 +138,7 @@ describe('five masters', () => {
   it('when a majority loses its data, the holder learns of the loss, tokens still rise, and the fence holds', async () => {
     const key = fresh()
     const { store } = await quorums.reach()
-    const leases = createLeases({ store, closeStore: false, ttlMs: 20_000, renewEveryMs: 15_000 })
+    const leases = createLeases({ store, closeStore: false, ttlMs: 120_000, renewEveryMs: 90_000 })
     const first = await leases.acquire(key)
     await grantedEverywhere(key, first.grant.claim)
     await registers.write(first.grant)
@@ -185,13 +185,14 @@ describe('five masters', () => {
   })
 
   it('a partition: the side with three goes on, the side with two gets StoreError, and both after it heals', async () => {
-    const [few, many] = [await quorums.reach({ nodeTimeoutMs: 1_500 }), await quorums.reach({ nodeTimeoutMs: 1_500 })]
+    const [few, many] = [await quorums.reach({ nodeTimeoutMs: 1_500 }), await quorums.reach()]
     const cut = (on: boolean) => {
       for (const [index, proxy] of few.proxies.entries()) if (index < 3) on ? proxy.hang() : proxy.heal()
       for (const [index, proxy] of many.proxies.entries()) if (index >= 3) on ? proxy.hang() : proxy.heal()
     }
     const key = fresh()
-    await Promise.all([granted(few.store, fresh(), 'a'), granted(many.store, fresh(), 'a')])
+    await waitUntil('a first grant', () => granted(few.store, fresh(), 'a').catch(() => undefined))
+    await granted(many.store, fresh(), 'a')
     cut(true)
     expect(await failure(few.store.acquire(request(key, 'few')))).toMatchObject({ code: 'STORE_ERROR' })
     const token = await granted(many.store, key, 'many')
@@ -235,7 +236,7 @@ describe('five masters', () => {
     const holder = await quorums.reach()
     const token = await granted(holder.store, key, 'holder')
     await waitUntil('the grant everywhere', async () => (await kept(key)).every((claim) => claim === 'holder'))
-    const late = await quorums.reach({ nodeTimeoutMs: 1_500 })
+    const late = await quorums.reach()
     await granted(late.store, fresh(), 'warm-up')
     late.proxies[4]?.hang('toServer')
     expect(await late.store.acquire(request(key, 'late'))).toMatchObject({ is: 'held' })

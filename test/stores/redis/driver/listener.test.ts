@@ -72,9 +72,9 @@ class Listening {
   }
 
   /** Waits for a condition, while the clock of the store goes on. */
-  async comes(what: string, condition: () => boolean): Promise<void> {
+  async comes(what: string, condition: () => boolean, stepMs = 250): Promise<void> {
     await waitUntil(what, async () => {
-      await this.clock?.advance(250)
+      await this.clock?.advance(stepMs)
       return condition()
     })
   }
@@ -229,7 +229,9 @@ describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
     const [one, other] = stores
     const before = [one.wakeUps, other.wakeUps] as const
     one.each((proxy) => proxy.halfOpen('server'))
-    await one.comes('wake-ups by another connection', () => one.wakeUps > before[0] && other.wakeUps > before[1])
+    await one.comes('another connection', () => one.count('accepted') > 1)
+    // With large steps, a probe of the new connection could time out too.
+    await one.comes('wake-ups by that connection', () => one.wakeUps > before[0] && other.wakeUps > before[1], 5)
     expect(one.count('accepted')).toBe(2)
     await Promise.all([one.store.close(), other.store.close()])
     await route.close()
@@ -243,9 +245,18 @@ const ioredisRoutes = everyRoute.filter(
 describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, topology) => {
   it('a subscription may take longer than the command timeout of the client', async () => {
     const route = await routeOf(kind, topology)
-    const options = (route.client as unknown as { options: Record<string, unknown> }).options
-    if (topology === 'on one server') options.commandTimeout = 700
-    else Object.assign(options, { redisOptions: { commandTimeout: 700 }, slotsRefreshTimeout: 20_000 })
+    const client = route.client as unknown as { options: object; duplicate(...given: unknown[]): unknown }
+    const { options } = client
+    if (topology === 'on one server') {
+      // Only the duplicate inherits the timeout, since the commands of the client may be slow on a busy machine.
+      const duplicate = client.duplicate.bind(client)
+      client.duplicate = (...given) => {
+        Object.assign(options, { commandTimeout: 700 })
+        const made = duplicate(...given)
+        Object.assign(options, { commandTimeout: undefined })
+        return made
+      }
+    } else Object.assign(options, { redisOptions: { commandTimeout: 700 }, slotsRefreshTimeout: 20_000 })
     const here = new Listening(route)
     here.each((proxy) => proxy.slow(1_000, 'toClient'))
     const key = await here.waitedFor() // with a timeout there would be no subscription

@@ -11,8 +11,8 @@ import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { type ClientKind, clientKinds } from '../clients.js'
 import { granted, grantOf, request } from '../harness.js'
 
-/** Loads a thousand keys in two seconds or so, and answers while it does. */
-const SLOWLY_LOADED = ['--dbfilename', 'dump.rdb', '--key-load-delay', '2000']
+/** Loads a thousand keys in ten seconds or so, and answers after each kB. */
+const SLOWLY_LOADED = ['--dbfilename', 'dump.rdb', '--key-load-delay', '10000', '--rdbcompression', 'no']
 SLOWLY_LOADED.push('--loading-process-events-interval-bytes', '1024')
 
 const closing: (() => unknown)[] = []
@@ -40,7 +40,7 @@ async function expectRefused(store: LeaseStore, advice: string): Promise<void> {
   await expect(store.release(grantOf('a', 'a'))).rejects.toMatchObject(refused)
   await expect(store.withdraw('a', 'c')).rejects.toMatchObject(refused)
   await expect(store.revoke('a')).rejects.toMatchObject(refused)
-  const leases = createLeases({ store, closeStore: false })
+  const leases = createLeases({ store, closeStore: false, callTimeoutMs: 10_000 })
   const error = await leases.acquire('b', { waitMs: 100 }).catch((thrown: unknown) => thrown)
   expect(error).toBeInstanceOf(StoreError)
   expect(error).not.toBeInstanceOf(LeaseHeldError)
@@ -64,11 +64,13 @@ describe.each(clientKinds)('$name', (kind) => {
     const server = await started(...SLOWLY_LOADED)
     const store = await storeOn(server, kind)
     await granted(store, 'a', 'a')
-    await cli(server.port, 'eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
+    const fill = "for i = 1, 1000 do redis.call('SET', 'filler' .. i, string.rep('x', 1024)) end"
+    await cli(server.port, 'eval', fill, '0')
     await cli(server.port, 'save')
     await server.kill()
     await server.start()
     expect(await cli(server.port, 'get', 'x')).toContain('LOADING')
+    await cli(server.port, 'config', 'set', 'key-load-delay', '1000') // the rest takes about a second
     // ioredis keeps commands back until the server is ready; one that was connected before is answered.
     const answer = await store.acquire(request('b', 'b')).catch((thrown: unknown) => thrown)
     if (answer instanceof Error)

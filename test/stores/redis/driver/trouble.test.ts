@@ -8,6 +8,8 @@ import { exponential } from '../../../../src/client/retry.js'
 import type { LeaseEvent } from '../../../../src/core/events.js'
 import { failure } from '../../../../src/stores/redis/driver/failure.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../../src/testing/clock.js'
+import { freePort } from '../../../servers/ports.js'
 import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, request } from '../harness.js'
@@ -262,21 +264,34 @@ describe('load on a server that cannot serve', () => {
   it('waiting clients back off with jitter, so that their requests spread', async () => {
     const server = await RedisServer.start()
     const client = quiet(new Redis({ port: server.port }))
-    const leases = createLeases({ store: redisStore(client) })
+    // On the real clock, a stall of this process would send all overdue requests at the same moment.
+    const clock = new VirtualClock()
+    const leases = createLeases({ store: redisStore(client, { clock }), clock })
     await (await leases.acquire('warm')).release()
-    await cli(server.port, 'replicaof', host, '1')
+    await cli(server.port, 'replicaof', host, String(await freePort()))
     const looking = quiet(new Redis({ port: server.port }))
     await looking.ping() // its first commands, seen by the monitor before ioredis takes it for one, would confuse ioredis
     const monitor = quiet(await looking.monitor())
     const asked = new Map<string, number[]>()
-    monitor.on('monitor', (time: string, [command = '', , count = '', ...rest]: string[]) => {
+    let onEcho = () => {}
+    monitor.on('monitor', (_time: string, [command = '', , count = '', ...rest]: string[]) => {
+      if (command.toLowerCase() === 'echo') onEcho()
       if (command.toLowerCase() !== 'evalsha') return
-      for (const key of rest.slice(0, Number(count))) asked.set(key, [...(asked.get(key) ?? []), Number(time) * 1_000])
+      for (const key of rest.slice(0, Number(count))) asked.set(key, [...(asked.get(key) ?? []), clock.monoMs()])
     })
+    /** Waits until the earlier commands of the client are answered, and the monitor has reported them. */
+    const flush = () => Promise.all([new Promise<void>((resolve) => (onEcho = resolve)), client.echo('flush')])
     const inStep = exponential({ minMs: 50, maxMs: 2_000, jitter: 0 })
     const waiting = (name: string, more: object) =>
       Array.from({ length: 20 }, (_, i) => leases.acquire(`${name}${i}`, { waitMs: 4_000, ...more }).catch(() => {}))
-    await Promise.all([...waiting('spread', {}), ...waiting('naive', { retry: inStep })])
+    let isWaiting = true
+    void Promise.all([...waiting('spread', {}), ...waiting('naive', { retry: inStep })]).then(() => (isWaiting = false))
+    await waitUntil('the first three commands', () => [...asked.values()].filter((one) => one.length > 2).length === 40)
+    while (isWaiting) {
+      await flush()
+      await flush() // an answer may have caused another command
+      await clock.advance(25)
+    }
     monitor.disconnect()
     looking.disconnect()
     const timesOf = (name: string) => [...asked].flatMap(([key, times]) => (key.includes(name) ? [times] : []))
@@ -296,7 +311,7 @@ describe('load on a server that cannot serve', () => {
     await server.stop()
   })
 
-  it.each(clientKinds)(
+  it.concurrent.each(clientKinds)(
     'after an outage 50 waiting clients share one reconnection, and ask once each: $name',
     async (kind) => {
       const proxy = await bench.proxy()

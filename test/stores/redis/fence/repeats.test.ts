@@ -28,13 +28,11 @@ interface Network {
   readonly direct: { hget(key: string, field: string): Promise<string | null> }
 }
 
-async function standalone(kind: ClientKind, options?: object): Promise<Network> {
+async function standalone(kind: ClientKind): Promise<Network> {
   const proxy = await bench.proxy()
-  const own = options && new Redis({ port: proxy.port, ...options }).on('error', () => {})
-  if (own) bench.closing({ close: () => own.disconnect() })
   const direct = new Redis(bench.port)
   bench.closing({ close: () => direct.disconnect() })
-  return { client: own ?? (await bench.client(kind, proxy.port)), proxies: [proxy], direct }
+  return { client: await bench.client(kind, proxy.port), proxies: [proxy], direct }
 }
 
 /** Loses the next reply. Gives a function that waits until it is lost, and then breaks the connection. */
@@ -49,18 +47,19 @@ function loseReply(proxies: readonly TcpProxy[]): () => Promise<void> {
 }
 
 /**
- * Pays 100 by a fenced script whose answer is lost. Gives the result of the call. `givesUp`: the call ends before the
- * connection is replaced.
+ * Pays 100 by a fenced script whose answer is lost. Gives the result of the call. With a `commandTimeout` for
+ * ioredis, the call ends before the connection is replaced.
  */
-async function pay({ client, proxies, direct }: Network, givesUp = false): Promise<unknown> {
+async function pay({ client, proxies, direct }: Network, commandTimeout?: number): Promise<unknown> {
   const fence = redisFence(client)
   const grant = grantOf(fresh(), 'a', token)
   const keys = [`{${grant.key}}:totals`]
   const run = (amount: number) => fence.run(grant, { script: PAY, keys, args: [amount] })
   await run(0) // the server knows the script from here on
+  if (commandTimeout !== undefined) Object.assign((client as Redis).options, { commandTimeout })
   const lost = loseReply(proxies)
   const answer = run(100).catch((error: unknown) => error)
-  if (givesUp) await answer
+  if (commandTimeout !== undefined) await answer
   await lost()
   const said = await answer
   expect(await direct.hget(keys[0] ?? '', 'paid')).toBe('100')
@@ -78,7 +77,7 @@ describe('a fenced script whose answer is lost runs once', () => {
   })
 
   it('a fenced script runs once, although ioredis repeats it after its command timeout', async () => {
-    const said = await pay(await standalone(clientKind('ioredis 6'), { commandTimeout: 300 }), true)
+    const said = await pay(await standalone(clientKind('ioredis 6')), 300)
     expect(said).toMatchObject({ outcome: 'unknown' })
   })
 
@@ -243,21 +242,23 @@ describe('an operation of the store that arrives twice', () => {
       const leases = createLeases({
         store: bench.closing(redisStore(client)),
         closeStore: false,
+        callTimeoutMs: 10_000,
         onEvent: (event) => event.type === 'release-failed' && failed.push(event),
       })
       const other = await bench.store()
       await leases.hold(fresh(), () => {}) // the server knows the scripts from here on
       const key = fresh()
-      let lost = async () => {}
+      let lost: (() => Promise<void>) | undefined
       const done = leases.hold(key, async () => {
         lost = loseReply(proxies)
         return 'done'
       })
+      const reconnect = await waitUntil('the first holder', () => lost)
       for (const claim of ['b', 'c']) {
         await waitUntil('the release', async () => (await other.acquire(request(key, claim))).is === 'granted')
         expect(await other.release(grantOf(key, claim))).toEqual({ is: 'released' })
       }
-      await lost()
+      await reconnect()
       expect(await done).toBe('done')
       expect(failed).toHaveLength(1)
       await leases.close()

@@ -16,12 +16,13 @@ export const holdCases: ServerCase[] = [
     naive: /a released lease was reported lost/,
     async run(stage) {
       const proxy = await stage.proxy()
-      const client = await stage.client({ port: proxy.port })
+      // A release that timed out would be followed by a withdrawal, which looks like a renewal in the statistics.
+      const client = await stage.client({ port: proxy.port, callTimeoutMs: 10_000 })
       await (await client.acquire('warm')).release()
       proxy.slow(200, 'toClient')
       const leases: CaseLease[] = []
       for (let round = 0; round < 5; round++) {
-        const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 500 })
+        const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
         leases.push(lease)
         let before = await stage.inspect('k')
         await comes('no renewal was sent', async () => {

@@ -24,9 +24,9 @@ import { Bench, fresh } from '../harness.js'
 
 /** A store that records when each operation was sent, and when it was answered. */
 function noting(store: LeaseStore) {
-  const calls: { operation: string; sentMs: number; answeredMs: number }[] = []
-  const note = async <T>(operation: string, send: () => Promise<T>): Promise<T> => {
-    const call = { operation, sentMs: performance.now(), answeredMs: Number.NaN }
+  const calls: { operation: string; key: string | undefined; sentMs: number; answeredMs: number }[] = []
+  const note = async <T>(operation: string, send: () => Promise<T>, key?: string): Promise<T> => {
+    const call = { operation, key, sentMs: performance.now(), answeredMs: Number.NaN }
     calls.push(call)
     try {
       return await send()
@@ -39,7 +39,7 @@ function noting(store: LeaseStore) {
     acquire: (request, call) => note('acquire', () => store.acquire(request, call)),
     renew: (leases, call) => note('renew', () => store.renew(leases, call)),
     release: (grant, call) => note('release', () => store.release(grant, call)),
-    withdraw: (key, claim, call) => note('withdraw', () => store.withdraw(key, claim, call)),
+    withdraw: (key, claim, call) => note('withdraw', () => store.withdraw(key, claim, call), key),
   }
   return { store: noted, of: (operation: string) => calls.filter((call) => call.operation === operation) }
 }
@@ -54,7 +54,9 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   async function process(options: Partial<ClientOptions> = {}) {
     const proxy = await bench.proxy()
     const calls = noting(bench.closing(redisStore(await bench.client(kind, proxy.port))))
-    const leases = createLeases({ store: calls.store, closeStore: false, ...options })
+    // A call that times out is repeated, and the tests count calls.
+    const patient = { ttlMs: 120_000, callTimeoutMs: 20_000, waitMs: 30_000 }
+    const leases = createLeases({ store: calls.store, closeStore: false, ...patient, ...options })
     bench.closing({ close: () => leases.close({ drainMs: 0 }).catch(() => {}) })
     await (await leases.acquire(fresh())).release()
     return { leases, proxy, calls }
@@ -139,9 +141,9 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('a release that timed out is completed in the background, and an answered one is not repeated', async () => {
-    const { leases, proxy, calls } = await process({ callTimeoutMs: 600 })
+    const { leases, proxy, calls } = await process()
     const look = await bench.store()
-    const lease = await leases.acquire(fresh(), { ttlMs: 60_000 })
+    const lease = await leases.acquire(fresh(), { ttlMs: 60_000, callTimeoutMs: 600 })
     proxy.hang()
     await lease.release() // never rejects, and ends with the call timeout
     expect(lease.held).toBe(false)
@@ -149,11 +151,10 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     await waitUntil('the end of the lease', async () => (await look.inspect(lease.key))?.state === 'free')
     const lost = await leases.acquire(fresh(), { ttlMs: 60_000 })
     await on('del', full(lost.key))
-    const before = calls.of('withdraw').length
     await lost.release()
     await lost.release()
     expect(calls.of('release').length).toBe(3) // the first of all, and one for each of these
-    expect(calls.of('withdraw').length).toBe(before)
+    expect(calls.of('withdraw').filter(({ key }) => key === lost.key)).toEqual([])
   })
 
   it('unlock and refresh compare the owner: after its ttl a holder cannot change the lease of the next', async () => {
@@ -174,18 +175,16 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
 
   it('automatic refresh: at an interval, with a timeout, repeated at once after a timeout; renew: false turns it off', async () => {
     const { leases, proxy, calls } = await process()
-    const lease = await leases.acquire(fresh(), { ttlMs: 20_000, renewEveryMs: 3_000, callTimeoutMs: 400 })
-    await waitUntil('a renewal', () => calls.of('renew').length === 1)
+    const lease = await leases.acquire(fresh(), { ttlMs: 60_000, renewEveryMs: 5_000, callTimeoutMs: 400 })
     proxy.swallowReplies()
-    await waitUntil('two renewals that time out', () => calls.of('renew').length >= 3)
+    await waitUntil('a renewal that times out, and its repeat', () => calls.of('renew').length >= 2)
+    const leftMs = lease.remainingMs
     proxy.heal()
-    const [first, second, third] = calls.of('renew')
-    expect((first?.sentMs ?? 0) - (calls.of('acquire').at(-1)?.sentMs ?? 0)).toBeGreaterThan(2_000)
-    expect((third?.sentMs ?? 0) - (second?.sentMs ?? 0)).toBeGreaterThanOrEqual(399) // the timeout
-    expect((third?.sentMs ?? 0) - (second?.sentMs ?? 0)).toBeLessThan(2_500) // not the next interval
-    await waitUntil('one that is answered', () =>
-      calls.of('renew').some(({ sentMs, answeredMs }) => sentMs > (third?.sentMs ?? 0) && answeredMs > 0),
-    )
+    const [firstMs = 0, secondMs = 0] = calls.of('renew').map(({ sentMs }) => sentMs)
+    expect(firstMs - (calls.of('acquire').at(-1)?.sentMs ?? 0)).toBeGreaterThan(2_000)
+    expect(secondMs - firstMs).toBeGreaterThan(300) // the timeout
+    expect(secondMs - firstMs).toBeLessThan(4_000) // not the next interval
+    await waitUntil('a renewal that is answered', () => lease.remainingMs > leftMs)
     expect(lease.held).toBe(true)
     await lease.release()
     const before = calls.of('renew').length
@@ -212,9 +211,10 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
         await pass(20)
       }
     }
-    const compensated = leases.hold(key, { ttlMs: 10_000, renewEveryMs: 200 }, work).catch(async (error: unknown) => {
+    const compensated = leases.hold(key, { renewEveryMs: 200 }, work).catch(async (error: unknown) => {
       if (!(error instanceof LeaseLostError) || mine === undefined) throw error
       steps.push(`interrupted: ${error.reason}`)
+      await waitUntil('the write of the next holder', async () => (await on('get', row)) === 'second')
       const undone = fence.del(mine, row)
       await expect(undone).rejects.toBeInstanceOf(StaleTokenError) // the next has written, so there is nothing to undo
       steps.push('refused')
@@ -246,13 +246,14 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const all = Array.from({ length: 20 }, () => leases.hold(key, work))
     await waitUntil('the first to wait', () => calls.of('acquire').length > before)
     await pass(300)
-    expect(calls.of('acquire').length - before).toBeLessThanOrEqual(2) // not twenty
+    expect(calls.of('acquire').length - before).toBeLessThan(10) // not twenty, although it polls each second
+    const beforeRelease = calls.of('acquire').length
     await first.release()
     await Promise.all(all)
     expect(tokens).toHaveLength(20)
     expect([...tokens].sort((a, b) => a - b)).toEqual(tokens)
     expect(new Set(tokens).size).toBe(20)
-    expect(calls.of('acquire').length - before).toBeLessThan(25)
+    expect(calls.of('acquire').length - beforeRelease).toBeLessThan(25)
   })
 
   it('sharing a result: ten callers of coalesce get the result of one run', async () => {

@@ -42,6 +42,13 @@ const topologies: readonly Topology[] = [
 
 const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 replicas were to confirm it') }
 
+/** The id of the connection that is blocked in WAIT, as soon as there is one. */
+const blockedInWait = (port: number) =>
+  waitUntil('a WAIT', async () => /^id=(\d+) .* flags=b .* cmd=wait /m.exec(await cli(port, 'client', 'list'))?.[1])
+
+/** Ends a WAIT as its timeout does. A short timeout could end it before the test is ready. */
+const timeOutWait = async (port: number) => cli(port, 'client', 'unblock', await blockedInWait(port), 'timeout')
+
 describe.each(topologies)('$name without a replica that answers', ({ start }) => {
   let servers: Awaited<ReturnType<Topology['start']>>
   beforeAll(async () => {
@@ -55,7 +62,7 @@ describe.each(topologies)('$name without a replica that answers', ({ start }) =>
     const application = redisStore(client) // sends on the same client, and waits for no replica
     await granted(application, fresh(), 'a')
     const before = await connections()
-    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 2_000 })
+    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
     const key = fresh()
     let waits = true
     const grant = store.acquire(request(key, 'a')).finally(() => {
@@ -64,6 +71,7 @@ describe.each(topologies)('$name without a replica that answers', ({ start }) =>
     const refused = expect(grant).rejects.toMatchObject(unconfirmed)
     await waitUntil('the grant in the record', async () => (await application.inspect(key))?.state === 'held')
     expect(waits).toBe(true)
+    await timeOutWait(servers.port)
     await refused
     await store.close()
     await waitUntil('the end of the connection for it', async () => (await connections()) <= before)
@@ -76,7 +84,8 @@ describe('one server without a replica', () => {
 
   it("commands of the application's client are answered while an idempotency record waits", async () => {
     const client = await bench.client()
-    const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: 2_000 }))
+    await redisRecords(client).begin(asks({ key: 'warm' })) // an unknown script would take a second WAIT
+    const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
     let waits = true
     const begun = records.begin(asks()).finally(() => {
       waits = false
@@ -84,6 +93,7 @@ describe('one server without a replica', () => {
     const refused = expect(begun).rejects.toMatchObject(unconfirmed)
     await waitUntil('the record', () => records.inspect(asks().key))
     expect(waits).toBe(true)
+    await timeOutWait(bench.port)
     await refused
   })
 
@@ -129,20 +139,26 @@ describe('one server with a replica', () => {
 describe('Sentinel with a replica', () => {
   it('through Sentinel each grant and renewal waits for the replica', async () => {
     const replication = await RedisReplication.start()
-    const [, replica] = replication.servers
+    const [primary, replica] = replication.servers as [RedisServer, RedisServer]
+    const offsetOf = async (field: RegExp) => Number(field.exec(await cli(primary.port, 'info', 'replication'))?.[1])
     for (const kind of clientKinds) {
       const { client, close } = await kind.sentinel(replication)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
       const keys = Array.from({ length: 12 }, () => fresh())
       await Promise.all(keys.map((key) => granted(store, key, 'a')))
-      for (const key of keys) expect(await cli(replica?.port ?? 0, 'exists', `holdfast:${key}`), kind.name).toBe('1')
+      for (const key of keys) expect(await cli(replica.port, 'exists', `holdfast:${key}`), kind.name).toBe('1')
       const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
       expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
-      const hurried = redisStore(client, { replicas: 2, replicasTimeoutMs: 50 })
-      await expect(hurried.acquire(request(fresh(), 'a')), kind.name).rejects.toMatchObject({
+      const needsTwo = redisStore(client, { replicas: 2, replicasTimeoutMs: 30_000 })
+      const refused = expect(needsTwo.acquire(request(fresh(), 'a')), kind.name).rejects.toMatchObject({
         outcome: 'unknown',
-        message: expect.stringContaining('2 replicas were to confirm it within 50 ms, and 1 did'),
+        message: expect.stringContaining('2 replicas were to confirm it within 30000 ms, and 1 did'),
       })
+      await blockedInWait(primary.port)
+      const written = await offsetOf(/master_repl_offset:(\d+)/)
+      await waitUntil('the confirmation', async () => (await offsetOf(/slave0:.*offset=(\d+)/)) >= written)
+      await timeOutWait(primary.port)
+      await refused
       for (const key of keys) expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
       await close()
     }

@@ -55,6 +55,7 @@ describe('commands', () => {
     }
     expect(commandsMin).toBe(2)
     await held.release()
+    for (const store of stores) await store.close() // later tests would count their probes
   })
 
   it('of 64 acquires in one turn the first is sent at once, the others in batches of 16', async () => {

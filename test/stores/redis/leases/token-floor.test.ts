@@ -8,7 +8,7 @@ import { redisStore } from '../../../../src/stores/redis/index.js'
 import { floorOf } from '../../../../src/stores/redis/leases/token-floor.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+import { Bench, fresh, granted, grantedBriefly, grantOf, HOUR_MS } from '../harness.js'
 
 const bench = Bench.here()
 const HOUR_US = HOUR_MS * 1_000
@@ -81,11 +81,11 @@ it('in a quorum, a client whose clock is behind gets a higher token after the re
         { clock: { ...systemClock, wallMs: () => Date.now() + offsetMs }, nodeTimeoutMs: 5_000 },
       ),
     )
-  const first = await granted(quorumOf(0), 'key', 'a', { ttlMs: 1_000 })
+  const { key, token: first } = await grantedBriefly(quorumOf(0), 'a', 1_000)
   await waitUntil('the records are gone', async () => {
-    return (await Promise.all(clients.map((client) => client.exists('holdfast:key')))).every((count) => count === 0)
+    return (await Promise.all(clients.map((client) => client.exists(`holdfast:${key}`)))).every((count) => count === 0)
   })
-  expect(await granted(quorumOf(-HOUR_MS), 'key', 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
+  expect(await granted(quorumOf(-HOUR_MS), key, 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
 })
 
 it('in a Cluster each slot has its own floor, from the first acquire of a store', async () => {
