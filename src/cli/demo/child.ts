@@ -5,6 +5,7 @@ import { readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
+import { withTimeLimit } from '../../core/time-limit.js'
 import { scriptsBeside } from '../clients.js'
 import { CliError, EXIT } from '../exit.js'
 import type { DatabaseInstruction, Instruction, Reply, Setup } from './messages.js'
@@ -37,38 +38,26 @@ export class Child {
     return this.#process.pid ?? 0
   }
 
-  /** Waits for the next reply. */
-  nextReply(timeoutMs = START_MS): Promise<Reply> {
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(
-        () => reject(new CliError(EXIT.internal, `the process ${this.name} of the demo does not answer`)),
-        timeoutMs,
-      )
-      const settle =
-        <Value>(then: (value: Value) => void) =>
-        (value: Value) => {
-          clearTimeout(timer)
-          this.#answer = undefined
-          then(value)
-        }
-      this.#answer = { resolve: settle(resolve), reject: settle(reject) }
-    })
-  }
-
   /** Sends an instruction and returns the reply. */
   async request(
     instruction: Instruction | DatabaseInstruction,
-    timeoutMs?: number,
+    timeoutMs = START_MS,
   ): Promise<Exclude<Reply, { is: 'failed' }>> {
-    const answer = this.nextReply(timeoutMs)
-    this.send(instruction)
-    const reply = await answer
+    const timedOut = (): Error => new CliError(EXIT.internal, `the process ${this.name} of the demo does not answer`)
+    const reply = await withTimeLimit(systemClock, { ms: timeoutMs, timedOut }, () => this.#exchange(instruction))
     if (reply.is === 'failed') throw new CliError(EXIT.unavailable, `${this.name}: ${reply.message}`)
     return reply
   }
 
+  #exchange(instruction: Instruction | DatabaseInstruction): Promise<Reply> {
+    return new Promise((resolve, reject) => {
+      this.#answer = { resolve, reject }
+      this.send(instruction)
+    })
+  }
+
   start(setup: Setup) {
-    return this.request({ do: 'start', name: this.name, setup }, START_MS)
+    return this.request({ do: 'start', name: this.name, setup })
   }
 
   send(message: Instruction | DatabaseInstruction): void {

@@ -1,8 +1,7 @@
 // The client processes `a` and `b` of the demo. They use the library as any program would, one instruction at a time.
-import { messageOf } from '../../core/causes.js'
 import { createLeases, type Lease, LeaseHeldError, type Leases, type StoreCapabilities } from '../../index.js'
-import { lookBeside } from '../clients.js'
 import { connect } from '../connect.js'
+import { followInstructions } from './instructions.js'
 import type { Instruction, Reply, Setup, Written } from './messages.js'
 import { type Call, dial, remoteStore } from './remote-store.js'
 
@@ -12,17 +11,8 @@ let leases: Leases | undefined
 let call: Call | undefined
 let lease: Lease | undefined
 
-for (const script of process.argv.slice(2)) lookBeside(script)
 process.on('disconnect', () => process.exit())
-process.on('message', async (instruction: Instruction) => {
-  let reply: Reply
-  try {
-    reply = await act(instruction)
-  } catch (error) {
-    reply = { is: 'failed', message: messageOf(error) }
-  }
-  process.send?.(reply)
-})
+followInstructions(act)
 
 async function act(instruction: Instruction): Promise<Reply> {
   switch (instruction.do) {

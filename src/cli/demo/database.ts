@@ -5,11 +5,10 @@
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { dirname } from 'node:path'
-import { messageOf } from '../../core/causes.js'
 import type { Grant } from '../../index.js'
 import { memoryStore } from '../../stores/memory/index.js'
-import { lookBeside } from '../clients.js'
 import { openUrl } from '../stores/index.js'
+import { followInstructions } from './instructions.js'
 import type { DatabaseInstruction, Register, Reply } from './messages.js'
 import { memoryRegisters, type Registers } from './registers.js'
 import { storeOperations } from './remote-store.js'
@@ -36,37 +35,28 @@ const operations: Operations = {
   read: (register: Register) => registers.read(register),
 }
 
-for (const script of process.argv.slice(2)) lookBeside(script)
-
 // Ctrl-C reaches the whole process group. This process must outlive the main process to clean up.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => {})
 
-process.on('message', async (instruction: DatabaseInstruction) => {
-  let reply: Reply = { is: 'done' }
-  try {
-    await act(instruction)
-  } catch (error) {
-    reply = { is: 'failed', message: messageOf(error) }
-  }
-  if (instruction.do !== 'supervise') process.send?.(reply)
-})
+followInstructions(act)
 
-async function act(instruction: DatabaseInstruction): Promise<void> {
+async function act(instruction: DatabaseInstruction): Promise<Reply | undefined> {
   switch (instruction.do) {
     case 'open': {
       folder = dirname(instruction.socket)
       if (instruction.storeUrl !== null) registers = await registersOf(instruction.storeUrl, instruction.name, folder)
       const server = createServer((connection) => answer(connection, operations))
       await new Promise<void>((resolve) => server.listen(instruction.socket, resolve))
-      return
+      return { is: 'done' }
     }
     case 'supervise':
       clients.push(instruction.pid)
-      return
+      return undefined
     case 'clear': {
       const before = registers
       registers = memoryRegisters()
-      return before.close()
+      await before.close()
+      return { is: 'done' }
     }
   }
 }

@@ -1,4 +1,5 @@
 // Gives the demo's clients access to the store in the database process, over a socket.
+import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../index.js'
 import { type Operations, rpcClient } from './rpc.js'
@@ -7,15 +8,10 @@ import { type Operations, rpcClient } from './rpc.js'
 export type Call = ReturnType<typeof rpcClient>
 
 /** A connection to the database of the demo. */
-export function dial(path: string): Promise<{ call: Call; socket: Socket }> {
-  return new Promise((resolve, reject) => {
-    const socket = connect(path)
-    socket.once('error', reject)
-    socket.once('connect', () => {
-      socket.off('error', reject)
-      resolve({ call: rpcClient(socket), socket })
-    })
-  })
+export async function dial(path: string): Promise<{ call: Call; socket: Socket }> {
+  const socket = connect(path)
+  await once(socket, 'connect')
+  return { call: rpcClient(socket), socket }
 }
 
 /** The store at the other end of a connection. */

@@ -70,13 +70,13 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   const real = target.storeUrl !== null
   const { step } = narrator
 
-  const first = granted(await a.request({ do: 'acquire', waitMs: 0 }))
+  const first = await acquire(a, 'granted')
   step('a', `takes the lease on "${key}" for ${roughDuration(real ? REAL_TTL_MS : TTL_MS)}: token ${first.token}`, {
     did: 'acquired',
     token: first.token,
   })
 
-  const refused = held(await b.request({ do: 'acquire', waitMs: 0 }))
+  const refused = await acquire(b, 'held')
   step('b', `tries to take it, but ${refused.by} holds it`, { did: 'asked', heldBy: refused.by })
 
   await a.request({ do: 'check' })
@@ -98,9 +98,7 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
     step('db', `the lease of a is not renewed and expires; b waits for it`, { did: 'waited' })
   }
 
-  const second = granted(
-    await b.request({ do: 'acquire', waitMs: real ? REAL_WAIT_MS : 0 }, real ? 2 * REAL_WAIT_MS : undefined),
-  )
+  const second = await acquire(b, 'granted', real ? REAL_WAIT_MS : 0)
   step('b', `takes the lease: token ${second.token}`, { did: 'acquired', token: second.token })
 
   const registers: Register[] = target.fenced ? ['plain', 'fenced'] : ['plain']
@@ -124,7 +122,7 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   await checkAfterResume(a, real, narrator)
 
   await a.request({ do: 'release' })
-  const again = held(await a.request({ do: 'acquire', waitMs: 0 }))
+  const again = await acquire(a, 'held')
   step('a', `tries to take the lease again, but ${again.by} holds it`, { did: 'asked', heldBy: again.by })
   await b.request({ do: 'release' })
 
@@ -203,12 +201,15 @@ async function checkAfterResume(a: Child, real: boolean, narrator: Narrator): Pr
     )
 }
 
-function granted(reply: Reply): Extract<Reply, { is: 'granted' }> {
-  if (reply.is === 'granted') return reply
-  throw new CliError(EXIT.internal, `the demo went wrong: expected a grant, got ${reply.is}`)
-}
+const REPLY_NAMES = { granted: 'a grant', held: 'a refusal' } as const
 
-function held(reply: Reply): Extract<Reply, { is: 'held' }> {
-  if (reply.is === 'held') return reply
-  throw new CliError(EXIT.internal, `the demo went wrong: expected a refusal, got ${reply.is}`)
+/** Lets a client try to acquire the lease. Throws unless the reply is the expected one. */
+async function acquire<Is extends keyof typeof REPLY_NAMES>(
+  who: Child,
+  expected: Is,
+  waitMs = 0,
+): Promise<Extract<Reply, { is: Is }>> {
+  const reply = await who.request({ do: 'acquire', waitMs }, waitMs > 0 ? 2 * waitMs : undefined)
+  if (reply.is === expected) return reply as Extract<Reply, { is: Is }>
+  throw new CliError(EXIT.internal, `the demo went wrong: expected ${REPLY_NAMES[expected]}, got ${reply.is}`)
 }
