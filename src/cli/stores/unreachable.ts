@@ -29,6 +29,13 @@ export function unreachable(shown: string, cause: unknown, advice: readonly Advi
   return new CliError(EXIT.unavailable, `cannot reach ${shown}: ${why}`, { cause })
 }
 
+/** Waits for a first connection. If it fails, throws the error that `unreachable` builds. */
+export async function reach(shown: string, connecting: Promise<unknown>, advice: readonly Advice[]): Promise<void> {
+  await connecting.catch((cause: unknown) => {
+    throw unreachable(shown, cause, advice)
+  })
+}
+
 /** `fetch` gives its reason only in the cause, and some drivers only in the code. */
 function reasonOf(error: unknown): string {
   const { message, code, cause, errors } = Object(error) as Partial<AggregateError & { code: unknown }>

@@ -1,9 +1,11 @@
 // `kubernetes:`: leases as Lease objects. A pod uses its service account, other machines use a kubeconfig.
+import { systemClock } from '../../../core/clock.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
 import { kubernetesStore } from '../../../stores/kubernetes/index.js'
 import { usageError } from '../../exit.js'
 import { type Open, owning } from '../scheme.js'
 import { CONNECT_MS, unreachable } from '../unreachable.js'
-import { decoded, readQuery } from '../url.js'
+import { decoded, defined, readQuery } from '../url.js'
 import { type Cluster, clusterByKubeconfig, clusterOfPod, isInPod } from './client.js'
 import { doctorOfKubernetes } from './doctor.js'
 
@@ -17,9 +19,7 @@ export const open: Open = async (url) => {
       : await clusterByKubeconfig(kubeconfig, context)
   const namespace = named ?? cluster.namespace
   const { api, watch, server } = cluster
-  const store = owning(kubernetesStore(api, { namespace, ...(watch === undefined ? {} : { watch }) }), () =>
-    cluster.close(),
-  )
+  const store = owning(kubernetesStore(api, { namespace, ...defined({ watch }) }), cluster.close)
   const shown = `kubernetes:${namespace} (${server})`
   return {
     store,
@@ -34,12 +34,9 @@ export const open: Open = async (url) => {
  * itself.
  */
 async function checkReachable(cluster: Cluster, shown: string): Promise<void> {
-  const timeout = AbortSignal.timeout(CONNECT_MS)
-  const late = new Promise<never>((_, reject) =>
-    timeout.addEventListener('abort', () => reject(new Error(`no answer within ${CONNECT_MS} ms`))),
-  )
+  const timedOut = (): Error => new Error(`no answer within ${CONNECT_MS} ms`)
   try {
-    await Promise.race([cluster.version(), late])
+    await withTimeLimit(systemClock, { ms: CONNECT_MS, timedOut }, () => cluster.version())
   } catch (cause) {
     if (typeof (cause as { code?: unknown }).code === 'number') return
     throw unreachable(shown, cause)

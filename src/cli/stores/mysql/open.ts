@@ -2,7 +2,7 @@
 import { mysqlStore } from '../../../stores/mysql/index.js'
 import { importClient } from '../../clients.js'
 import { type Open, owning } from '../scheme.js'
-import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
+import { type Advice, CONNECT_MS, reach } from '../unreachable.js'
 import { mysqlRegisters } from './demo.js'
 import { clockOfMysql, doctorOfMysql } from './doctor.js'
 import { readMysqlUrl } from './url.js'
@@ -25,14 +25,7 @@ export const open: Open = async (url) => {
   return {
     store,
     shown,
-    async ready() {
-      await pool
-        .query('SELECT 1')
-        .catch(retryWithoutTls)
-        .catch((cause) => {
-          throw unreachable(shown, cause, ADVICE)
-        })
-    },
+    ready: async () => reach(shown, pool.query('SELECT 1').catch(retryWithoutTls), ADVICE),
     registers: ({ name }) => mysqlRegisters(pool, name),
     doctor: () => doctorOfMysql(pool, store, options),
     clock: () => clockOfMysql(pool),

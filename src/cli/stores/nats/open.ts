@@ -9,7 +9,7 @@ import { usageError } from '../../exit.js'
 import { type Open, owning } from '../scheme.js'
 import { GREETINGS, silentLast } from '../silent-hosts.js'
 import { LOGIN_MS, unlessSilent } from '../slow-login.js'
-import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
+import { type Advice, CONNECT_MS, reach } from '../unreachable.js'
 import { defined, fileParameter, type Host, readServerUrl, shownHosts, tlsParameters } from '../url.js'
 import { doctorOfNats } from './doctor.js'
 
@@ -45,13 +45,7 @@ export const open: Open = async (url) => {
   return {
     store,
     shown,
-    async ready() {
-      try {
-        await lazy.connected()
-      } catch (cause) {
-        throw unreachable(shown, cause, ADVICE)
-      }
-    },
+    ready: () => reach(shown, lazy.connected(), ADVICE),
     doctor: async () => doctorOfNats(await lazy.connected(), await lazy.kvm(), bucket, store),
   }
 }

@@ -1,7 +1,7 @@
 // `postgres:` and `postgresql:`: leases as rows of a database.
 import { postgresStore } from '../../../stores/postgres/index.js'
 import { type Open, owning } from '../scheme.js'
-import { type Advice, CONNECT_MS, noAnswerWithin, unreachable } from '../unreachable.js'
+import { type Advice, CONNECT_MS, noAnswerWithin, reach } from '../unreachable.js'
 import { defined } from '../url.js'
 import { openPostgres } from './client.js'
 import { postgresRegisters } from './demo.js'
@@ -22,11 +22,7 @@ export const open: Open = async (url) => {
   return {
     store,
     shown,
-    async ready() {
-      await pool.ready().catch((cause) => {
-        throw unreachable(shown, cause, advice)
-      })
-    },
+    ready: async () => reach(shown, pool.ready(), advice),
     registers: ({ name }) => postgresRegisters(pool, name),
     doctor: () => doctorOfPostgres(pool, store, names),
     clock: () => clockOfPostgres(pool),

@@ -1,6 +1,7 @@
 // `doctor` on a quorum: checks each node, then how the nodes fit together.
 import { messageOf } from '../../../core/causes.js'
 import type { QuorumStoreOptions } from '../../../stores/quorum/index.js'
+import { majorityOf } from '../../../stores/quorum/leases/vote.js'
 import type { ClockReading } from '../../doctor/clock.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import type { Connection } from '../scheme.js'
@@ -55,7 +56,7 @@ async function examine(node: Connection, place: number, connected: Promise<void>
 
 function sizeFinding(reports: readonly NodeReport[]): Finding {
   const count = reports.length
-  const majority = Math.floor(count / 2) + 1
+  const majority = majorityOf(count)
   const reached = reports.filter((report) => report.reached).length
   return finding(
     'nodes',

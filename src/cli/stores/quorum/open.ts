@@ -2,6 +2,7 @@
 // the quorum are list items of the form `name=value`, because a query string would belong to the last node.
 import { InvalidArgumentError, type LeaseStore } from '../../../index.js'
 import { type QuorumStoreOptions, quorumStore } from '../../../stores/quorum/index.js'
+import { majorityOf } from '../../../stores/quorum/leases/vote.js'
 import { CliError, EXIT, usageError } from '../../exit.js'
 import { quote } from '../../text.js'
 import { type Connection, type Open, owning } from '../scheme.js'
@@ -14,7 +15,6 @@ const EXAMPLE = 'quorum:redis://a,redis://b,redis://c'
 export const open: Open = async (url, openOther) => {
   const { urls, options } = readQuorumUrl(url)
   const nodes = await openAll(urls, openOther)
-  const close = async () => void (await Promise.allSettled(nodes.map(({ store }) => store.close())))
   let store: LeaseStore
   try {
     store = quorumStore(
@@ -22,12 +22,12 @@ export const open: Open = async (url, openOther) => {
       { ...options, closeStores: false },
     )
   } catch (error) {
-    await close()
+    await closeAll(nodes)
     throw error instanceof InvalidArgumentError ? usageError(`in the quorum: URL ${error.message}`) : error
   }
   const shown = `quorum:${nodes.map((node) => node.shown.replaceAll(',', '%2C')).join(',')}`
   return {
-    store: owning(store, close),
+    store: owning(store, () => closeAll(nodes)),
     shown,
     ready: () => majorityReady(nodes, shown),
     doctor: () => doctorOfQuorum(nodes, options),
@@ -82,25 +82,25 @@ async function openAll(
   openOther: (url: string) => Promise<Connection>,
 ): Promise<Connection[]> {
   const opened: Connection[] = []
-  try {
-    for (const [place, url] of urls.entries()) {
-      try {
-        opened.push(await openOther(url))
-      } catch (error) {
-        if (!(error instanceof CliError)) throw error
-        throw new CliError(error.exitCode, `node ${place} of the quorum: ${error.message}`, { cause: error })
-      }
+  for (const [place, url] of urls.entries()) {
+    try {
+      opened.push(await openOther(url))
+    } catch (error) {
+      await closeAll(opened)
+      if (!(error instanceof CliError)) throw error
+      throw new CliError(error.exitCode, `node ${place} of the quorum: ${error.message}`, { cause: error })
     }
-    return opened
-  } catch (error) {
-    await Promise.allSettled(opened.map(({ store }) => store.close()))
-    throw error
   }
+  return opened
+}
+
+async function closeAll(nodes: readonly Connection[]): Promise<void> {
+  await Promise.allSettled(nodes.map(({ store }) => store.close()))
 }
 
 /** Resolves when a majority is connected. The other nodes keep connecting in the background. */
 function majorityReady(nodes: readonly Connection[], shown: string): Promise<void> {
-  const majority = Math.floor(nodes.length / 2) + 1
+  const majority = majorityOf(nodes.length)
   const failures: string[] = []
   let ready = 0
   return new Promise((resolve, reject) => {
