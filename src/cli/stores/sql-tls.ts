@@ -1,6 +1,5 @@
 // Reads the TLS parameters of Postgres and MySQL URLs, as libpq, pg, the `mysql` command and Prisma write them.
-import { usageError } from '../exit.js'
-import { defined, fileParameter, type ServerUrl } from './url.js'
+import { defined, fileParameter, parameterError, type ServerUrl, type UrlQuery } from './url.js'
 
 /** libpq's modes. `prefer` and `require` do not check the certificate, and `verify-ca` does not check its name. */
 export type SslMode = 'disable' | 'prefer' | 'require' | 'verify-ca' | 'verify-full'
@@ -34,7 +33,7 @@ const KEY = ['sslkey', 'ssl-key', 'ssl_key']
 export const TLS_PARAMETERS: readonly string[] = [...MODE_PARAMETERS, ...CA, ...CERT, ...KEY, 'sslpassword']
 
 /** Returns undefined if the URL says nothing about TLS. Throws `CliError` 64 for an unknown mode or a missing file. */
-export function readSqlTls(url: Pick<ServerUrl, 'scheme' | 'query'>): SqlTls | undefined {
+export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const { query } = url
   const fileOf = (names: readonly string[]): Buffer | undefined => {
     const name = names.find((one) => one in query && query[one] !== 'system')
@@ -58,12 +57,11 @@ export function readSqlTls(url: Pick<ServerUrl, 'scheme' | 'query'>): SqlTls | u
 export const modeTextOf = (query: ServerUrl['query']): string =>
   query[MODE_PARAMETERS.find((one) => one in query) ?? '']?.toLowerCase() ?? ''
 
-function modeOf({ scheme, query }: Pick<ServerUrl, 'scheme' | 'query'>): SslMode | undefined {
+function modeOf({ scheme, query }: UrlQuery): SslMode | undefined {
   const name = MODE_PARAMETERS.find((one) => one in query)
   if (name === undefined) return undefined
   const modes = Object.keys(SPELLINGS) as SslMode[]
   const mode = modes.find((one) => SPELLINGS[one].includes(modeTextOf(query)))
-  if (mode === undefined)
-    throw usageError(`the parameter ${name} of the ${scheme}: URL must be one of ${modes.join(', ')}`)
+  if (mode === undefined) throw parameterError(scheme, name, `must be one of ${modes.join(', ')}`)
   return mode
 }

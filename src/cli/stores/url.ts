@@ -23,6 +23,9 @@ export interface ServerUrl {
   readonly query: Readonly<Record<string, string>>
 }
 
+/** The parts of a URL that are needed to read a parameter. */
+export type UrlQuery = Pick<ServerUrl, 'scheme' | 'query'>
+
 /** The URLs that a scheme accepts. */
 export interface ServerUrlRules {
   /** An example URL, for messages. */
@@ -143,8 +146,8 @@ export function readQuery(
       const known = parameters.length === 0 ? 'it takes none' : `it takes ${parameters.join(', ')}`
       throw usageError(`a ${scheme}: URL has no parameter ${quote(name)}; ${known}`)
     }
-    if (equals < 0) throw usageError(`the parameter ${name} of the ${scheme}: URL has no value: write ${name}=…`)
-    if (name in query) throw usageError(`the parameter ${name} of the ${scheme}: URL is given twice`)
+    if (equals < 0) throw parameterError(scheme, name, `has no value: write ${name}=…`)
+    if (name in query) throw parameterError(scheme, name, 'is given twice')
     // In `options` and `ssl`, "+" means a space, as it does for the drivers. Other values keep their "+". Otherwise a
     // key prefix that contains one would change.
     const value = name === 'options' || name === 'ssl' ? part.replaceAll('+', ' ') : part
@@ -153,43 +156,40 @@ export function readQuery(
   return query
 }
 
+/** The error for an invalid parameter. `rule` ends the sentence, as in "must be true or false". */
+export const parameterError = (scheme: string, name: string, rule: string): CliError =>
+  usageError(`the parameter ${name} of the ${scheme}: URL ${rule}`)
+
 /** Reads a parameter that must be a whole number. */
-export function wholeParameter(
-  { scheme, query }: Pick<ServerUrl, 'scheme' | 'query'>,
-  name: string,
-  least = 0,
-): number | undefined {
+export function wholeParameter({ scheme, query }: UrlQuery, name: string, least = 0): number | undefined {
   const text = query[name]
   if (text === undefined) return undefined
   const value = Number(text)
   if (/^\d+$/.test(text) && Number.isSafeInteger(value) && value >= least) return value
-  throw usageError(`the parameter ${name} of the ${scheme}: URL must be a whole number, ${least} or more`)
+  throw parameterError(scheme, name, `must be a whole number, ${least} or more`)
 }
 
 /** Reads the parameter `port`. */
-export function portParameter(url: Pick<ServerUrl, 'scheme' | 'query'>): number | undefined {
+export function portParameter(url: UrlQuery): number | undefined {
   const port = wholeParameter(url, 'port', 1)
   if (port === undefined || port <= 65_535) return port
-  throw usageError(`the parameter port of the ${url.scheme}: URL must be a number from 1 to 65535`)
+  throw parameterError(url.scheme, 'port', 'must be a number from 1 to 65535')
 }
 
 /** Reads the file that a parameter names. */
-export function fileParameter(
-  { scheme, query }: Pick<ServerUrl, 'scheme' | 'query'>,
-  name: string,
-): Buffer | undefined {
+export function fileParameter({ scheme, query }: UrlQuery, name: string): Buffer | undefined {
   const path = query[name]
   try {
     return path === undefined ? undefined : readFileSync(path)
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
-    throw usageError(`the parameter ${name} of the ${scheme}: URL must name a file that can be read (${code})`)
+    throw parameterError(scheme, name, `must name a file that can be read (${code})`)
   }
 }
 
 export type TlsOptions = Partial<Record<'ca' | 'cert' | 'key', Buffer>>
 
-export function tlsParameters(url: Pick<ServerUrl, 'scheme' | 'query'>): TlsOptions {
+export function tlsParameters(url: UrlQuery): TlsOptions {
   if ((url.query.cert === undefined) !== (url.query.key === undefined))
     throw usageError(`the parameters cert and key of the ${url.scheme}: URL go together`)
   return defined({ ca: fileParameter(url, 'ca'), cert: fileParameter(url, 'cert'), key: fileParameter(url, 'key') })

@@ -6,7 +6,7 @@ import { usageError } from '../../exit.js'
 import { placeNames, placeParameter } from '../foreign-parameters.js'
 import { modeTextOf, readSqlTls } from '../sql-tls.js'
 import { readSqlUrl } from '../sql-url.js'
-import { defined, type Host, type ServerUrl, shownHosts } from '../url.js'
+import { defined, type Host, parameterError, type ServerUrl, shownHosts } from '../url.js'
 
 const PORT = 3_306
 
@@ -70,7 +70,7 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
     try {
       return { ssl: JSON.parse(query.ssl), isTlsOptional: false }
     } catch {
-      throw usageError(`the parameter ssl of the ${scheme}: URL is not valid JSON`)
+      throw parameterError(scheme, 'ssl', 'is not valid JSON')
     }
   }
   const tls = readSqlTls(url)

@@ -1,10 +1,9 @@
 // Parses `postgres:` URLs, with the parameters of libpq, pg, postgres.js, Prisma and hosting providers.
 import type { PostgresStoreOptions } from '../../../stores/postgres/index.js'
-import { usageError } from '../../exit.js'
 import { placeNames, placeParameter } from '../foreign-parameters.js'
 import { readSqlTls, type SqlTls } from '../sql-tls.js'
 import { readSqlUrl } from '../sql-url.js'
-import { defined, type Host, portParameter, shownHosts, wholeParameter } from '../url.js'
+import { defined, type Host, parameterError, portParameter, shownHosts, wholeParameter } from '../url.js'
 
 export interface PostgresTarget {
   /** A host that begins with a slash is the folder of a socket. */
@@ -56,8 +55,7 @@ export function readPostgresUrl(url: string): { target: PostgresTarget; options:
   const { scheme, query, user, password, database } = given
   const isPooled = query.pgbouncer === 'true'
   const { listen = String(!isPooled), options, application_name, channel_binding = 'disable' } = query
-  if (!['true', 'false'].includes(listen))
-    throw usageError(`the parameter listen of the ${scheme}: URL must be true or false`)
+  if (!['true', 'false'].includes(listen)) throw parameterError(scheme, 'listen', 'must be true or false')
   const [named, ...others] = given.hosts
   const host = query.host || named?.host || process.env.PGHOST || 'localhost'
   const port = portParameter(given) ?? named?.port ?? (Number(process.env.PGPORT) || PORT)

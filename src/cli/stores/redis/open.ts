@@ -4,7 +4,16 @@ import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.
 import { usageError } from '../../exit.js'
 import { type ForeignParameters, placeNames, placeParameter } from '../foreign-parameters.js'
 import { type Open, owning } from '../scheme.js'
-import { defined, readServerUrl, type ServerUrl, shownHosts, tlsParameters, wholeParameter } from '../url.js'
+import {
+  defined,
+  parameterError,
+  readServerUrl,
+  type ServerUrl,
+  type ServerUrlRules,
+  shownHosts,
+  tlsParameters,
+  wholeParameter,
+} from '../url.js'
 import { openRedis } from './client.js'
 import type { RedisTarget } from './connector.js'
 import { redisRegisters } from './demo.js'
@@ -37,29 +46,29 @@ export const open: Open = async (url) => {
   }
 }
 
+type RedisUrl = { target: RedisTarget; shown: string; options: RedisStoreOptions }
+
 /** Throws `CliError` 64 for an invalid URL. */
-export function readRedisUrl(given: string): { target: RedisTarget; shown: string; options: RedisStoreOptions } {
+export function readRedisUrl(given: string): RedisUrl {
   const url = /[?&](tls|ssl)=true(&|$)/i.test(given) ? given.replace(/^redis(?!s)/i, 'rediss') : given
   const [, secure = '', kind = ''] = /^redis(s?)(?:\+(\w+))?:/i.exec(url) ?? []
   const tlsNames = secure === '' ? [] : TLS_PARAMETERS
-  const parameters = (...more: string[]) => [...STORE_PARAMETERS, ...CLIENT_PARAMETERS, ...tlsNames, ...more]
+  const common = [...STORE_PARAMETERS, ...CLIENT_PARAMETERS, ...tlsNames]
   const read = kind.toLowerCase() === 'sentinel' ? readSentinel : kind === '' ? readServer : readCluster
-  return read(url, `redis${secure}`.toLowerCase(), parameters)
+  return read(`redis${secure}`.toLowerCase(), (rules) =>
+    readServerUrl(url, { ...rules, parameters: [...common, ...rules.parameters], foreign: FOREIGN }),
+  )
 }
 
-type Reader = (
-  url: string,
-  scheme: string,
-  parameters: (...more: string[]) => string[],
-) => ReturnType<typeof readRedisUrl>
+/** Reads one kind of Redis URL. `parse` adds the parameters that all kinds accept. */
+type Reader = (scheme: string, parse: (rules: ServerUrlRules) => ServerUrl) => RedisUrl
 
-const readServer: Reader = (url, scheme, parameters) => {
-  const given = readServerUrl(url, {
+const readServer: Reader = (scheme, parse) => {
+  const given = parse({
     example: `${scheme}://user:password@host:${PORT}/0`,
     defaultPort: PORT,
     hostMayBeMissing: true,
-    parameters: parameters('socket', 'path', 'db'),
-    foreign: FOREIGN,
+    parameters: ['socket', 'path', 'db'],
   })
   const [host] = given.hosts
   const socket = given.query.socket ?? given.query.path
@@ -67,7 +76,7 @@ const readServer: Reader = (url, scheme, parameters) => {
   if (socket !== undefined) {
     if (host !== undefined)
       throw usageError(`a ${scheme}: URL names either a host or a socket: write ${scheme}://?socket=/path`)
-    if (!socket.startsWith('/')) throw usageError(`the parameter socket of the ${scheme}: URL must be an absolute path`)
+    if (!socket.startsWith('/')) throw parameterError(scheme, 'socket', 'must be an absolute path')
     if (scheme === 'rediss') throw usageError('a socket of this machine has no TLS: write redis://?socket=/path')
     return toResult(given, db, { is: 'socket', path: socket }, `${scheme}:///${db}?socket=${socket}`)
   }
@@ -76,14 +85,13 @@ const readServer: Reader = (url, scheme, parameters) => {
   return toResult(given, db, { is: 'server', host }, `${scheme}://${shownHosts([host])}/${db}`)
 }
 
-const readSentinel: Reader = (url, scheme, parameters) => {
+const readSentinel: Reader = (scheme, parse) => {
   const example = `${scheme}+sentinel://user:password@host:${SENTINEL_PORT},host:${SENTINEL_PORT}/NAME/0`
-  const given = readServerUrl(url, {
+  const given = parse({
     example,
     defaultPort: SENTINEL_PORT,
     manyHosts: true,
-    parameters: parameters('sentinelUser', 'sentinelPassword', 'db'),
-    foreign: FOREIGN,
+    parameters: ['sentinelUser', 'sentinelPassword', 'db'],
   })
   const [name, ...rest] = given.path
   if (name === undefined || name === '') {
@@ -94,32 +102,31 @@ const readSentinel: Reader = (url, scheme, parameters) => {
   const { hosts, query } = given
   const at = { is: 'sentinel', hosts, name, user: query.sentinelUser, password: query.sentinelPassword } as const
   if (at.user !== undefined && at.password === undefined)
-    throw usageError(`the parameter sentinelUser of the ${given.scheme}: URL needs sentinelPassword beside it`)
+    throw parameterError(given.scheme, 'sentinelUser', 'needs sentinelPassword beside it')
   const db = databaseOf(rest, given)
   return toResult(given, db, at, `${given.scheme}://${shownHosts(hosts)}/${encodeURIComponent(name)}/${db}`)
 }
 
-const readCluster: Reader = (url, scheme, parameters) => {
-  const given = readServerUrl(url, {
+const readCluster: Reader = (scheme, parse) => {
+  const given = parse({
     example: `${scheme}+cluster://user:password@host:${PORT},host:${PORT}`,
     defaultPort: PORT,
     manyHosts: true,
-    parameters: parameters(),
-    foreign: FOREIGN,
+    parameters: [],
   })
   if (given.path.length > 0 && given.path.join('/') !== '0')
     throw usageError(`a Cluster has one database: leave out what follows the hosts in the ${given.scheme}: URL`)
   return toResult(given, 0, { is: 'cluster', hosts: given.hosts }, `${given.scheme}://${shownHosts(given.hosts)}`)
 }
 
-function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): ReturnType<typeof readRedisUrl> {
+function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): RedisUrl {
   const { scheme, query, user = query.username, password = query.password } = given
   if (user !== undefined && password === undefined)
     throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)
   const tls = scheme.startsWith('rediss') ? tlsParameters(given) : undefined
   const family = wholeParameter(given, 'family')
   if (family !== undefined && ![0, 4, 6].includes(family))
-    throw usageError(`the parameter family of the ${scheme}: URL must be 4, 6, or 0 for both`)
+    throw parameterError(scheme, 'family', 'must be 4, 6, or 0 for both')
   if (['tls', 'ssl'].some((name) => !/^(true|false)$/i.test(query[name] ?? 'false')))
     throw usageError(`the parameters tls and ssl of the ${scheme}: URL must be true or false`)
   return { target: { user, password, db, tls, at, ...defined({ family }) }, shown, options: storeOptions(given) }
@@ -136,7 +143,7 @@ function storeOptions(given: ServerUrl): RedisStoreOptions {
   const { scheme, query } = given
   const prefix = placeParameter(query, 'prefix', 'holdfast:')
   if (prefix !== undefined && (prefix === '' || Buffer.byteLength(prefix) > 128))
-    throw usageError(`the parameter prefix of the ${scheme}: URL must have 1 to 128 bytes`)
+    throw parameterError(scheme, 'prefix', 'must have 1 to 128 bytes')
   return defined({
     prefix,
     retentionMs: wholeParameter(given, 'retentionMs'),
