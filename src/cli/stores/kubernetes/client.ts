@@ -20,8 +20,8 @@ export interface Cluster {
   /** The source of the credentials, for messages. */
   readonly credentials: string
   version(): Promise<string>
-  /** Asks the API server whether this account may use an RBAC verb on Leases. */
-  may(verb: string, namespace: string): Promise<boolean>
+  /** Sends a SelfSubjectAccessReview, which asks whether this account has a permission. */
+  review(body: object): Promise<Review>
   close(): void
 }
 
@@ -41,11 +41,8 @@ export function clusterOfPod(): Cluster {
     server: `the cluster of this pod`,
     credentials: 'the service account of this pod',
     version: async () => ((await api.ask('GET', '/version')) as { gitVersion: string }).gitVersion,
-    async may(verb, namespace) {
-      const body = reviewOf(verb, namespace)
-      const answer = await api.ask('POST', '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', body)
-      return (answer as Review).status?.allowed === true
-    },
+    review: (body) =>
+      api.ask('POST', '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', body) as Promise<Review>,
     close: () => api.close(),
   }
 }
@@ -81,16 +78,7 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
     server,
     credentials: `context ${quote(current)} of the kubeconfig`,
     version: async () => (await versions.getCode()).gitVersion,
-    async may(verb, namespace) {
-      const answer = await reviews.createSelfSubjectAccessReview({ body: reviewOf(verb, namespace) })
-      return answer.status?.allowed === true
-    },
+    review: (body) => reviews.createSelfSubjectAccessReview({ body }),
     close() {},
   }
 }
-
-const reviewOf = (verb: string, namespace: string) => ({
-  apiVersion: 'authorization.k8s.io/v1',
-  kind: 'SelfSubjectAccessReview',
-  spec: { resourceAttributes: { verb, namespace, group: 'coordination.k8s.io', resource: 'leases' } },
-})

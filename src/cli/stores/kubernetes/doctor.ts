@@ -34,7 +34,7 @@ async function permissionFinding(cluster: Cluster, namespace: string, verb: keyo
   const what = `right to ${verb} leases`
   const { level, advice } = VERBS[verb]
   const touches = level === 'problem' ? [] : ['G8']
-  const allowed = await cluster.may(verb, namespace).catch(() => undefined)
+  const allowed = await isAllowed(cluster, namespace, verb).catch(() => undefined)
   if (allowed === undefined) return finding(what, 'unknown: this account may not ask', touches, note())
   if (allowed) return finding(what, 'yes', touches)
   const role = `kubectl create role holdfast -n ${namespace} --verb=${VERB_NAMES} --resource=leases.coordination.k8s.io`
@@ -42,6 +42,16 @@ async function permissionFinding(cluster: Cluster, namespace: string, verb: keyo
     level,
     advice: `${advice}; create a Role (${role}) and bind it to the account`,
   })
+}
+
+/** Asks the API server whether this account may use an RBAC verb on Leases. */
+async function isAllowed(cluster: Cluster, namespace: string, verb: string): Promise<boolean> {
+  const { status } = await cluster.review({
+    apiVersion: 'authorization.k8s.io/v1',
+    kind: 'SelfSubjectAccessReview',
+    spec: { resourceAttributes: { verb, namespace, group: 'coordination.k8s.io', resource: 'leases' } },
+  })
+  return status?.allowed === true
 }
 
 /** Counts the Leases. A missing namespace looks empty, because Kubernetes reports it only on a write. */

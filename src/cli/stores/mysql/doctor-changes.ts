@@ -3,15 +3,14 @@ import type { Pool } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { installedTriggers, knownAccounts, textRows } from '../../../stores/mysql/changes/catalog.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
-import type { Executor } from '../../../stores/shared/sql/driver.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
+import { catalogOf } from '../sql-doctor.js'
 
 const WHAT = 'triggers of follow'
 
 /** Returns undefined if this user sees no such trigger. */
 export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
-  const driver = new MysqlDriver(pool, systemClock)
-  const catalog: Executor = { query: (text) => driver.run({ text, values: [] }, { label: 'a check of the triggers' }) }
+  const catalog = catalogOf(new MysqlDriver(pool, systemClock), 'a check of the triggers')
   const triggers = await installedTriggers(catalog, 'holdfast_changes')
   if (triggers.length === 0) return undefined
   const definers = [...new Set(triggers.map(({ definer }) => definer))]

@@ -7,11 +7,11 @@ import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { namesOf } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
 import { inspectLeases } from '../../../stores/mysql/leases/schema.js'
-import type { Executor } from '../../../stores/shared/sql/driver.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+import { catalogOf, tablesFinding } from '../sql-doctor.js'
 import { changeLogFinding } from './doctor-changes.js'
 
 /** Server variables by name. */
@@ -73,10 +73,7 @@ function versionFinding(settings: Settings): Finding {
 
 /** Inspects the tables of the leases, and those of other features under their default names. Repairs nothing. */
 async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
-  const driver = new MysqlDriver(pool, systemClock)
-  const catalog: Executor = {
-    query: (text, values = []) => driver.run({ text, values }, { label: 'a check of the tables' }),
-  }
+  const catalog = catalogOf(new MysqlDriver(pool, systemClock))
   const leases = await inspectLeases(catalog, namesOf(names))
   const others = await Promise.allSettled([
     inspectMarked(catalog, names.database, 'holdfast_record'),
@@ -84,14 +81,9 @@ async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: F
     inspectLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
-  const conditions = [leases, ...others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))]
-  const lost = conditions.flatMap(({ missing, wasInstalled }) => (wasInstalled ? missing : []))
+  const conditions = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
   const advice = 'the next call repairs them; with migrate: false, run the SQL of `holdfast schema mysql`'
-  const tables =
-    lost.length > 0
-      ? finding('tables', `dropped or emptied: ${lost.join(', ')}`, ['G1', 'G2'], problem(advice))
-      : finding('tables', leases.wasInstalled ? 'none missing' : 'not created yet')
-  return { tables, isComplete: leases.missing.length === 0 }
+  return { tables: tablesFinding(leases, conditions, advice), isComplete: leases.missing.length === 0 }
 }
 
 async function privilegesFinding(

@@ -3,7 +3,7 @@ import { isIncompleteSql, memberSql, slotSql } from '../../../stores/postgres/ch
 import { isOutdatedSql } from '../../../stores/postgres/changes/sql.js'
 import { CacheTables } from '../../../stores/postgres/driver/cache-tables.js'
 import type { PostgresClient } from '../../../stores/postgres/driver/client.js'
-import { type Finding, finding, problem, warning } from '../../doctor/finding.js'
+import { type Finding, finding, problem, type Rating, warning } from '../../doctor/finding.js'
 
 const WHAT = 'change log of follow'
 /** If a replication slot lags by more than this, its reader is missing or cannot keep up. */
@@ -25,25 +25,13 @@ export async function changeLogFindings(client: PostgresClient): Promise<Finding
   )
   if (isUsed !== 'true') return []
   const repair = "call follow as the tables' owner"
-  const findings = [
-    failing !== '' &&
-      finding(
-        WHAT,
-        `updates fail on ${failing}`,
-        [],
-        problem(`a virtual column or a column list conflicts with replication: ${repair}`),
-      ),
-    disabled !== '' &&
-      finding(WHAT, `disabled triggers on ${disabled}`, [], problem(`changes go unrecorded: ${repair}`)),
-    isOutdated === 'true' &&
-      finding(WHAT, 'outdated triggers', [], warning(`writes fail if the log is dropped: ${repair}`)),
-    isBehind === 'true' &&
-      finding(
-        WHAT,
-        'the slot is over 1 GiB behind',
-        [],
-        warning('the disk fills up: start a follower, or drop the slot'),
-      ),
-  ].filter((found) => found !== false)
+  const findings: Finding[] = []
+  const report = (read: string, rating: Rating): void => void findings.push(finding(WHAT, read, [], rating))
+  const conflict = problem(`a virtual column or a column list conflicts with replication: ${repair}`)
+  if (failing !== '') report(`updates fail on ${failing}`, conflict)
+  if (disabled !== '') report(`disabled triggers on ${disabled}`, problem(`changes go unrecorded: ${repair}`))
+  if (isOutdated === 'true') report('outdated triggers', warning(`writes fail if the log is dropped: ${repair}`))
+  if (isBehind === 'true')
+    report('the slot is over 1 GiB behind', warning('the disk fills up: start a follower, or drop the slot'))
   return findings.length > 0 ? findings : [finding(WHAT, 'in order')]
 }

@@ -14,6 +14,7 @@ import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, type Rating, warning } from '../../doctor/finding.js'
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
+import { catalogOf, tablesFinding } from '../sql-doctor.js'
 import type { PostgresPool, Row } from './client.js'
 import { changeLogFindings } from './doctor-changes.js'
 
@@ -34,13 +35,12 @@ export async function doctorOfPostgres(
   const clock = await clockOfPostgres(pool)
   const standby = server[0]?.standby === true
   const names = namesOf(given)
-  const driver = new PostgresDriver(pool.client, systemClock)
-  const catalog: Executor = { query: (text) => driver.run({ text, values: [] }, { label: 'a check of the tables' }) }
+  const catalog = catalogOf(new PostgresDriver(pool.client, systemClock))
   const leases = await inspectLeases(catalog, names).catch(() => UNREADABLE)
   return [
     versionFinding(settings),
     finding('primary', standby ? 'no, a standby' : 'yes', ['G1'], standby && problem('only the primary grants leases')),
-    await tablesFinding(catalog, names, leases),
+    await checkTables(catalog, names, leases),
     ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
     // This role may lack the right to use the schema of the change log.
@@ -66,20 +66,18 @@ function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
 }
 
 /** Reports dropped or emptied tables. For features other than leases, only the default table names are checked. */
-async function tablesFinding(catalog: Executor, { schema }: Names, leases: Condition): Promise<Finding> {
+async function checkTables(catalog: Executor, { schema }: Names, leases: Condition): Promise<Finding> {
   const name = (suffix: string) => `${schema}."holdfast_${suffix}"`
   const others = ['record', 'fence', 'journal']
     .map(name)
     .map((table) => ({ tables: [table], functions: [markerOf(schema, table).name] }))
-  const conditions = [leases]
+  const conditions: Condition[] = []
   for (const objects of [...others, changeLogObjects(name('changes'), name('changes_log'), name('changes_record'))]) {
     conditions.push(await inspectTables(catalog, objects).catch(() => ({ missing: [], wasInstalled: false })))
   }
-  const lost = conditions.flatMap(({ missing, wasInstalled }) => (wasInstalled ? missing : []))
-  if (lost.length === 0) return finding('tables', leases.wasInstalled ? 'none missing' : 'not created yet')
   const advice =
     'their data is lost, and the next call repairs them. With migrate: false, run the SQL of holdfast schema postgres (also with --records and --fence)'
-  return finding('tables', `dropped or emptied: ${lost.join(', ')}`, ['G1', 'G2'], problem(advice))
+  return tablesFinding(leases, conditions, advice)
 }
 
 function versionFinding(settings: Settings): Finding {
