@@ -12,6 +12,12 @@ export function signalGroup(pgid: number, signal: NodeJS.Signals | 0): boolean {
   }
 }
 
+export function terminateGroup(pgid: number): void {
+  signalGroup(pgid, 'SIGTERM')
+  // A stopped process handles SIGTERM only after SIGCONT.
+  signalGroup(pgid, 'SIGCONT')
+}
+
 /**
  * Whether all processes of the group have ended. Zombies count as ended: in some containers process 1 never reaps them,
  * and `kill` keeps succeeding.

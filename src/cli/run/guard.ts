@@ -7,21 +7,19 @@ import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { CliError, EXIT } from '../exit.js'
 import { stdioWith } from './files.js'
-import { isGroupGone, signalGroup } from './group.js'
+import { isGroupGone, signalGroup, terminateGroup } from './group.js'
 import { type Instant, later, now, untilMs } from './instants.js'
-import type { CommandLine, EndedBy, FromWatchdog, ToWatchdog } from './messages.js'
+import type { CommandLine, EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 
 /** How the command ended. */
-export interface CommandExit {
-  readonly code: number | null
-  readonly signal: NodeJS.Signals | null
+export interface CommandExit extends Exit {
   /** Set if the command was stopped by the watchdog, or because the watchdog died. */
   readonly endedBy: EndedBy | 'watchdog' | null
 }
 
 export type Started =
   | { readonly is: 'started'; readonly pgid: number; readonly gone: Promise<CommandExit> }
-  | { readonly is: 'not started'; readonly why: 'late' | 'not found' | 'not executable'; readonly message: string }
+  | NotStarted
 
 export interface GuardOptions {
   readonly key: string
@@ -133,8 +131,7 @@ export class Guard {
       from,
       Math.min(this.#options.graceMs, untilMs(this.#deadline ?? from, from) + this.#options.graceMs),
     )
-    signalGroup(pgid, 'SIGTERM')
-    signalGroup(pgid, 'SIGCONT')
+    terminateGroup(pgid)
     while (!isGroupGone(pgid)) {
       if (untilMs(killAt, now()) <= 0) signalGroup(pgid, 'SIGKILL')
       await sleep(systemClock, POLL_MS)

@@ -29,19 +29,25 @@ export type ToWatchdog =
 /** Why the watchdog ended the command: the deadline passed, the holder died, or the holder sent `end`. */
 export type EndedBy = 'deadline' | 'holder' | 'request'
 
+/** The command does not run. `late`: its deadline had passed before it could be started. */
+export interface NotStarted {
+  readonly is: 'not started'
+  readonly why: 'late' | 'not found' | 'not executable'
+  readonly message: string
+}
+
+export interface Exit {
+  readonly code: number | null
+  readonly signal: NodeJS.Signals | null
+}
+
 export type FromWatchdog =
   /** The watchdog has started. `at` is its reading of the clocks. */
   | { readonly is: 'ready'; readonly at: Instant }
   /** The command has started. Its pid is also the id of its group. */
   | { readonly is: 'started'; readonly pgid: number }
-  /** The command does not run. `late`: its deadline had passed before it could be started. */
-  | { readonly is: 'not started'; readonly why: 'late' | 'not found' | 'not executable'; readonly message: string }
+  | NotStarted
   /** The command itself has ended, but other processes of its group still run. */
   | { readonly is: 'exited' }
   /** No process of the group is left. */
-  | {
-      readonly is: 'gone'
-      readonly code: number | null
-      readonly signal: NodeJS.Signals | null
-      readonly endedBy: EndedBy | null
-    }
+  | (Exit & { readonly is: 'gone'; readonly endedBy: EndedBy | null })

@@ -5,9 +5,10 @@ import type { Lease, LeaseEvent } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
 import { exactDuration, log, quote, roughDuration } from '../text.js'
 import { inheritedFiles } from './files.js'
-import { type CommandExit, Guard, type Started } from './guard.js'
+import { type CommandExit, Guard } from './guard.js'
 import { type Instant, later, now } from './instants.js'
 import type { Job } from './job.js'
+import type { NotStarted } from './messages.js'
 import { exitCodeOf, Signals } from './signals.js'
 
 /**
@@ -77,7 +78,7 @@ export class Runner {
   }
 }
 
-export function startError({ why, message }: Started & { is: 'not started' }, { key, file }: Job): CliError {
+export function startError({ why, message }: NotStarted, { key, file }: Job): CliError {
   if (why === 'late') return new CliError(EXIT.lost, `the lease on ${quote(key)} was lost before COMMAND could start`)
   if (why === 'not executable') return new CliError(EXIT.notExecutable, `${quote(file)} cannot be executed: ${message}`)
   const suggestion = /\s/.test(file) ? `; for a line of shell write sh -c ${quote(file)}` : ''

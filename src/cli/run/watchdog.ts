@@ -11,9 +11,9 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { messageOf } from '../../core/causes.js'
 import { log } from '../text.js'
 import { stdioWith } from './files.js'
-import { isGroupGone, signalGroup } from './group.js'
+import { isGroupGone, signalGroup, terminateGroup } from './group.js'
 import { earlier, type Instant, later, now, untilMs } from './instants.js'
-import type { EndedBy, FromWatchdog, ToWatchdog } from './messages.js'
+import type { EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 
 /** How often the deadline is checked. Timers stop while the machine sleeps, so one long timer would fire late. */
 const CHECK_MS = 250
@@ -29,11 +29,6 @@ interface Watched {
   /** Set from SIGTERM on. */
   ending: { readonly by: EndedBy; readonly killAt: Instant; killed: boolean } | null
   exit: Exit | null
-}
-
-interface Exit {
-  readonly code: number | null
-  readonly signal: NodeJS.Signals | null
 }
 
 let watched: Watched | null = null
@@ -65,8 +60,7 @@ process.on('disconnect', () => {
 send({ is: 'ready', at: now() })
 
 function start({ command, key, deadline, graceMs }: Extract<ToWatchdog, { is: 'start' }>): void {
-  const refuse = (why: 'late' | 'not found' | 'not executable', message: string) =>
-    send({ is: 'not started', why, message })
+  const refuse = (why: NotStarted['why'], message: string) => send({ is: 'not started', why, message })
   if (untilMs(deadline, now()) <= 0) {
     refuse('late', 'its deadline had passed')
     return
@@ -121,11 +115,7 @@ function end(job: Watched, by: EndedBy): void {
   const killed = untilMs(killAt, at) <= 0
   job.ending = { by, killAt, killed }
   if (killed) signalGroup(job.pgid, 'SIGKILL')
-  else {
-    signalGroup(job.pgid, 'SIGTERM')
-    // A stopped process handles SIGTERM only after SIGCONT.
-    signalGroup(job.pgid, 'SIGCONT')
-  }
+  else terminateGroup(job.pgid)
   if (by === 'holder') log(`the process that held ${JSON.stringify(job.key)} is gone: stopping its command`)
   if (by === 'deadline') log(`the lease on ${JSON.stringify(job.key)} was not renewed in time: stopping its command`)
 }
