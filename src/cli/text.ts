@@ -37,6 +37,9 @@ export function log(text: string): void {
   process.stderr.write(`holdfast: ${printable(hidePasswords(text))}\n`)
 }
 
+/** Formats the output of `--json`. */
+export const jsonText = (value: unknown): string => `${JSON.stringify(value, null, 2)}\n`
+
 /** Formats a name. Backslashes are escaped too, so that different names never look the same. */
 export const shownName = (name: string): string => printable(name.replaceAll('\\', '\\\\'))
 

@@ -3,7 +3,7 @@ import type { Command } from 'commander'
 import { chooseStore, connect } from '../connect.js'
 import type { Finding, Level } from '../doctor/finding.js'
 import { EXIT } from '../exit.js'
-import { printable, table } from '../text.js'
+import { jsonText, printable, table } from '../text.js'
 import { type StoreOptions, withStore } from './options.js'
 
 const HELP = `
@@ -38,7 +38,7 @@ async function examine(option: string | undefined): Promise<{ shown: string; fin
 }
 
 const asJson = (store: string, findings: readonly Finding[]): string =>
-  `${JSON.stringify({ store, problems: countOf(findings, 'problem'), findings }, null, 2)}\n`
+  jsonText({ store, problems: countOf(findings, 'problem'), findings })
 
 function asText(store: string, findings: readonly Finding[]): string {
   const several = findings.some(({ where }) => where !== undefined)

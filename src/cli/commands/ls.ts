@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
 import { type Listed, withoutRegisters } from '../../tasks/inspect.js'
-import { log, shownName, table } from '../text.js'
+import { jsonText, log, shownName, table } from '../text.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 import { leftOf, recordAsJson, waitingOf } from './records.js'
 import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
@@ -27,7 +27,7 @@ export function addLs(program: Command): void {
     })
     const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
     if (options.json) {
-      process.stdout.write(`${JSON.stringify(shown.map(asJson), null, 2)}\n`)
+      process.stdout.write(jsonText(shown.map(asJson)))
       return
     }
     process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown))

@@ -5,7 +5,7 @@ import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
-import { log, quote, roughDuration, shownName } from '../text.js'
+import { jsonText, log, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 import { holderNames, holdersOf, recordAsJson } from './records.js'
@@ -35,9 +35,7 @@ export function addRevoke(program: Command): void {
         // `revoke` would create the tables of an empty database, so an unknown key is detected with `inspect`.
         const before = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
         if (before === null) throw new CliError(EXIT.nothing, `${quote(key)} is not held`)
-        process.stdout.write(
-          options.json ? `${JSON.stringify(recordAsJson(before), null, 2)}\n` : asText(before, force),
-        )
+        process.stdout.write(options.json ? jsonText(recordAsJson(before)) : asText(before, force))
         if (force) log('warning: exclusion is broken: until its next renewal only a fence stops the old holder')
         if (!options.wait) return
         await untilEnded(store, before)

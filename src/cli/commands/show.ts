@@ -4,7 +4,7 @@ import type { LeaseRecord } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
 import { scheduleOf } from '../../tasks/inspect.js'
 import { CliError, EXIT } from '../exit.js'
-import { printable, quote, roughDuration, shownName } from '../text.js'
+import { jsonText, printable, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
 import { type PartitionOwners, readPartitions, readProgress } from './library-keys.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
@@ -28,9 +28,7 @@ export function addShow(program: Command): void {
     if (!record && !owners && !schedule)
       throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
     if (options.json) {
-      process.stdout.write(
-        `${JSON.stringify({ key, ...(record && recordAsJson(record)), ...owners, schedule }, null, 2)}\n`,
-      )
+      process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, schedule }))
       return
     }
     const lines: Line[] = [['key', shownName(key)]]
