@@ -7,10 +7,10 @@ import type { RunInfo } from '../idempotency/options.js'
 import { BufferedResponse } from './buffered-response.js'
 import { onRouteError } from './express-errors.js'
 import type { ExpressRequest, ExpressResponse } from './express-types.js'
-import { Gate, type GateResult, type IdempotentOptions, type Incoming, NoResponse } from './gate.js'
-import { withReplayHeader } from './idempotent.js'
+import { Gate, type IdempotentOptions, type Incoming, NoResponse } from './gate.js'
 import { groupHeaders, hasBody, isUnread, limitSize, nodeIncoming, peek } from './node-request.js'
 import { filesIn, type UploadedFile } from './payload.js'
+import type { Captured } from './stored-response.js'
 
 /**
  * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The request's fingerprint covers the
@@ -44,7 +44,7 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
       scope: () => options.scope(req),
     }
     let buffer: BufferedResponse | undefined
-    let result: GateResult
+    let result: Captured | undefined
     try {
       result = await gate.handle(incoming, (run) => {
         res.locals.run = run satisfies RunInfo
@@ -58,10 +58,10 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
       buffer?.drop()
       return next(error) // Express 4 ignores a middleware's rejected promise
     }
-    if (result.is === 'pass') return next()
-    if (buffer !== undefined && !buffer.isReplaced(result.response)) return buffer.release()
+    if (result === undefined) return next()
+    if (buffer !== undefined && !buffer.isReplaced(result)) return buffer.release()
     buffer?.drop()
-    const { status, headers, body } = withReplayHeader(result.response, result.replayed)
+    const { status, headers, body } = result
     res.statusCode = status
     for (const [name, values] of groupHeaders(headers)) res.setHeader(name, values)
     ;(res.end as (body: Uint8Array) => void)(body)

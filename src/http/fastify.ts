@@ -4,8 +4,7 @@
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 
-import { Gate, type GateResult, type IdempotentOptions, type Incoming } from './gate.js'
-import { withReplayHeader } from './idempotent.js'
+import { Gate, type IdempotentOptions, type Incoming } from './gate.js'
 import { groupHeaders, hasStatus, headerPairs, isUnread, limitSize, nodeIncoming, peek } from './node-request.js'
 import { prependBytes, readBounded } from './problem.js'
 import type { Captured } from './stored-response.js'
@@ -82,17 +81,15 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
       // Fastify runs the handler only after this hook returns, so the hook cannot wait for `gate.handle` to end. It
       // returns as soon as the gate asks for the handler to run.
       let begin: () => void = () => {}
-      const begun = new Promise<'begun'>((resolve) => {
-        begin = () => resolve('begun')
+      const begun = new Promise<undefined>((resolve) => {
+        begin = () => resolve(undefined)
       })
       const result = gate.handle(incoming, (run) => {
         runs.set(request, run)
         const captured = new Promise<Captured>((resolve) => {
-          const settled = result.then((end) => (end as GateResult & { is: 'answer' }).response)
-          settled.catch(() => {})
           inFlight.set(request, {
             captured: resolve,
-            settled,
+            settled: result as Promise<Captured>,
             outer: { ...reply.getHeaders() },
             answered: false,
             failed: watchAnswers(request, reply, () => inFlight.get(request)?.answered === true),
@@ -102,8 +99,7 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
         return captured
       })
       const first = await Promise.race([result, begun])
-      if (first === 'begun' || first.is === 'pass') return undefined
-      return send(reply, withReplayHeader(first.response, first.replayed))
+      return first === undefined ? undefined : send(reply, first)
     },
 
     async onSend(request, reply, payload) {

@@ -102,13 +102,11 @@ export interface Incoming extends RequestHead {
   onDisconnect(listener: () => void): void
 }
 
-/** `pass`: the request needs no key. `answer`: send this response. `replayed` marks the response of an earlier run. */
-export type GateResult =
-  | { readonly is: 'pass' }
-  | { readonly is: 'answer'; readonly response: Captured; readonly replayed: boolean }
-
 /** The body is longer than `bodyBytesMax`. */
 export const TOO_LARGE = Symbol('too large')
+
+/** The header that marks a replayed response. */
+const REPLAYED_HEADER = ['idempotency-replayed', 'true'] as const
 
 const MIB = 2 ** 20
 const RETRY_AFTER_SECONDS_MAX = 5
@@ -171,13 +169,16 @@ export class Gate<Request> {
     onceSettingsOf(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
   }
 
-  /** `work` runs the handler and returns its response. It is not called for a repeat. */
-  async handle(incoming: Incoming, work: (run: RunInfo) => Promise<Captured>): Promise<GateResult> {
-    if (!this.#methods.has(incoming.method)) return PASS
+  /**
+   * Returns the response to send, or undefined if the request needs no key. `work` runs the handler and returns its
+   * response. It is not called for a repeat.
+   */
+  async handle(incoming: Incoming, work: (run: RunInfo) => Promise<Captured>): Promise<Captured | undefined> {
+    if (!this.#methods.has(incoming.method)) return undefined
     const value = incoming.header(this.#header.toLowerCase())
     if (value === undefined) {
-      if (this.#options.required === false) return PASS
-      return refuse({
+      if (this.#options.required === false) return undefined
+      return problemAnswer({
         status: 400,
         code: 'KEY_MISSING',
         title: `${this.#header} is missing`,
@@ -186,7 +187,7 @@ export class Gate<Request> {
     }
     const sent = parseKey(value)
     if (sent === undefined) {
-      return refuse({
+      return problemAnswer({
         status: 400,
         code: 'KEY_MALFORMED',
         title: `${this.#header} is malformed`,
@@ -195,7 +196,7 @@ export class Gate<Request> {
     }
     const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)
     if (body === TOO_LARGE) {
-      return refuse({
+      return problemAnswer({
         status: 413,
         code: 'BODY_TOO_LARGE',
         title: 'The body is too large',
@@ -209,7 +210,7 @@ export class Gate<Request> {
       const { value, replayed } = await onceResult(this.#records, options, (run) =>
         this.#run(incoming, () => work(run)),
       )
-      return { is: 'answer', response: value, replayed }
+      return replayed ? { ...value, headers: [...value.headers, REPLAYED_HEADER] } : value
     } catch (error) {
       return this.#respondTo(error)
     }
@@ -276,32 +277,33 @@ export class Gate<Request> {
   }
 
   /** Turns an error of `once` into a response. The handler's own errors are rethrown. */
-  #respondTo(error: unknown): GateResult {
+  #respondTo(error: unknown): Captured {
     if (error instanceof HandlerFailed) throw error.error
-    if (error instanceof UnrecordedResponse) return { is: 'answer', response: error.response, replayed: false }
+    if (error instanceof UnrecordedResponse) return error.response
     if (error instanceof NotRecordedError && error.outcome.is === 'returned') {
       this.#report(error)
-      return { is: 'answer', response: error.outcome.value as Captured, replayed: false }
+      return error.outcome.value as Captured
     }
     // Another process has taken the key over, so this process cannot record a response. But the outcome may be a
     // response that was not going to be recorded anyway, and that can still be sent.
     if (error instanceof LeaseLostError && error.outcome?.is === 'threw') return this.#respondTo(error.outcome.error)
-    if (error instanceof KeyReusedError) return refuse(REUSED)
+    if (error instanceof KeyReusedError) return problemAnswer(REUSED)
     if (error instanceof UnknownOutcomeError) {
       this.#report(error)
-      return refuse(UNKNOWN)
+      return problemAnswer(UNKNOWN)
     }
     if (error instanceof InProgressError) {
       const seconds = Math.ceil(error.remainingMs / 1000)
-      return refuse({ ...IN_PROGRESS, retryAfterSeconds: Math.max(1, Math.min(RETRY_AFTER_SECONDS_MAX, seconds)) })
+      const retryAfterSeconds = Math.max(1, Math.min(RETRY_AFTER_SECONDS_MAX, seconds))
+      return problemAnswer({ ...IN_PROGRESS, retryAfterSeconds })
     }
     if (error instanceof LeaseLostError && error.outcome !== undefined) {
       this.#report(error)
-      return refuse({ ...IN_PROGRESS, retryAfterSeconds: 1 }) // the process that took over records its response
+      return problemAnswer({ ...IN_PROGRESS, retryAfterSeconds: 1 }) // the process that took over records its response
     }
     if (error instanceof StoreError) {
       this.#report(error)
-      return refuse({ ...UNAVAILABLE, retryAfterSeconds: 1 })
+      return problemAnswer({ ...UNAVAILABLE, retryAfterSeconds: 1 })
     }
     throw error
   }
@@ -314,9 +316,6 @@ export class Gate<Request> {
     }
   }
 }
-
-const PASS: GateResult = { is: 'pass' }
-const refuse = (problem: Problem): GateResult => ({ is: 'answer', response: problemAnswer(problem), replayed: false })
 
 const REUSED: Problem = {
   status: 422,

@@ -1,7 +1,8 @@
 // The `Idempotency-Key` middleware for Hono 4. The types are structural: Hono is not imported.
 import type { Records } from '../idempotency/contract.js'
-import { Gate, type IdempotentOptions, TOO_LARGE } from './gate.js'
-import { bufferBody, capture, incomingOf, withReplayHeader } from './idempotent.js'
+import { Gate, type IdempotentOptions } from './gate.js'
+import { bufferBody, capture, incomingOf } from './idempotent.js'
+import { limitSize } from './node-request.js'
 import { responseOf } from './problem.js'
 
 /** The members of a Hono context that the middleware uses. */
@@ -37,8 +38,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
         if (c.req.raw.bodyUsed) {
           // A validator has read the body, and Hono has cached it.
           const { arrayBuffer } = c.req as unknown as Request
-          const bytes = new Uint8Array(await arrayBuffer.call(c.req))
-          return bytes.length > bytesMax ? TOO_LARGE : bytes
+          return limitSize(new Uint8Array(await arrayBuffer.call(c.req)), bytesMax)
         }
         const { bytes, request } = await bufferBody(c.req.raw, bytesMax)
         c.req.raw = request
@@ -54,11 +54,11 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       const failed = error !== undefined && !('getResponse' in error) // an HTTPException is a deliberate response
       return { ...(await capture(c.res, gate.responseBytesMax)), failed }
     })
-    if (result.is === 'pass') {
+    if (result === undefined) {
       await next()
       return undefined
     }
-    const response = responseOf(withReplayHeader(result.response, result.replayed))
+    const response = responseOf(result)
     // When `c.res` is assigned, Hono merges the headers of the previous `c.res` into the new response. That keeps the
     // headers of earlier middlewares, such as CORS. If the handler ran, the response already has those headers, so
     // `c.res` is cleared first to skip the merge.

@@ -4,14 +4,11 @@ import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.js'
-import { type Answer, readBounded, responseOf } from './problem.js'
+import { readBounded, responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
 
 /** A web-standard handler. `run` is undefined where the request needs no key. */
 export type IdempotentHandler = (request: Request, run: RunInfo | undefined) => Response | Promise<Response>
-
-/** The header that marks a replayed response. */
-const REPLAYED_HEADER = 'idempotency-replayed'
 
 /**
  * Handles the `Idempotency-Key` header for a web-standard handler, following draft-ietf-httpapi-idempotency-key-header.
@@ -53,9 +50,7 @@ export function idempotent(
       },
     )
     const result = await gate.handle(incoming, async (run) => capture(await handler(again, run), gate.responseBytesMax))
-    return result.is === 'pass'
-      ? await handler(request, undefined)
-      : responseOf(withReplayHeader(result.response, result.replayed))
+    return result === undefined ? await handler(request, undefined) : responseOf(result)
   }
 }
 
@@ -102,7 +97,3 @@ export async function capture(response: Response, bytesMax: number): Promise<Cap
   const headers = [...response.headers].filter(([name]) => name !== 'transfer-encoding')
   return { status: response.status, headers, body: bytes, rest }
 }
-
-/** Adds the replay header to a replayed response. */
-export const withReplayHeader = <A extends Answer>(answer: A, replayed: boolean): A =>
-  replayed ? { ...answer, headers: [...answer.headers, [REPLAYED_HEADER, 'true'] as const] } : answer

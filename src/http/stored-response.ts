@@ -45,19 +45,10 @@ export function responseCodec(keepHeader: (name: string) => boolean, bytesMax: n
       if (rest !== undefined || overflow === true || body.length > bytesMax) {
         throw new InvalidArgumentError('response', status, `must have at most ${bytesMax} bytes (responseBytesMax)`)
       }
-      const named = new Set(
-        headers
-          .filter(([name]) => name.toLowerCase() === 'connection')
-          .flatMap(([, value]) =>
-            value
-              .toLowerCase()
-              .split(',')
-              .map((name) => name.trim()),
-          ),
-      )
-      const kept = headers
-        .map(([name, value]) => [name.toLowerCase(), value] as const)
-        .filter(([name]) => !NEVER_KEPT.has(name) && !named.has(name) && keepHeader(name))
+      const lowered = headers.map(([name, value]) => [name.toLowerCase(), value] as const)
+      const listed = lowered.flatMap(([name, value]) => (name === 'connection' ? value.split(',') : []))
+      const named = new Set(listed.map((name) => name.toLowerCase().trim()))
+      const kept = lowered.filter(([name]) => !NEVER_KEPT.has(name) && !named.has(name) && keepHeader(name))
       const response: Kept = { status, headers: kept, ...bodyOf(body) }
       return JSON.stringify(response)
     },
