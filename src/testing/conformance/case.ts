@@ -33,3 +33,12 @@ export interface ConformanceCase {
   /** Rejects if the store does not meet the requirement. */
   run(world: ConformanceWorld): Promise<void>
 }
+
+/** A case as the suite's own files write it. `defineCases` fills in the rest. */
+export interface CaseDefinition extends Pick<ConformanceCase, 'title' | 'needs'> {
+  readonly id: `${Guarantee}-${string}`
+  /** Default true. */
+  readonly aboutFault?: boolean
+  /** `claims` are new for each run. */
+  run(world: ConformanceWorld, claims: ReturnType<ConformanceWorld['claims']>): Promise<void>
+}

@@ -1,5 +1,5 @@
 // All cases, in the order of the guarantees.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition, ConformanceCase, ConformanceNeed, Guarantee } from './case.js'
 import { exclusion } from './exclusion.js'
 import { expiry } from './expiry.js'
 import { failures } from './failures.js'
@@ -21,22 +21,33 @@ import { withdrawal } from './withdrawal.js'
 
 /** The conformance cases: one for each requirement of the store contract. */
 export const conformance: readonly ConformanceCase[] = [
-  ...exclusion,
-  ...tokens,
-  ...repeats,
-  ...expiry,
-  ...renewals,
-  ...lastRenewal,
-  ...withdrawal,
-  ...handover,
-  ...revocation,
-  ...queue,
-  ...staleWaiters,
-  ...watching,
-  ...localHandover,
-  ...limit,
-  ...limitQueue,
-  ...names,
-  ...records,
-  ...failures,
+  ...defineCases(exclusion),
+  ...defineCases(tokens),
+  ...defineCases(repeats),
+  ...defineCases(expiry),
+  ...defineCases(renewals),
+  ...defineCases(lastRenewal, ['lastRenewal']),
+  ...defineCases(withdrawal),
+  ...defineCases(handover),
+  ...defineCases(revocation),
+  ...defineCases(queue, ['fair']),
+  ...defineCases(staleWaiters, ['fair']),
+  ...defineCases(watching, ['watch']),
+  ...defineCases(localHandover, ['successors']),
+  ...defineCases(limit, ['limit']),
+  ...defineCases(limitQueue, ['limit', 'fair']),
+  ...defineCases(names),
+  ...defineCases(records),
+  ...defineCases(failures),
 ]
+
+/** Completes the cases of one file. Each of them needs the features in `needs`, in addition to its own. */
+function defineCases(definitions: readonly CaseDefinition[], needs?: readonly ConformanceNeed[]): ConformanceCase[] {
+  return definitions.map((one) => ({
+    aboutFault: true,
+    ...one,
+    guarantee: one.id.split('-')[0] as Guarantee,
+    ...(needs === undefined ? {} : { needs: [...needs, ...(one.needs ?? [])] }),
+    run: (world) => one.run(world, world.claims()),
+  }))
+}

@@ -1,18 +1,16 @@
 // G1: by the store's clock at most one claim holds a key.
 import type { Granted, Refused } from '../../protocol/contract.js'
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 
 const CLIENTS = 20
 
-export const exclusion: readonly ConformanceCase[] = [
+export const exclusion: readonly CaseDefinition[] = [
   {
     id: 'G1-free-key-is-granted',
-    guarantee: 'G1',
     title: 'a free key is granted, with a token and at least the ttl that was asked for',
     aboutFault: false,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a)
       check(grant.token > 0, `the token should be positive, but is ${grant.token}`)
       check(grant.ttlMs >= w.longMs, `the granted ttl should be at least ${w.longMs}, but is ${grant.ttlMs}`)
@@ -20,11 +18,9 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-held-key-is-refused',
-    guarantee: 'G1',
     title: 'a held key is refused, naming the holder and how long it may take',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a)
       const held = await w.refused(b, 'held')
       equal(held.holder, w.holder(a), 'the holder that is named')
@@ -36,26 +32,22 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-released-key-is-free',
-    guarantee: 'G1',
     title: 'a key that was released is granted to the next at once',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.freed(a)
       await w.granted(b)
       // Some nodes of a quorum may not have received the release yet. The quorum may then find a majority neither for a
       // grant nor for a refusal. In that case it ends the claim and answers `ended`.
-      await w.refused(w.claims()[2], w.store.name === 'quorum' ? ['held', 'ended'] : 'held')
+      await w.refused(c, w.store.name === 'quorum' ? ['held', 'ended'] : 'held')
     },
   },
   {
     id: 'G1-expired-key-is-free',
-    guarantee: 'G1',
     title: 'the key of a crashed holder is free after its ttl',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(grant)
       await w.granted(b)
@@ -63,11 +55,9 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-keys-are-independent',
-    guarantee: 'G1',
     title: 'two keys are two leases',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a, { key: `${w.key}one` })
       await w.granted(b, { key: `${w.key}two` })
       await w.refused(a, 'held', { key: `${w.key}two` })
@@ -77,9 +67,7 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-one-of-many',
-    guarantee: 'G1',
     title: 'of many concurrent acquires exactly one is granted',
-    aboutFault: true,
     async run(w) {
       const answers = await Promise.all(manyClaims().map((claim) => w.acquire(claim)))
       oneGranted(answers)
@@ -87,11 +75,8 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-one-of-many-after-expiry',
-    guarantee: 'G1',
     title: 'of many concurrent acquires of an expired lease exactly one is granted',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(grant)
       const answers = await Promise.all(manyClaims().map((claim) => w.acquire(claim)))
@@ -100,9 +85,7 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-one-of-many-across-handles',
-    guarantee: 'G1',
     title: 'of many concurrent acquires through two handles exactly one is granted',
-    aboutFault: true,
     needs: ['open'],
     async run(w) {
       const other = await w.open()
@@ -114,11 +97,8 @@ export const exclusion: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-claim-is-compared-whole',
-    guarantee: 'G1',
     title: 'a claim is compared as a whole: not by its beginning, its case, its label or its token',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a)
       for (const near of [a.slice(0, -1), `${a}0`, a.toUpperCase(), `${a} `]) {
         await w.lost(near)

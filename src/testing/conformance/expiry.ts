@@ -1,16 +1,13 @@
 // G4: expiry is final. An expired lease can be neither renewed nor released, and an attempt to do so does not affect
 // other claims.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 
-export const expiry: readonly ConformanceCase[] = [
+export const expiry: readonly CaseDefinition[] = [
   {
     id: 'G4-no-renewal-after-expiry',
-    guarantee: 'G4',
     title: 'a renewal after the expiry is lost (expired), even if the key is still free',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       await w.lost(a, ['expired'])
       await w.granted(b)
@@ -18,11 +15,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-no-renewal-after-takeover',
-    guarantee: 'G4',
     title: 'a renewal after another took the key is lost (taken), and leaves the other alone',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       const taken = await w.granted(b)
       await w.lost(a, ['taken'])
@@ -31,11 +25,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-late-renewal-lends-no-time',
-    guarantee: 'G4',
     title: 'a renewal by a former holder does not extend the lease of the current one',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       const taken = await w.granted(b, { ttlMs: w.ttlMs })
       await w.lost(a)
@@ -45,11 +36,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-no-release-after-expiry',
-    guarantee: 'G4',
     title: 'a release past the expiry is lost (expired), and harmless',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       await w.releaseIsLost(a, ['expired'])
       await w.granted(b)
@@ -57,11 +45,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-no-release-after-takeover',
-    guarantee: 'G4',
     title: 'a release after another took the key is lost (taken), and leaves the other alone',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       const taken = await w.granted(b)
       await w.releaseIsLost(a, ['taken'])
@@ -71,11 +56,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-no-return-after-others',
-    guarantee: 'G4',
     title: 'a claim that expired stays lost after another has come and gone',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       await w.granted(b)
       await w.freed(b)
@@ -86,11 +68,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-new-grant-after-expiry-is-a-new-term',
-    guarantee: 'G4',
     title: 'an acquire by an expired claim is a new grant with a new token',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(first)
       const second = await w.granted(a)
@@ -100,11 +79,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-strangers-change-nothing',
-    guarantee: 'G4',
     title: 'renewals and releases by a claim that never held are lost, on a held key and on one never seen',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.lost(b)
       await w.releaseIsLost(b)
       const grant = await w.granted(a)
@@ -115,11 +91,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewed-lease-has-no-age',
-    guarantee: 'G4',
     title: 'a lease that is renewed is held for as long as it is renewed: age is not expiry',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       equal((await w.renew(a)).is, 'renewed', 'the renewal')
       for (let round = 0; round < 3; round++) {
@@ -132,11 +105,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewal-lasts-its-ttl-and-no-longer',
-    guarantee: 'G4',
     title: 'a renewed lease whose holder then dies is free one ttl later',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       for (let round = 0; round < 4; round++) equal((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
       await w.expire(grant)
@@ -145,11 +115,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewal-never-shortens',
-    guarantee: 'G4',
     title: 'a late renewal, or one with a shorter ttl, does not shorten the lease',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a)
       equal((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
       await w.expire({ ...grant, ttlMs: w.ttlMs })
@@ -159,11 +126,8 @@ export const expiry: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-released-twice',
-    guarantee: 'G4',
     title: 'releasing twice answers released twice, and a renewal after it is lost (released)',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.freed(a)
       await w.freed(a)

@@ -1,16 +1,13 @@
 // G13: a held key is an answer, a failure is an error, and the error says whether the call may have been applied.
 import { StoreError } from '../../core/errors.js'
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, rejects } from './check.js'
 
-export const failures: readonly ConformanceCase[] = [
+export const failures: readonly CaseDefinition[] = [
   {
     id: 'G13-closed-store-says-so',
-    guarantee: 'G13',
     title: 'every operation of a closed store rejects with a StoreError, outcome none',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.store.close()
       await rejects(w.acquire(b), 'none', 'acquire')
@@ -24,23 +21,18 @@ export const failures: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-closed-twice',
-    guarantee: 'G13',
     title: 'closing twice is harmless',
-    aboutFault: true,
-    async run(w) {
-      await w.granted(w.claims()[0])
+    async run(w, [a]) {
+      await w.granted(a)
       await w.store.close()
       await w.store.close()
     },
   },
   {
     id: 'G13-closing-ends-watches',
-    guarantee: 'G13',
     title: 'closing a store ends its watches, and lets none begin',
-    aboutFault: true,
     needs: ['watch'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       const watching = w.watch(b)
       await w.passMs(w.ttlMs / 2)
@@ -52,11 +44,8 @@ export const failures: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-aborted-call-says-what-it-knows',
-    guarantee: 'G13',
     title: 'a call with an aborted signal either works, or rejects with a StoreError whose outcome is correct',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const request = { key: w.key, claim: a, holder: w.holder(a), ttlMs: w.longMs }
       try {
         await w.store.acquire(request, { signal: AbortSignal.abort(new Error('given up')) })
@@ -71,11 +60,9 @@ export const failures: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-calls-are-independent',
-    guarantee: 'G13',
     title: 'a call that was given up leaves the store usable',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const ending = new AbortController()
       const request = { key: w.key, claim: a, holder: w.holder(a), ttlMs: w.longMs }
       const call = w.store.acquire(request, { signal: ending.signal, timeoutMs: w.longMs }).catch(() => undefined)

@@ -1,16 +1,13 @@
 // Cases for an acquire with `replaces`, called a handover here: the key passes from one claim to another in one atomic
 // step.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
 
-export const handover: readonly ConformanceCase[] = [
+export const handover: readonly CaseDefinition[] = [
   {
     id: 'G2-handover-has-a-new-token',
-    guarantee: 'G2',
     title: 'a handover ends the old claim and grants the new one in one step, with a bigger token',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       equal(second.replaced, true, 'replaced')
@@ -23,11 +20,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-replaces-a-claim-that-was-read',
-    guarantee: 'G1',
     title: 'a caller replaces the claim that inspect showed; a second caller that read the same claim is refused',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       const other = w.canOpen ? await w.open() : w.store
       await w.granted(a, { meta: 1 })
       const replaces = (await w.inspect({ on: other }))?.claim ?? ''
@@ -42,11 +36,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G6-replaced-claim-does-not-return',
-    guarantee: 'G6',
     title: 'the claim that was replaced is refused, and its release and withdrawal leave the new one alone',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       await w.refused(a, 'ended')
@@ -57,11 +48,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-handover-repeated',
-    guarantee: 'G3',
     title: 'a handover whose reply was lost is asked again, and gets the same token',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       const again = await w.granted(b, { replaces: a })
@@ -72,11 +60,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-handover-of-an-expired-claim',
-    guarantee: 'G4',
     title: 'a handover from a claim that has expired is an ordinary acquire, and says so',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(first)
       const second = await w.granted(b, { replaces: a })
@@ -86,11 +71,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-handover-when-another-holds',
-    guarantee: 'G4',
     title: 'a handover from a claim that lost the key to another is refused, and leaves the other alone',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       const taken = await w.granted(c)
       const held = await w.refused(b, 'held', { replaces: a })
@@ -100,11 +82,8 @@ export const handover: readonly ConformanceCase[] = [
   },
   {
     id: 'G6-handover-to-a-withdrawn-claim',
-    guarantee: 'G6',
     title: 'a handover that was given up, both its claims withdrawn, takes nothing when it arrives',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.withdraw(b)
       await w.withdraw(a)

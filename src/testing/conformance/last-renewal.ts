@@ -1,14 +1,8 @@
 // Cases for a "last renewal", which is a renewal with `last: true`. It keeps the key taken for exactly the requested
 // ttl, even if that shortens the lease.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
-
-const lastRenewalCase = (one: Omit<ConformanceCase, 'aboutFault'>): ConformanceCase => ({
-  aboutFault: true,
-  ...one,
-  needs: ['lastRenewal', ...(one.needs ?? [])],
-})
 
 /** Sends a last renewal. Returns how long the store keeps the key taken. */
 async function renewedLast(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
@@ -18,13 +12,11 @@ async function renewedLast(w: ConformanceWorld, claim: string, ttlMs: number): P
   return outcome.ttlMs
 }
 
-export const lastRenewal: readonly ConformanceCase[] = [
-  lastRenewalCase({
+export const lastRenewal: readonly CaseDefinition[] = [
+  {
     id: 'G4-last-renewal-ends-sooner',
-    guarantee: 'G4',
     title: 'the last renewal ends a longer lease when its own ttl is over, and not before',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a)
       const ttlMs = await renewedLast(w, a, w.ttlMs)
       const refusal = await w.refused(b, 'held')
@@ -33,13 +25,11 @@ export const lastRenewal: readonly ConformanceCase[] = [
       await w.lost(a, ['expired'])
       await w.granted(b)
     },
-  }),
-  lastRenewalCase({
+  },
+  {
     id: 'G4-last-renewal-keeps-the-key',
-    guarantee: 'G4',
     title: 'the last renewal keeps the key taken beyond the ttl that was left',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await renewedLast(w, a, w.longMs)
       await w.expire(grant)
@@ -47,25 +37,21 @@ export const lastRenewal: readonly ConformanceCase[] = [
       await w.freed(a)
       await w.granted(b)
     },
-  }),
-  lastRenewalCase({
+  },
+  {
     id: 'G4-last-renewal-for-those-who-come-later',
-    guarantee: 'G4',
     title: 'when the time of the last renewal is over, a process that has just started is granted the key',
     needs: ['open'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.passMs((await renewedLast(w, a, w.ttlMs)) + w.store.capabilities.ttlMsGrain)
       await w.granted(b, {}, await w.open())
     },
-  }),
-  lastRenewalCase({
+  },
+  {
     id: 'G4-last-renewal-of-a-lost-lease',
-    guarantee: 'G4',
     title: 'the last renewal of a claim that expired is lost, and leaves the next holder alone',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       await w.lost(a, ['expired'], { last: true })
       const taken = await w.granted(b)
@@ -74,13 +60,11 @@ export const lastRenewal: readonly ConformanceCase[] = [
       await w.store.revoke(w.key)
       await w.lost(b, ['revoked'], { last: true })
     },
-  }),
-  lastRenewalCase({
+  },
+  {
     id: 'G3-last-renewal-repeated',
-    guarantee: 'G3',
     title: 'the last renewal, repeated after a lost reply, is renewed again, and the last answer counts',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a)
       await renewedLast(w, a, w.longMs)
       const ttlMs = await renewedLast(w, a, w.ttlMs)
@@ -88,5 +72,5 @@ export const lastRenewal: readonly ConformanceCase[] = [
       await w.expire({ ...grant, ttlMs })
       await w.granted(b)
     },
-  }),
+  },
 ]

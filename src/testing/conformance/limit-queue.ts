@@ -1,7 +1,7 @@
 // Cases for the queue of a key with `limit`, which several claims may hold at once. A request never takes the place
 // that an earlier waiter needs, and all waiters that could be granted are woken. A "reader" here is a request with a
 // high limit, and a "writer" is one with a limit of 1.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
 
@@ -21,12 +21,11 @@ async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unkno
   equal(await w.waiters(), [], 'the queue')
 }
 
-const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
+export const limitQueue: readonly CaseDefinition[] = [
   {
     id: 'G8-limit-waiter-keeps-one-place',
     title: 'a waiter keeps one free place for itself, and later requests may take the others',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a)
       await w.refused(b, 'held', queued(w, 2))
       await w.freed(a)
@@ -40,8 +39,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
   {
     id: 'G8-limit-writer-holds-back-readers',
     title: 'readers that come after a waiting writer wait behind it, also in a handover',
-    async run(w) {
-      const [a, writer, c] = w.claims()
+    async run(w, [a, writer, c]) {
       await w.granted(a, { limit: 9 })
       await w.refused(writer, 'held', queued(w, 1))
       await w.refused(c, 'held', queued(w, 9))
@@ -54,8 +52,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
   {
     id: 'G8-limit-crashed-writer-is-dropped',
     title: 'a waiting writer that has stopped polling holds back no readers, although the key is never free',
-    async run(w) {
-      const [a, writer, c] = w.claims()
+    async run(w, [a, writer, c]) {
       await w.granted(a, { limit: 9 })
       await w.refused(writer, 'held', { queue: { pollMs: w.ttlMs } })
       await w.passMs(2 * w.ttlMs + w.store.capabilities.ttlMsGrain)
@@ -66,8 +63,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
     id: 'G8-limit-release-wakes-all-readers',
     title: 'the release of a writer wakes all waiting readers at once',
     needs: ['watch'],
-    async run(w) {
-      const [writer] = w.claims()
+    async run(w, [writer]) {
       await w.granted(writer)
       await wakesBothReaders(w, () => w.freed(writer))
     },
@@ -76,8 +72,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
     id: 'G8-limit-release-wakes-while-held',
     title: 'a release that makes room wakes the waiters, although another claim still holds the key',
     needs: ['watch'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
       await wakesBothReaders(w, () => w.freed(b))
@@ -87,8 +82,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
     id: 'G8-limit-release-wakes-behind-a-crashed-writer',
     title: 'a release wakes the readers behind a writer that has stopped polling',
     needs: ['watch'],
-    async run(w) {
-      const [a, b, writer] = w.claims()
+    async run(w, [a, b, writer]) {
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
       await w.refused(writer, 'held', { queue: { pollMs: w.ttlMs } })
@@ -102,8 +96,7 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
     id: 'G8-limit-leaving-writer-wakes-readers',
     title: 'a writer that leaves the queue wakes the readers behind it',
     needs: ['watch'],
-    async run(w) {
-      const [a, writer] = w.claims()
+    async run(w, [a, writer]) {
       await w.granted(a, { limit: 9 })
       await w.refused(writer, 'held', queued(w, 1))
       await wakesBothReaders(w, () => w.withdraw(writer))
@@ -113,17 +106,9 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault' | 'guarantee'>[] = [
     id: 'G8-limit-handover-wakes-readers',
     title: 'a handover from a writer to a reader wakes the waiting readers',
     needs: ['watch'],
-    async run(w) {
-      const [writer, b] = w.claims()
+    async run(w, [writer, b]) {
       await w.granted(writer)
       await wakesBothReaders(w, () => w.granted(b, { limit: 9, replaces: writer }))
     },
   },
 ]
-
-export const limitQueue: readonly ConformanceCase[] = cases.map((one) => ({
-  ...one,
-  guarantee: 'G8',
-  aboutFault: true,
-  needs: ['limit', 'fair', ...(one.needs ?? [])],
-}))

@@ -1,17 +1,15 @@
 // Cases for the option `limit`, which lets several claims hold one key, each with its own token and expiry.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
 
 const two = { limit: 2 }
 const three = { limit: 3 }
 
-const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
+export const limit: readonly CaseDefinition[] = [
   {
     id: 'G1-limit-counts-holders',
-    guarantee: 'G1',
     title: 'a key with limit 2 has two holders, and each release frees one place',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a, two)
       const { token } = await w.granted(b, two)
       has(await w.refused(c, 'held', two), { holder: w.holder(a), token }, 'the refusal')
@@ -23,7 +21,6 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-under-concurrent-requests',
-    guarantee: 'G1',
     title: 'of twelve concurrent requests with limit 3, exactly three are granted',
     async run(w) {
       const answers = await Promise.all([...w.claims(), ...w.claims()].map((claim) => w.acquire(claim, three)))
@@ -32,10 +29,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-smallest-counts',
-    guarantee: 'G1',
     title: 'the smallest limit among the holders and the request counts, until its holder leaves',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a, three)
       await w.granted(b, two)
       await w.refused(c, 'held', three)
@@ -47,10 +42,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-excludes-plain-holders',
-    guarantee: 'G1',
     title: 'a request without a limit, or with limit 1, never holds the key together with another',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', three)
       await w.freed(a)
@@ -64,10 +57,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G2-limit-tokens-rise',
-    guarantee: 'G2',
     title: 'each holder of a shared key, and an exclusive holder after them, gets a higher token',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a, two)
       const second = await w.granted(b, two)
       await w.freed(b)
@@ -79,10 +70,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G3-limit-repeat-keeps-its-place',
-    guarantee: 'G3',
     title: 'a repeated acquire of a shared key keeps its token and place, and extends but never shortens its lease',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a, two)
       await w.granted(b, two)
       for (const ttlMs of [3 * w.longMs, w.longMs])
@@ -93,10 +82,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G4-limit-holders-expire-separately',
-    guarantee: 'G4',
     title: 'one holder of a shared key expires and loses its place, although another is renewed',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a, two)
       const short = await w.granted(b, { ...two, ttlMs: w.ttlMs })
       equal((await w.renew(a)).is, 'renewed', 'the renewal')
@@ -111,10 +98,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G4-limit-key-is-free-after-the-last-expiry',
-    guarantee: 'G4',
     title: 'a shared key is free when its last holder has expired, even if a released one had a longer ttl',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a, two)
       const short = await w.granted(b, { ...two, ttlMs: w.ttlMs })
       await w.freed(a)
@@ -125,10 +110,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G4-limit-renewals-in-one-call',
-    guarantee: 'G4',
     title: 'one call renews several holders of a key, each for its own ttl, and shortens no lease',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       for (const claim of [a, b]) await w.granted(claim, { ...three, ttlMs: 2 * w.longMs })
       const outcomes = await w.store.renew([
         { key: w.key, claim: a, ttlMs: 3 * w.longMs },
@@ -142,11 +125,9 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G4-limit-last-renewal',
-    guarantee: 'G4',
     title: 'a last renewal shortens the lease of one holder of a shared key',
     needs: ['lastRenewal'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, two)
       await w.granted(b, two)
       equal((await w.renew(a, { ttlMs: w.ttlMs, last: true })).is, 'renewed', 'the last renewal')
@@ -156,10 +137,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G6-limit-ended-claims-do-not-return',
-    guarantee: 'G6',
     title: 'a withdrawn or just released holder of a shared key is refused, and the other holders stay',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       for (const claim of [a, b, c]) await w.granted(claim, three)
       await w.withdraw(a)
       await w.freed(c)
@@ -173,10 +152,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-handover',
-    guarantee: 'G1',
     title: 'a handover passes on one place of a shared key, but not to a claim that needs the key alone',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       const grant = await w.granted(c, { ...two, replaces: a })
       equal(grant.replaced, true, 'replaced')
@@ -188,11 +165,9 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-has-no-local-handover',
-    guarantee: 'G1',
     title: 'a local handover from a holder of a shared key is refused',
     needs: ['successors'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a, two)
       const { token } = await w.granted(b, two)
       await w.lost(c, [], { succeeds: { claim: b, token: token + 1 } })
@@ -201,10 +176,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G4-limit-revoke',
-    guarantee: 'G4',
     title: 'revoke stops the renewals of all current holders, which keep their places until they release',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       equal((await w.store.revoke(w.key))?.holders?.length, 2, 'the number of revoked holders')
       for (const claim of [a, b]) await w.lost(claim, ['revoked'])
@@ -220,10 +193,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G6-limit-revoke-by-force',
-    guarantee: 'G6',
     title: 'revoke with force ends all holders of a shared key for good',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       await w.store.revoke(w.key, { force: true })
       for (const claim of [a, b]) {
@@ -235,10 +206,8 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G13-limit-record',
-    guarantee: 'G13',
     title: 'inspect and list show every holder of a shared key, oldest first',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const asked = { holder: 'é "b", \\ |\u{1F600}', limit: 1_000, meta: { tags: ['x', 1.5, null, {}, []] } }
       const first = await w.granted(a, two)
       const { token } = await w.granted(b, { ...asked, ttlMs: 2 * w.longMs })
@@ -255,11 +224,9 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
   },
   {
     id: 'G1-limit-survives-pruning',
-    guarantee: 'G1',
     title: 'pruning keeps a shared key while any of its holders is left',
     needs: ['prune'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       await w.freed(a)
       await w.prune()
@@ -267,9 +234,3 @@ const cases: readonly Omit<ConformanceCase, 'aboutFault'>[] = [
     },
   },
 ]
-
-export const limit: readonly ConformanceCase[] = cases.map((one) => ({
-  ...one,
-  aboutFault: true,
-  needs: ['limit', ...(one.needs ?? [])],
-}))

@@ -1,14 +1,8 @@
 // Local handovers: a process passes its lease to its next waiter, and informs the store afterwards with a renewal.
 import type { Granted } from '../../protocol/contract.js'
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
-
-const successorCase = (one: Omit<ConformanceCase, 'aboutFault'>): ConformanceCase => ({
-  aboutFault: true,
-  ...one,
-  needs: ['successors', ...(one.needs ?? [])],
-})
 
 const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim, token: token + 1 } })
 
@@ -19,13 +13,11 @@ async function succeeded(w: ConformanceWorld, a: string, b: string): Promise<[Gr
   return [first, { ...first, token: first.token + 1 }]
 }
 
-export const localHandover: readonly ConformanceCase[] = [
-  successorCase({
+export const localHandover: readonly CaseDefinition[] = [
+  {
     id: 'G2-successor-has-the-token-left-to-it',
-    guarantee: 'G2',
     title: 'a local handover ends the old claim and gives the new one the reserved token',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const [, second] = await succeeded(w, a, b)
       await w.untouched(b, second)
       await w.lost(a, ['released'])
@@ -35,13 +27,11 @@ export const localHandover: readonly ConformanceCase[] = [
       const third = await w.granted(c)
       check(third.token > second.token, `the token should rise above ${second.token}, but is ${third.token}`)
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G2-token-of-a-successor-not-heard-of',
-    guarantee: 'G2',
     title: 'the token reserved for a local handover is skipped after an expiry or a withdrawal',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(first)
       const second = await w.granted(b)
@@ -50,13 +40,11 @@ export const localHandover: readonly ConformanceCase[] = [
       const third = await w.granted(c)
       check(third.token > second.token + 1, `the token should rise above ${second.token + 1}, but is ${third.token}`)
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G3-succession-repeated',
-    guarantee: 'G3',
     title: 'a repeated local handover is a renewal: it keeps the token and counts as one grant',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const [first, second] = await succeeded(w, a, b)
       const before = await w.inspect()
       equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the repeated renewal')
@@ -65,52 +53,44 @@ export const localHandover: readonly ConformanceCase[] = [
       await w.freed(b)
       await w.lost(b, ['released'], handoverFrom(a, first))
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G4-succession-prolongs',
-    guarantee: 'G4',
     title: 'a local handover starts a new ttl, which a repeat does not shorten',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
       equal((await w.renew(b, { ...handoverFrom(a, first), ttlMs: w.ttlMs })).is, 'renewed', 'the repeat')
       await w.expire(first)
       await w.refused(c, 'held')
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G4-succession-of-an-expired-claim',
-    guarantee: 'G4',
     title: 'a local handover from an expired claim is lost, even if the key is still free',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(first)
       await w.lost(b, ['expired'], handoverFrom(a, first))
       equal((await w.inspect())?.state, 'free', 'the state')
       await w.untouched(c, await w.granted(c))
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G4-succession-when-another-holds',
-    guarantee: 'G4',
     title: 'a local handover from a former holder is lost, and leaves the current holder alone',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(first)
       const taken = await w.granted(c)
       await w.lost(b, ['taken', 'expired'], handoverFrom(a, first))
       await w.untouched(c, taken)
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G6-withdrawn-successor',
-    guarantee: 'G6',
     title: 'a local handover is lost if either of its claims was withdrawn',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a)
       await w.withdraw(b)
       await w.lost(b, ['released'], handoverFrom(a, first))
@@ -119,27 +99,23 @@ export const localHandover: readonly ConformanceCase[] = [
       await w.lost(c, ['released'], handoverFrom(a, first))
       equal((await w.inspect())?.state, 'free', 'the state')
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G1-succession-of-a-revoked-claim',
-    guarantee: 'G1',
     title: 'a local handover from a revoked claim is lost, and the key stays taken until it expires',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a)
       await w.store.revoke(w.key)
       await w.lost(b, ['revoked'], handoverFrom(a, first))
       await w.refused(c, 'held')
       equal((await w.inspect())?.claim, a, 'the claim on record')
     },
-  }),
-  successorCase({
+  },
+  {
     id: 'G8-succession-keeps-the-queue',
-    guarantee: 'G8',
     title: 'a local handover bypasses the queue, and the waiters keep their places',
     needs: ['fair'],
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       const first = await w.granted(a)
       await w.refused(c, 'held', { queue: { pollMs: w.longMs } })
       equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
@@ -148,5 +124,5 @@ export const localHandover: readonly ConformanceCase[] = [
       await w.refused(d, 'reserved')
       await w.granted(c, { queue: { pollMs: w.longMs } })
     },
-  }),
+  },
 ]

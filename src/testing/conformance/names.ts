@@ -1,5 +1,5 @@
 // G11: names are exact. Two different keys never share a lease, and a key is returned exactly as it was sent.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import type { ConformanceWorld } from './world.js'
 
@@ -18,13 +18,10 @@ const apart = (
   id: string,
   title: string,
   pairs: (w: ConformanceWorld) => readonly (readonly [string, string])[],
-): ConformanceCase => ({
+): CaseDefinition => ({
   id: `G11-${id}`,
-  guarantee: 'G11',
   title,
-  aboutFault: true,
-  async run(w) {
-    const [a, b] = w.claims()
+  async run(w, [a, b]) {
     for (const [one, two] of pairs(w)) {
       const first = await w.granted(a, { key: `${w.key}${one}` })
       const second = await w.granted(b, { key: `${w.key}${two}` })
@@ -35,12 +32,10 @@ const apart = (
   },
 })
 
-export const names: readonly ConformanceCase[] = [
+export const names: readonly CaseDefinition[] = [
   {
     id: 'G11-names-work-as-they-are',
-    guarantee: 'G11',
     title: 'every well-formed name is granted, renewed, shown, listed and released as it is, beside all others',
-    aboutFault: true,
     async run(w) {
       const keys = NAMES.map((name) => `${w.key}${name}`)
       const claimOf = (key: string) => `claim of ${keys.indexOf(key)}`
@@ -101,11 +96,8 @@ export const names: readonly ConformanceCase[] = [
   ]),
   {
     id: 'G11-own-bookkeeping-is-no-key',
-    guarantee: 'G11',
     title: 'the internal names of a store do not collide with the keys of users',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, ['held'], w.store.capabilities.fair ? { queue: { pollMs: w.longMs } } : {})
       await w.withdraw(c)

@@ -1,5 +1,5 @@
 // The queue serves waiting claims first in, first out. A free key is reserved for the first of them.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import type { AcquireOverrides, ConformanceWorld } from './world.js'
 
@@ -11,22 +11,11 @@ export const polling = (w: ConformanceWorld): AcquireOverrides => ({ queue: { po
 
 export const onePoll = (w: ConformanceWorld) => w.passMs(w.ttlMs + w.store.capabilities.ttlMsGrain)
 
-type QueueCase = Pick<ConformanceCase, 'id' | 'title' | 'run'> & Partial<ConformanceCase>
-
-/** Fills in the fields that all cases about the queue have in common. */
-export const queueCase = (one: QueueCase): ConformanceCase => ({
-  guarantee: 'G1',
-  aboutFault: true,
-  ...one,
-  needs: ['fair', ...(one.needs ?? [])],
-})
-
-export const queue: readonly ConformanceCase[] = [
-  queueCase({
+export const queue: readonly CaseDefinition[] = [
+  {
     id: 'G1-queue-is-first-in-first-out',
     title: 'three waiters are served in the order of their arrival, regardless of which polls first',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a)
       for (const claim of [b, c, d]) await w.refused(claim, 'held', patient(w))
       await w.freed(a)
@@ -41,24 +30,22 @@ export const queue: readonly ConformanceCase[] = [
       await w.granted(d, patient(w))
       equal(await w.waiters(), [], 'the queue in the end')
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-is-joined-in-the-refused-step',
     title: 'a refused request joins the end of the queue, but only if it has the field queue',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.refused(c, 'held')
       await w.refused(d, 'held', patient(w))
       equal(await w.waiters(), [w.holder(b), w.holder(d)], 'the queue')
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-has-a-claim-once',
     title: 'a claim that asks again and again stands in the queue once, and keeps its place',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.refused(c, 'held', patient(w))
@@ -70,12 +57,11 @@ export const queue: readonly ConformanceCase[] = [
       await w.freed(b)
       await w.granted(c, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-is-not-passed-by',
     title: 'while the key is reserved for the first waiter, all other requests are refused (reserved)',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.freed(a)
@@ -84,12 +70,11 @@ export const queue: readonly ConformanceCase[] = [
       check(held.remainingMs > 0, `the reservation should have time left, but remainingMs is ${held.remainingMs}`)
       await w.granted(b)
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-survives-the-holder',
     title: 'when the holder dies, its expiry passes the turn to the head of the queue',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.refused(b, 'held', patient(w))
       await w.expire(grant)
@@ -97,13 +82,11 @@ export const queue: readonly ConformanceCase[] = [
       await w.granted(b, patient(w))
       equal(await w.waiters(), [w.holder(c)], 'the queue')
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G2-handover-yields-to-the-queue',
-    guarantee: 'G2',
     title: 'a handover is refused (reserved) if another claim is queued, and the old claim ends all the same',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const first = await w.granted(a)
       await w.refused(c, 'held', patient(w))
       const held = await w.refused(b, 'reserved', { replaces: a, ...patient(w) })
@@ -116,26 +99,22 @@ export const queue: readonly ConformanceCase[] = [
       await w.freed(c)
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G2-force-passes-the-turn',
-    guarantee: 'G2',
     title: 'a forced revocation gives the turn to the head of the queue',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.store.revoke(w.key, { force: true })
       await w.refused(c, 'reserved')
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G3-turn-is-taken-once',
-    guarantee: 'G3',
     title: 'the head whose reply was lost asks again, and has the same token',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.refused(c, 'held', patient(w))
@@ -146,13 +125,12 @@ export const queue: readonly ConformanceCase[] = [
       equal(await w.waiters(), [w.holder(c)], 'the queue')
       await w.refused(c, 'held', patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-is-shared',
     title: 'two handles share one queue',
     needs: ['open'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const other = await w.open()
       await w.granted(a)
       await w.refused(b, 'held', patient(w), other)
@@ -164,5 +142,5 @@ export const queue: readonly ConformanceCase[] = [
       await w.refused(b, 'ended', patient(w), other)
       await w.granted(c, patient(w))
     },
-  }),
+  },
 ]

@@ -1,19 +1,16 @@
 // `inspect`, `list` and refusals describe a key correctly, and as plain data (G13).
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
 
 /** 4 KiB as JSON, with all that JSON can carry. */
 const META = { text: 'ä "quoted" \u{1F600} \n', list: [1, -0.5, true, null, { deep: [[]] }], filler: '' }
 const FULL_META = { ...META, filler: 'm'.repeat(4_096 - new TextEncoder().encode(JSON.stringify(META)).length) }
 
-export const records: readonly ConformanceCase[] = [
+export const records: readonly CaseDefinition[] = [
   {
     id: 'G13-record-of-a-held-key',
-    guarantee: 'G13',
     title: 'inspect shows the holder of a key, the time since its grant and the time until its expiry',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       equal(await w.inspect(), null, 'the record of a key never seen')
       const grant = await w.granted(a)
       const fields = { key: w.key, state: 'held', holder: w.holder(a), claim: a, token: grant.token, changes: 1 }
@@ -32,11 +29,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-record-of-a-released-key',
-    guarantee: 'G13',
     title: 'inspect tells that a key was released, and remembers its token and its last holder',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a)
       await w.freed(a)
       const fields = { key: w.key, state: 'free', holder: w.holder(a), token: grant.token, remainingMs: 0, heldMs: 0 }
@@ -45,11 +39,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-record-of-an-expired-key',
-    guarantee: 'G13',
     title: 'inspect shows an expired key as free, without another acquire',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(grant)
       has(await w.inspect(), { state: 'free', token: grant.token, remainingMs: 0, heldMs: 0 }, 'the record')
@@ -58,11 +49,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-remaining-is-an-upper-bound',
-    guarantee: 'G13',
     title: 'remainingMs of a refusal is an upper bound, and shrinks as time passes',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       const grant = await w.granted(a)
       await w.passMs(w.ttlMs / 2)
       const held = await w.refused(b, 'held')
@@ -79,11 +67,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-changes-are-counted',
-    guarantee: 'G13',
     title: 'a record counts how often the key changed hands',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.granted(b, { replaces: a })
       await w.refused(c, 'held')
@@ -94,11 +79,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-inspecting-changes-nothing',
-    guarantee: 'G13',
     title: 'inspect and list neither end nor lengthen a lease, and hold none',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const look = async (key: string) => {
         await w.inspect({ key })
         await w.listed()
@@ -120,11 +102,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-meta-comes-back',
-    guarantee: 'G13',
     title: 'meta of 4 KiB comes back as it was given, and goes with its lease',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a, { meta: FULL_META })
       equal((await w.inspect())?.meta, FULL_META, 'meta')
       equal((await w.renew(a)).is, 'renewed', 'the renewal')
@@ -136,11 +115,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-list-gives-what-is-held',
-    guarantee: 'G13',
     title: 'list gives the keys that are held, also free ones when asked, in the order of their text',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const key = (name: string) => `${w.key}${name}`
       for (const name of ['b', 'a', 'B', 'c', '\uFFFD', '\u{1F600}', 'ä', 'aa']) await w.granted(a, { key: key(name) })
       await w.freed(a, { key: key('b') })
@@ -154,11 +130,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-prefix-is-no-pattern',
-    guarantee: 'G13',
     title: 'the prefix of list is taken letter by letter',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const key = (name: string) => `${w.key}${name}`
       const all = ['a%b', 'axb', 'a_b', 'a*b', 'a[x]b', 'A%b', 'b\u{10FFFF}c', 'b\u{10FFFF}\u{10FFFF}']
       for (const name of all) await w.granted(a, { key: key(name) })
@@ -174,11 +147,8 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-answers-are-plain-data',
-    guarantee: 'G13',
     title: 'every answer is plain data that survives a round trip through JSON',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const travels = (value: unknown, what: string) =>
         equal(JSON.parse(JSON.stringify(value)), value, `${what} after a journey as JSON`)
       travels(await w.granted(a, { meta: { n: 1 } }), 'the grant')
@@ -195,12 +165,9 @@ export const records: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-waiters-are-shown',
-    guarantee: 'G13',
     title: 'inspect and list show the waiters and how long they have waited',
-    aboutFault: true,
     needs: ['fair'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: w.longMs } })
       await w.passMs(w.ttlMs)

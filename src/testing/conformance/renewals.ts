@@ -1,15 +1,12 @@
 // Cases for renewing many leases in one call. Each lease gets its own outcome, in the order of the requests.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 
-export const renewals: readonly ConformanceCase[] = [
+export const renewals: readonly CaseDefinition[] = [
   {
     id: 'G4-renewals-are-answered-one-by-one',
-    guarantee: 'G4',
     title: 'of many renewals in one call each gets its own outcome, in order',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const key = (name: string) => `${w.key}${name}`
       const expired = await w.granted(a, { key: key('expired'), ttlMs: w.ttlMs })
       await w.expire(expired, { key: key('expired') })
@@ -30,11 +27,8 @@ export const renewals: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewals-of-one-key-by-two-claims',
-    guarantee: 'G4',
     title: 'two claims that renew one key in one call get two outcomes',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(b)
       const outcomes = await w.store.renew([a, b, a].map((claim) => ({ key: w.key, claim, ttlMs: w.longMs })))
       equal(
@@ -47,11 +41,9 @@ export const renewals: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewal-of-many',
-    guarantee: 'G4',
     title: 'a hundred leases are renewed in one call',
     aboutFault: false,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const keys = Array.from({ length: 100 }, (_, i) => `${w.key}${i}`)
       await w.forAll(keys, (key) => w.granted(a, { key }))
       const outcomes = await w.store.renew(keys.map((key) => ({ key, claim: a, ttlMs: w.longMs })))
@@ -60,7 +52,6 @@ export const renewals: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewal-of-none',
-    guarantee: 'G4',
     title: 'renewing nothing gives no outcome, and is no error',
     aboutFault: false,
     async run(w) {
@@ -69,11 +60,9 @@ export const renewals: readonly ConformanceCase[] = [
   },
   {
     id: 'G4-renewal-grants-what-was-asked',
-    guarantee: 'G4',
     title: 'a renewal says for how long it was granted: at least what was asked',
     aboutFault: false,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       await w.granted(a, { ttlMs: w.ttlMs })
       const outcome = await w.renew(a)
       check(outcome.is === 'renewed' && outcome.ttlMs >= w.longMs, `the renewed ttl should be at least ${w.longMs}`)

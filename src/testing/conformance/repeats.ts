@@ -1,16 +1,13 @@
 // G3: if the holder repeats its acquire, it gets the same token and the lease is never shortened. So it is safe to
 // retry after a lost reply, and a duplicated request does no harm.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 
-export const repeats: readonly ConformanceCase[] = [
+export const repeats: readonly CaseDefinition[] = [
   {
     id: 'G3-repeat-keeps-the-token',
-    guarantee: 'G3',
     title: 'a repeated acquire is granted with the same token, and counts as one grant',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a)
       const again = await w.granted(a)
       equal(again.token, first.token, 'the token of the repeat')
@@ -20,11 +17,8 @@ export const repeats: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-delivered-twice',
-    guarantee: 'G3',
     title: 'two copies of one acquire that arrive together get one token',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const [one, two] = await Promise.all([w.granted(a), w.granted(a)])
       equal(two.token, one.token, 'the token of the second copy')
       await w.untouched(a, one)
@@ -32,11 +26,8 @@ export const repeats: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-repeat-extends',
-    guarantee: 'G3',
     title: 'a repeated acquire lasts from now on for its ttl',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       const again = await w.granted(a)
       check(again.ttlMs >= w.longMs, `the granted ttl should be at least ${w.longMs}, but is ${again.ttlMs}`)
@@ -47,11 +38,8 @@ export const repeats: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-repeat-is-no-sum',
-    guarantee: 'G3',
     title: 'a repeated acquire does not add its ttl to what was left: a dead holder costs one ttl',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       for (let copy = 0; copy < 5; copy++) await w.granted(a, { ttlMs: w.ttlMs })
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.expire(grant)
@@ -60,11 +48,8 @@ export const repeats: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-repeat-never-shortens',
-    guarantee: 'G3',
     title: 'a repeated acquire with a shorter ttl does not shorten the lease',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a)
       const short = await w.granted(a, { ttlMs: w.ttlMs })
       equal(short.token, first.token, 'the token of the repeat')
@@ -75,11 +60,9 @@ export const repeats: readonly ConformanceCase[] = [
   },
   {
     id: 'G3-repeat-of-a-loser-is-no-grant',
-    guarantee: 'G3',
     title: 'a repeated acquire of a claim that was refused is refused again',
     aboutFault: false,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.refused(b, 'held')
       await w.refused(b, 'held')

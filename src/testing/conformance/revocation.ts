@@ -1,16 +1,13 @@
 // `revoke` refuses renewals and lets the lease expire, so that the holder can stop in time. `force` frees the key at
 // once.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
 
-export const revocation: readonly ConformanceCase[] = [
+export const revocation: readonly CaseDefinition[] = [
   {
     id: 'G1-revoked-term-runs-out',
-    guarantee: 'G1',
     title: 'a revoked lease cannot be renewed (revoked), and keeps the key until it expires',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       const record = await w.store.revoke(w.key)
       has(record, { state: 'held', claim: a, token: first.token }, 'the record given by revoke')
@@ -25,11 +22,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-revoked-holder-may-not-ask-again',
-    guarantee: 'G1',
     title: 'a revoked holder does not get around it by repeating its acquire (revoked)',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.store.revoke(w.key)
       await w.refused(a, 'revoked')
@@ -39,11 +33,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-revoked-holder-may-release',
-    guarantee: 'G1',
     title: 'the release of a revoked lease frees the key at once',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.store.revoke(w.key)
       await w.refused(b, 'held')
@@ -53,11 +44,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-revocation-is-shown',
-    guarantee: 'G1',
     title: 'inspect shows that a lease is revoked, and that the next one is not',
-    aboutFault: true,
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.store.revoke(w.key)
       has(await w.inspect(), { state: 'held', claim: a, revoked: true }, 'the record of the revoked lease')
@@ -73,11 +61,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-force-frees-at-once',
-    guarantee: 'G2',
     title: 'a forced revocation frees the key at once: the next has a bigger token, the old one is lost (revoked)',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a)
       const record = await w.store.revoke(w.key, { force: true })
       has(record, { state: 'held', claim: a, token: first.token }, 'the record given by revoke')
@@ -91,11 +76,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G13-forced-out-is-told-at-release',
-    guarantee: 'G13',
     title: 'a release after a forced revocation is lost (revoked), even if the key is still free',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       await w.granted(a)
       await w.store.revoke(w.key, { force: true })
       await w.releaseIsLost(a, ['revoked'])
@@ -103,11 +85,8 @@ export const revocation: readonly ConformanceCase[] = [
   },
   {
     id: 'G1-revoking-nobody',
-    guarantee: 'G1',
     title: 'revoking a free key returns null, and does not affect the next holder',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       equal(await w.store.revoke(w.key), null, 'revoking a key never seen')
       await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
       equal(await w.store.revoke(w.key), null, 'revoking an expired lease')

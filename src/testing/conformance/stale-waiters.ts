@@ -1,14 +1,13 @@
 // Waiters that crashed or gave up delay the others for a bounded time. Waiters that keep polling keep their place.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
-import { onePoll, patient, polling, queueCase } from './queue.js'
+import { onePoll, patient, polling } from './queue.js'
 
-export const staleWaiters: readonly ConformanceCase[] = [
-  queueCase({
+export const staleWaiters: readonly CaseDefinition[] = [
+  {
     id: 'G1-dead-head-costs-one-reservation',
     title: 'the first waiter loses its place if it lets its reservation pass',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
       await w.refused(c, 'held', patient(w))
@@ -24,12 +23,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.granted(c, patient(w))
       equal(await w.waiters(), [], 'the queue')
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-ghosts-cost-two-polls-together',
     title: 'ten waiters that died together delay a live one by two polls, not by ten reservations',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       for (let crashed = 0; crashed < 10; crashed++) await w.refused(`crashed ${crashed}`, 'held', polling(w))
       await w.refused(b, 'held', patient(w))
@@ -40,12 +38,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await onePoll(w)
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-ghosts-fall-out-while-it-is-held',
     title: 'waiters that stopped polling while the key was held cause no delay after its release',
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       for (let crashed = 0; crashed < 10; crashed++) await w.refused(`crashed ${crashed}`, 'held', polling(w))
       await w.refused(b, 'held', patient(w))
@@ -55,12 +52,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.freed(a)
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-asking-keeps-the-place',
     title: 'a waiter that goes on asking within its poll keeps its place',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       await w.refused(c, 'held', patient(w))
@@ -72,12 +68,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.refused(c, 'reserved', patient(w))
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-late-waiter-keeps-the-place',
     title: 'a waiter that asks later than its poll, but before two of them have passed, keeps its place',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
       await w.refused(c, 'held', patient(w))
@@ -86,12 +81,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.refused(b, 'held', patient(w))
       equal(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-turn-that-was-taken-is-over',
     title: 'each waiter gets a reservation of its own, whatever the previous waiter left unused',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
       await w.refused(c, 'held', patient(w))
@@ -102,13 +96,12 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.refused(d, 'reserved')
       await w.granted(c, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G1-queue-survives-pruning',
     title: 'pruning forgets no key that is free but waited for',
     needs: ['prune'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.freed(a)
@@ -116,13 +109,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.refused(c, 'reserved')
       await w.granted(b, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G6-withdrawal-leaves-the-queue',
-    guarantee: 'G6',
     title: 'a waiter that was withdrawn has left the queue, and costs the next no time',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.refused(c, 'held', patient(w))
@@ -133,13 +124,11 @@ export const staleWaiters: readonly ConformanceCase[] = [
       await w.freed(a)
       await w.granted(c, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G6-withdrawn-head-passes-its-turn',
-    guarantee: 'G6',
     title: 'a head withdrawn while the key is kept for it passes the turn at once',
-    async run(w) {
-      const [a, b, c, d] = w.claims()
+    async run(w, [a, b, c, d]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
       await w.refused(c, 'held', patient(w))
@@ -150,18 +139,16 @@ export const staleWaiters: readonly ConformanceCase[] = [
       check(held.remainingMs > w.ttlMs, `the next should have its whole time, but remainingMs is ${held.remainingMs}`)
       await w.granted(c, patient(w))
     },
-  }),
-  queueCase({
+  },
+  {
     id: 'G6-withdrawn-holder-passes-the-turn',
-    guarantee: 'G6',
     title: 'withdrawing the holder gives the turn to the head of the queue',
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', patient(w))
       await w.withdraw(a)
       await w.refused(c, 'reserved')
       await w.granted(b, patient(w))
     },
-  }),
+  },
 ]

@@ -1,5 +1,5 @@
 // G2: each new holder gets a higher token, whatever happened to the key in between.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { check, equal, rejects } from './check.js'
 import type { ConformanceWorld } from './world.js'
 
@@ -8,15 +8,12 @@ const rises = (
   how: string,
   title: string,
   between: (w: ConformanceWorld, a: string) => Promise<void>,
-  needs: ConformanceCase['needs'] = [],
-): ConformanceCase => ({
+  needs: CaseDefinition['needs'] = [],
+): CaseDefinition => ({
   id: `G2-token-rises-after-${how}`,
-  guarantee: 'G2',
   title,
-  aboutFault: true,
   needs,
-  async run(w) {
-    const [a, b, c] = w.claims()
+  async run(w, [a, b, c]) {
     const first = await w.granted(a, { ttlMs: w.ttlMs })
     await between(w, a)
     const second = await w.granted(b)
@@ -27,7 +24,7 @@ const rises = (
   },
 })
 
-export const tokens: readonly ConformanceCase[] = [
+export const tokens: readonly CaseDefinition[] = [
   rises('release', 'the token rises after a release', (w, a) => w.freed(a)),
   rises('expiry', 'the token rises after an expiry', (w) => outlive(w)),
   rises('revocation', 'the token rises after a revoked lease has expired', async (w) => {
@@ -49,12 +46,9 @@ export const tokens: readonly ConformanceCase[] = [
   ),
   {
     id: 'G2-token-rises-after-reopening',
-    guarantee: 'G2',
     title: 'the token rises after the store was closed and opened again',
-    aboutFault: true,
     needs: ['open'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a)
       await w.freed(a)
       await w.store.close()
@@ -65,9 +59,7 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-token-rises-as-a-number',
-    guarantee: 'G2',
     title: 'a hundred changes of hands give a hundred rising safe integers',
-    aboutFault: true,
     async run(w) {
       let last = 0
       for (let round = 1; round <= 101; round++) {
@@ -85,11 +77,8 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-renewal-keeps-the-token',
-    guarantee: 'G2',
     title: 'a renewal does not change the token',
-    aboutFault: true,
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       const grant = await w.granted(a)
       for (let round = 0; round < 3; round++) equal((await w.renew(a)).is, 'renewed', 'the renewal')
       await w.untouched(a, grant)
@@ -98,11 +87,8 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-refusal-burns-no-belief',
-    guarantee: 'G2',
     title: 'a refused acquire leaves the token of the holder alone, and names it',
-    aboutFault: true,
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const grant = await w.granted(a)
       for (let round = 0; round < 3; round++) {
         const held = await w.refused(b, 'held')
@@ -113,12 +99,9 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-floor-is-reached',
-    guarantee: 'G2',
     title: 'the token is at least tokenFloor, and later tokens rise from there',
-    aboutFault: true,
     needs: ['tokenFloor'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const floor = (await farAbove(w)) + 5
       const first = await w.granted(a, { tokenFloor: floor })
       check(first.token >= floor, `the token should be at least ${floor}, but is ${first.token}`)
@@ -129,12 +112,9 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-floor-raises-the-holder',
-    guarantee: 'G2',
     title: 'a repeated acquire raises the token of the holder to tokenFloor',
-    aboutFault: true,
     needs: ['tokenFloor'],
-    async run(w) {
-      const [a] = w.claims()
+    async run(w, [a]) {
       await w.granted(a)
       const floor = await farAbove(w)
       const raised = await w.granted(a, { tokenFloor: floor })
@@ -144,12 +124,9 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-low-floor-changes-nothing',
-    guarantee: 'G2',
     title: 'a tokenFloor below the last token has no effect',
-    aboutFault: true,
     needs: ['tokenFloor'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const first = await w.granted(a, { tokenFloor: await farAbove(w) })
       equal((await w.granted(a, { tokenFloor: 1 })).token, first.token, 'the token after a repeat with a low floor')
       await w.freed(a)
@@ -159,12 +136,9 @@ export const tokens: readonly ConformanceCase[] = [
   },
   {
     id: 'G2-token-is-never-rounded',
-    guarantee: 'G2',
     title: 'the last safe integer is granted as a token, and after it nothing: refused, not rounded',
-    aboutFault: true,
     needs: ['tokenFloor'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       const last = await w.granted(a, { tokenFloor: Number.MAX_SAFE_INTEGER })
       equal(last.token, Number.MAX_SAFE_INTEGER, 'the last token')
       await w.freed(a)

@@ -1,16 +1,13 @@
 // G8: a watch wakes a waiter when the key may be free for it, and does not wake the rest of the queue.
-import type { ConformanceCase } from './case.js'
+import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 
-export const watching: readonly ConformanceCase[] = [
+export const watching: readonly CaseDefinition[] = [
   {
     id: 'G8-hint-when-released',
-    guarantee: 'G8',
     title: 'a watcher gets a wake-up when the key is released',
     aboutFault: false,
-    needs: ['watch'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       const watching = w.watch(b)
       await w.subscribed(watching)
@@ -21,12 +18,8 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-hint-when-free-already',
-    guarantee: 'G8',
     title: 'a new watch of a free key gets a wake-up, since it may have missed the release',
-    aboutFault: true,
-    needs: ['watch'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       await w.refused(b, 'held')
       await w.freed(a)
@@ -36,12 +29,8 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-hint-when-withdrawn',
-    guarantee: 'G8',
     title: 'a watcher gets a wake-up when the holder is withdrawn or revoked by force',
-    aboutFault: true,
-    needs: ['watch'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    async run(w, [a, b, c]) {
       await w.granted(a)
       const watching = w.watch(c)
       await w.subscribed(watching)
@@ -57,12 +46,8 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-watch-ends-on-abort',
-    guarantee: 'G8',
     title: 'a watch ends when its signal aborts, without an error, also when no wake-up ever comes',
-    aboutFault: true,
-    needs: ['watch'],
-    async run(w) {
-      const [a, b] = w.claims()
+    async run(w, [a, b]) {
       await w.granted(a)
       const watching = w.watch(b)
       await w.passMs(w.ttlMs / 2)
@@ -76,12 +61,9 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-hint-when-the-holder-has-died',
-    guarantee: 'G8',
     title: 'the head of the queue gets a wake-up when another asks and finds the lease expired',
-    aboutFault: true,
-    needs: ['watch', 'fair'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    needs: ['fair'],
+    async run(w, [a, b, c]) {
       const patient = { queue: { pollMs: w.longMs } }
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
       await w.refused(b, 'held', patient)
@@ -94,12 +76,9 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-hint-behind-a-dead-head',
-    guarantee: 'G8',
     title: 'a new watch gets a wake-up if the first waiter has let its reservation pass',
-    aboutFault: true,
-    needs: ['watch', 'fair'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    needs: ['fair'],
+    async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: w.ttlMs } })
       await w.refused(c, 'held', { queue: { pollMs: w.longMs } })
@@ -111,12 +90,9 @@ export const watching: readonly ConformanceCase[] = [
   },
   {
     id: 'G8-hint-for-whose-turn-it-is',
-    guarantee: 'G8',
     title: 'a release wakes the first waiter and not the second',
-    aboutFault: true,
-    needs: ['watch', 'fair'],
-    async run(w) {
-      const [a, b, c] = w.claims()
+    needs: ['fair'],
+    async run(w, [a, b, c]) {
       const patient = { queue: { pollMs: w.longMs } }
       await w.granted(a)
       await w.refused(b, 'held', patient)
