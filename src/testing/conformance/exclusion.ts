@@ -2,6 +2,7 @@
 import type { Granted, Refused } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
+import { grantAndExpire } from './steps.js'
 
 const CLIENTS = 20
 
@@ -48,8 +49,7 @@ export const exclusion: readonly CaseDefinition[] = [
     title: 'the key of a crashed holder is free after its ttl',
     aboutFault: false,
     async run(w, [a, b]) {
-      const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(grant)
+      await grantAndExpire(w, a)
       await w.granted(b)
     },
   },
@@ -77,8 +77,7 @@ export const exclusion: readonly CaseDefinition[] = [
     id: 'G1-one-of-many-after-expiry',
     title: 'of many concurrent acquires of an expired lease exactly one is granted',
     async run(w, [a]) {
-      const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(grant)
+      await grantAndExpire(w, a)
       const answers = await Promise.all(manyClaims().map((claim) => w.acquire(claim)))
       oneGranted(answers)
     },

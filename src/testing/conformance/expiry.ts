@@ -1,14 +1,15 @@
 // G4: expiry is final. An expired lease can be neither renewed nor released, and an attempt to do so does not affect
 // other claims.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { equal } from './check.js'
+import { grantAndExpire, risesAbove } from './steps.js'
 
 export const expiry: readonly CaseDefinition[] = [
   {
     id: 'G4-no-renewal-after-expiry',
     title: 'a renewal after the expiry is lost (expired), even if the key is still free',
     async run(w, [a, b]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       await w.lost(a, ['expired'])
       await w.granted(b)
     },
@@ -17,7 +18,7 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-no-renewal-after-takeover',
     title: 'a renewal after another took the key is lost (taken), and leaves the other alone',
     async run(w, [a, b]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       const taken = await w.granted(b)
       await w.lost(a, ['taken'])
       await w.untouched(b, taken)
@@ -27,7 +28,7 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-late-renewal-lends-no-time',
     title: 'a renewal by a former holder does not extend the lease of the current one',
     async run(w, [a, b, c]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       const taken = await w.granted(b, { ttlMs: w.ttlMs })
       await w.lost(a)
       await w.expire(taken)
@@ -38,7 +39,7 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-no-release-after-expiry',
     title: 'a release past the expiry is lost (expired), and harmless',
     async run(w, [a, b]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       await w.releaseIsLost(a, ['expired'])
       await w.granted(b)
     },
@@ -47,7 +48,7 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-no-release-after-takeover',
     title: 'a release after another took the key is lost (taken), and leaves the other alone',
     async run(w, [a, b, c]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       const taken = await w.granted(b)
       await w.releaseIsLost(a, ['taken'])
       await w.untouched(b, taken)
@@ -58,7 +59,7 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-no-return-after-others',
     title: 'a claim that expired stays lost after another has come and gone',
     async run(w, [a, b, c]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       await w.granted(b)
       await w.freed(b)
       await w.lost(a, ['expired', 'taken'])
@@ -70,10 +71,9 @@ export const expiry: readonly CaseDefinition[] = [
     id: 'G4-new-grant-after-expiry-is-a-new-term',
     title: 'an acquire by an expired claim is a new grant with a new token',
     async run(w, [a]) {
-      const first = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(first)
+      const first = await grantAndExpire(w, a)
       const second = await w.granted(a)
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
       equal((await w.inspect())?.changes, 2, 'the number of changes of hands')
     },
   },

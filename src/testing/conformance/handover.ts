@@ -1,7 +1,8 @@
 // Cases for an acquire with `replaces`, called a handover here: the key passes from one claim to another in one atomic
 // step.
 import type { CaseDefinition } from './case.js'
-import { check, equal, has } from './check.js'
+import { equal, has } from './check.js'
+import { grantAndExpire, risesAbove } from './steps.js'
 
 export const handover: readonly CaseDefinition[] = [
   {
@@ -11,7 +12,7 @@ export const handover: readonly CaseDefinition[] = [
       const first = await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       equal(second.replaced, true, 'replaced')
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
       await w.untouched(b, second)
       equal((await w.inspect())?.holder, w.holder(b), 'the holder')
       await w.lost(a, ['released'])
@@ -62,18 +63,17 @@ export const handover: readonly CaseDefinition[] = [
     id: 'G4-handover-of-an-expired-claim',
     title: 'a handover from a claim that has expired is an ordinary acquire, and says so',
     async run(w, [a, b]) {
-      const first = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(first)
+      const first = await grantAndExpire(w, a)
       const second = await w.granted(b, { replaces: a })
       equal(second.replaced, false, 'replaced')
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
     },
   },
   {
     id: 'G4-handover-when-another-holds',
     title: 'a handover from a claim that lost the key to another is refused, and leaves the other alone',
     async run(w, [a, b, c]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       const taken = await w.granted(c)
       const held = await w.refused(b, 'held', { replaces: a })
       equal(held.replaced, false, 'replaced')

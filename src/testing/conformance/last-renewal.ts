@@ -2,6 +2,7 @@
 // ttl, even if that shortens the lease.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
+import { grantAndExpire, outlast } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Sends a last renewal. Returns how long the store keeps the key taken. */
@@ -44,7 +45,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
     needs: ['open'],
     async run(w, [a, b]) {
       await w.granted(a)
-      await w.passMs((await renewedLast(w, a, w.ttlMs)) + w.store.capabilities.ttlMsGrain)
+      await outlast(w, await renewedLast(w, a, w.ttlMs))
       await w.granted(b, {}, await w.open())
     },
   },
@@ -52,7 +53,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
     id: 'G4-last-renewal-of-a-lost-lease',
     title: 'the last renewal of a claim that expired is lost, and leaves the next holder alone',
     async run(w, [a, b]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       await w.lost(a, ['expired'], { last: true })
       const taken = await w.granted(b)
       await w.lost(a, ['taken', 'expired'], { last: true, ttlMs: w.ttlMs })

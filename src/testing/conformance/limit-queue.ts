@@ -3,10 +3,11 @@
 // high limit, and a "writer" is one with a limit of 1.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
+import { outlast, patient, polling } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** A request that keeps its place in the queue for longer than any case takes. */
-const queued = (w: ConformanceWorld, limit: number) => ({ limit, queue: { pollMs: w.longMs } })
+const queued = (w: ConformanceWorld, limit: number) => ({ limit, ...patient(w) })
 
 /** Queues two readers, then checks that `change` wakes both and that they can acquire the key in any order. */
 async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
@@ -54,8 +55,8 @@ export const limitQueue: readonly CaseDefinition[] = [
     title: 'a waiting writer that has stopped polling holds back no readers, although the key is never free',
     async run(w, [a, writer, c]) {
       await w.granted(a, { limit: 9 })
-      await w.refused(writer, 'held', { queue: { pollMs: w.ttlMs } })
-      await w.passMs(2 * w.ttlMs + w.store.capabilities.ttlMsGrain)
+      await w.refused(writer, 'held', polling(w))
+      await outlast(w, 2 * w.ttlMs)
       await w.granted(c, { limit: 9 })
     },
   },
@@ -85,9 +86,9 @@ export const limitQueue: readonly CaseDefinition[] = [
     async run(w, [a, b, writer]) {
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
-      await w.refused(writer, 'held', { queue: { pollMs: w.ttlMs } })
+      await w.refused(writer, 'held', polling(w))
       await wakesBothReaders(w, async () => {
-        await w.passMs(2 * w.ttlMs + w.store.capabilities.ttlMsGrain)
+        await outlast(w, 2 * w.ttlMs)
         await w.freed(b)
       })
     },

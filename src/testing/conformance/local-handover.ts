@@ -1,7 +1,8 @@
 // Local handovers: a process passes its lease to its next waiter, and informs the store afterwards with a renewal.
 import type { Granted } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { equal } from './check.js'
+import { grantAndExpire, grantAndQueue, patient, risesAbove } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim, token: token + 1 } })
@@ -24,21 +25,18 @@ export const localHandover: readonly CaseDefinition[] = [
       await w.refused(a, 'ended')
       await w.refused(c, 'held')
       await w.freed(b)
-      const third = await w.granted(c)
-      check(third.token > second.token, `the token should rise above ${second.token}, but is ${third.token}`)
+      risesAbove(await w.granted(c), second.token)
     },
   },
   {
     id: 'G2-token-of-a-successor-not-heard-of',
     title: 'the token reserved for a local handover is skipped after an expiry or a withdrawal',
     async run(w, [a, b, c]) {
-      const first = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(first)
+      const first = await grantAndExpire(w, a)
       const second = await w.granted(b)
-      check(second.token > first.token + 1, `the token should rise above ${first.token + 1}, but is ${second.token}`)
+      risesAbove(second, first.token + 1)
       await w.withdraw(b)
-      const third = await w.granted(c)
-      check(third.token > second.token + 1, `the token should rise above ${second.token + 1}, but is ${third.token}`)
+      risesAbove(await w.granted(c), second.token + 1)
     },
   },
   {
@@ -69,8 +67,7 @@ export const localHandover: readonly CaseDefinition[] = [
     id: 'G4-succession-of-an-expired-claim',
     title: 'a local handover from an expired claim is lost, even if the key is still free',
     async run(w, [a, b, c]) {
-      const first = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(first)
+      const first = await grantAndExpire(w, a)
       await w.lost(b, ['expired'], handoverFrom(a, first))
       equal((await w.inspect())?.state, 'free', 'the state')
       await w.untouched(c, await w.granted(c))
@@ -80,8 +77,7 @@ export const localHandover: readonly CaseDefinition[] = [
     id: 'G4-succession-when-another-holds',
     title: 'a local handover from a former holder is lost, and leaves the current holder alone',
     async run(w, [a, b, c]) {
-      const first = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(first)
+      const first = await grantAndExpire(w, a)
       const taken = await w.granted(c)
       await w.lost(b, ['taken', 'expired'], handoverFrom(a, first))
       await w.untouched(c, taken)
@@ -116,13 +112,12 @@ export const localHandover: readonly CaseDefinition[] = [
     title: 'a local handover bypasses the queue, and the waiters keep their places',
     needs: ['fair'],
     async run(w, [a, b, c, d]) {
-      const first = await w.granted(a)
-      await w.refused(c, 'held', { queue: { pollMs: w.longMs } })
+      const first = await grantAndQueue(w, a, [c])
       equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
       equal(await w.waiters(), [w.holder(c)], 'the queue')
       await w.freed(b)
       await w.refused(d, 'reserved')
-      await w.granted(c, { queue: { pollMs: w.longMs } })
+      await w.granted(c, patient(w))
     },
   },
 ]

@@ -1,6 +1,7 @@
 // G11: names are exact. Two different keys never share a lease, and a key is returned exactly as it was sent.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
+import { patient } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Names that a store might truncate, case-fold, split or treat as a pattern. */
@@ -99,7 +100,7 @@ export const names: readonly CaseDefinition[] = [
     title: 'the internal names of a store do not collide with the keys of users',
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, ['held'], w.store.capabilities.fair ? { queue: { pollMs: w.longMs } } : {})
+      await w.refused(b, ['held'], w.store.capabilities.fair ? patient(w) : {})
       await w.withdraw(c)
       const beside = [
         'queue',

@@ -1,23 +1,14 @@
 // The queue serves waiting claims first in, first out. A free key is reserved for the first of them.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
-import type { AcquireOverrides, ConformanceWorld } from './world.js'
-
-/** A request that stays in the queue for longer than any case takes. */
-export const patient = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.longMs } })
-
-/** A request that loses its place in the queue after two ttls without a poll. */
-export const polling = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.ttlMs } })
-
-export const onePoll = (w: ConformanceWorld) => w.passMs(w.ttlMs + w.store.capabilities.ttlMsGrain)
+import { grantAndQueue, patient, risesAbove } from './steps.js'
 
 export const queue: readonly CaseDefinition[] = [
   {
     id: 'G1-queue-is-first-in-first-out',
     title: 'three waiters are served in the order of their arrival, regardless of which polls first',
     async run(w, [a, b, c, d]) {
-      await w.granted(a)
-      for (const claim of [b, c, d]) await w.refused(claim, 'held', patient(w))
+      await grantAndQueue(w, a, [b, c, d])
       await w.freed(a)
       await w.refused(d, 'reserved', patient(w))
       await w.refused(c, 'reserved', patient(w))
@@ -46,9 +37,7 @@ export const queue: readonly CaseDefinition[] = [
     id: 'G1-queue-has-a-claim-once',
     title: 'a claim that asks again and again stands in the queue once, and keeps its place',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
-      await w.refused(c, 'held', patient(w))
+      await grantAndQueue(w, a, [b, c])
       for (let ask = 0; ask < 3; ask++) await w.refused(b, 'held', patient(w))
       equal(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
       await w.freed(a)
@@ -62,8 +51,7 @@ export const queue: readonly CaseDefinition[] = [
     id: 'G1-queue-is-not-passed-by',
     title: 'while the key is reserved for the first waiter, all other requests are refused (reserved)',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
+      await grantAndQueue(w, a, [b])
       await w.freed(a)
       const held = await w.refused(c, 'reserved')
       equal(held.holder, w.holder(b), 'whose turn it is')
@@ -87,14 +75,13 @@ export const queue: readonly CaseDefinition[] = [
     id: 'G2-handover-yields-to-the-queue',
     title: 'a handover is refused (reserved) if another claim is queued, and the old claim ends all the same',
     async run(w, [a, b, c]) {
-      const first = await w.granted(a)
-      await w.refused(c, 'held', patient(w))
+      const first = await grantAndQueue(w, a, [c])
       const held = await w.refused(b, 'reserved', { replaces: a, ...patient(w) })
       equal(held.replaced, true, 'replaced')
       await w.lost(a, ['released'])
       await w.refused(a, 'ended')
       const second = await w.granted(c, patient(w))
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
       equal(await w.waiters(), [w.holder(b)], 'the queue')
       await w.freed(c)
       await w.granted(b, patient(w))
@@ -104,8 +91,7 @@ export const queue: readonly CaseDefinition[] = [
     id: 'G2-force-passes-the-turn',
     title: 'a forced revocation gives the turn to the head of the queue',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
+      await grantAndQueue(w, a, [b])
       await w.store.revoke(w.key, { force: true })
       await w.refused(c, 'reserved')
       await w.granted(b, patient(w))
@@ -115,9 +101,7 @@ export const queue: readonly CaseDefinition[] = [
     id: 'G3-turn-is-taken-once',
     title: 'the head whose reply was lost asks again, and has the same token',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
-      await w.refused(c, 'held', patient(w))
+      await grantAndQueue(w, a, [b, c])
       await w.freed(a)
       const first = await w.granted(b, patient(w))
       const again = await w.granted(b, patient(w))

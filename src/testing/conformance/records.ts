@@ -1,6 +1,7 @@
 // `inspect`, `list` and refusals describe a key correctly, and as plain data (G13).
 import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
+import { grantAndExpire, outlast, patient } from './steps.js'
 
 /** 4 KiB as JSON, with all that JSON can carry. */
 const META = { text: 'ä "quoted" \u{1F600} \n', list: [1, -0.5, true, null, { deep: [[]] }], filler: '' }
@@ -41,8 +42,7 @@ export const records: readonly CaseDefinition[] = [
     id: 'G13-record-of-an-expired-key',
     title: 'inspect shows an expired key as free, without another acquire',
     async run(w, [a]) {
-      const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.expire(grant)
+      const grant = await grantAndExpire(w, a)
       has(await w.inspect(), { state: 'free', token: grant.token, remainingMs: 0, heldMs: 0 }, 'the record')
       equal(await w.listed(), [], 'the keys listed as held')
     },
@@ -61,7 +61,7 @@ export const records: readonly CaseDefinition[] = [
       await w.withdraw(a)
       await w.granted(b, { ttlMs: w.ttlMs })
       const short = await w.refused(c, 'held')
-      await w.passMs(short.remainingMs + w.store.capabilities.ttlMsGrain)
+      await outlast(w, short.remainingMs)
       await w.granted(c)
     },
   },
@@ -94,7 +94,7 @@ export const records: readonly CaseDefinition[] = [
       await look(w.key)
       await w.passMs(grant.ttlMs / 2)
       await look(w.key)
-      await w.passMs(grant.ttlMs / 2 + w.store.capabilities.ttlMsGrain)
+      await outlast(w, grant.ttlMs / 2)
       await look(w.key)
       await w.listed({ free: true })
       await w.granted(b)
@@ -152,10 +152,7 @@ export const records: readonly CaseDefinition[] = [
       const travels = (value: unknown, what: string) =>
         equal(JSON.parse(JSON.stringify(value)), value, `${what} after a journey as JSON`)
       travels(await w.granted(a, { meta: { n: 1 } }), 'the grant')
-      travels(
-        await w.refused(b, 'held', w.store.capabilities.fair ? { queue: { pollMs: w.longMs } } : {}),
-        'the refusal',
-      )
+      travels(await w.refused(b, 'held', w.store.capabilities.fair ? patient(w) : {}), 'the refusal')
       travels(await w.renew(a), 'the renewal')
       travels(await w.inspect(), 'the record')
       for await (const record of w.store.list({ prefix: w.key })) travels(record, 'the record that list gives')
@@ -169,10 +166,10 @@ export const records: readonly CaseDefinition[] = [
     needs: ['fair'],
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, 'held', { queue: { pollMs: w.longMs } })
+      await w.refused(b, 'held', patient(w))
       await w.passMs(w.ttlMs)
-      await w.refused(b, 'held', { queue: { pollMs: w.longMs } })
-      await w.refused(c, 'held', { queue: { pollMs: w.longMs } })
+      await w.refused(b, 'held', patient(w))
+      await w.refused(c, 'held', patient(w))
       const [first, second, third] = (await w.inspect())?.waiters ?? []
       check(
         first?.holder === w.holder(b) && second?.holder === w.holder(c) && third === undefined,

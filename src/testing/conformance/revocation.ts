@@ -1,7 +1,8 @@
 // `revoke` refuses renewals and lets the lease expire, so that the holder can stop in time. `force` frees the key at
 // once.
 import type { CaseDefinition } from './case.js'
-import { check, equal, has } from './check.js'
+import { equal, has } from './check.js'
+import { grantAndExpire, risesAbove } from './steps.js'
 
 export const revocation: readonly CaseDefinition[] = [
   {
@@ -16,7 +17,7 @@ export const revocation: readonly CaseDefinition[] = [
       await w.expire(first)
       await w.lost(a)
       const second = await w.granted(b)
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
       equal((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')
     },
   },
@@ -67,7 +68,7 @@ export const revocation: readonly CaseDefinition[] = [
       const record = await w.store.revoke(w.key, { force: true })
       has(record, { state: 'held', claim: a, token: first.token }, 'the record given by revoke')
       const second = await w.granted(b)
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(second, first.token)
       await w.lost(a, ['revoked'])
       await w.refused(a, 'ended')
       await w.release(a)
@@ -88,7 +89,7 @@ export const revocation: readonly CaseDefinition[] = [
     title: 'revoking a free key returns null, and does not affect the next holder',
     async run(w, [a, b]) {
       equal(await w.store.revoke(w.key), null, 'revoking a key never seen')
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       equal(await w.store.revoke(w.key), null, 'revoking an expired lease')
       equal(await w.store.revoke(w.key, { force: true }), null, 'revoking an expired lease by force')
       await w.granted(b)

@@ -1,7 +1,7 @@
 // Waiters that crashed or gave up delay the others for a bounded time. Waiters that keep polling keep their place.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
-import { onePoll, patient, polling } from './queue.js'
+import { grantAndQueue, outlast, patient, polling } from './steps.js'
 
 export const staleWaiters: readonly CaseDefinition[] = [
   {
@@ -19,7 +19,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       )
       await w.passMs(w.ttlMs / 2)
       await w.acquire(c, patient(w)) // this request must not extend the reservation of `b`
-      await w.passMs(w.ttlMs / 2 + w.store.capabilities.ttlMsGrain)
+      await outlast(w, w.ttlMs / 2)
       await w.granted(c, patient(w))
       equal(await w.waiters(), [], 'the queue')
     },
@@ -33,9 +33,9 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.refused(b, 'held', patient(w))
       await w.freed(a)
       await w.refused(b, 'reserved', patient(w))
-      await onePoll(w)
+      await outlast(w, w.ttlMs)
       await w.acquire(b, patient(w))
-      await onePoll(w)
+      await outlast(w, w.ttlMs)
       await w.granted(b, patient(w))
     },
   },
@@ -46,8 +46,8 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.granted(a)
       for (let crashed = 0; crashed < 10; crashed++) await w.refused(`crashed ${crashed}`, 'held', polling(w))
       await w.refused(b, 'held', patient(w))
-      await onePoll(w)
-      await onePoll(w)
+      await outlast(w, w.ttlMs)
+      await outlast(w, w.ttlMs)
       equal(await w.waiters(), [w.holder(b)], 'the queue')
       await w.freed(a)
       await w.granted(b, patient(w))
@@ -61,7 +61,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       await w.refused(c, 'held', patient(w))
       for (let poll = 0; poll < 5; poll++) {
-        await onePoll(w)
+        await outlast(w, w.ttlMs)
         await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       }
       await w.freed(a)
@@ -91,7 +91,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.refused(c, 'held', patient(w))
       await w.freed(a)
       await w.granted(b, polling(w))
-      await onePoll(w)
+      await outlast(w, w.ttlMs)
       await w.freed(b)
       await w.refused(d, 'reserved')
       await w.granted(c, patient(w))
@@ -102,8 +102,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'pruning forgets no key that is free but waited for',
     needs: ['prune'],
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
+      await grantAndQueue(w, a, [b])
       await w.freed(a)
       await w.prune()
       await w.refused(c, 'reserved')
@@ -114,9 +113,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
     id: 'G6-withdrawal-leaves-the-queue',
     title: 'a waiter that was withdrawn has left the queue, and costs the next no time',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
-      await w.refused(c, 'held', patient(w))
+      await grantAndQueue(w, a, [b, c])
       await w.withdraw(b)
       equal(await w.waiters(), [w.holder(c)], 'the queue')
       await w.refused(b, 'ended', patient(w))
@@ -144,8 +141,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
     id: 'G6-withdrawn-holder-passes-the-turn',
     title: 'withdrawing the holder gives the turn to the head of the queue',
     async run(w, [a, b, c]) {
-      await w.granted(a)
-      await w.refused(b, 'held', patient(w))
+      await grantAndQueue(w, a, [b])
       await w.withdraw(a)
       await w.refused(c, 'reserved')
       await w.granted(b, patient(w))

@@ -1,6 +1,7 @@
 // G2: each new holder gets a higher token, whatever happened to the key in between.
 import type { CaseDefinition } from './case.js'
 import { check, equal, rejects } from './check.js'
+import { outlast, risesAbove } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Builds a case in which `a` holds the key, `between` ends that lease, and `b` must then get a higher token. */
@@ -53,8 +54,7 @@ export const tokens: readonly CaseDefinition[] = [
       await w.freed(a)
       await w.store.close()
       const again = await w.open()
-      const second = await w.granted(b, {}, again)
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(await w.granted(b, {}, again), first.token)
     },
   },
   {
@@ -106,8 +106,7 @@ export const tokens: readonly CaseDefinition[] = [
       const first = await w.granted(a, { tokenFloor: floor })
       check(first.token >= floor, `the token should be at least ${floor}, but is ${first.token}`)
       await w.freed(a)
-      const second = await w.granted(b)
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(await w.granted(b), first.token)
     },
   },
   {
@@ -130,8 +129,7 @@ export const tokens: readonly CaseDefinition[] = [
       const first = await w.granted(a, { tokenFloor: await farAbove(w) })
       equal((await w.granted(a, { tokenFloor: 1 })).token, first.token, 'the token after a repeat with a low floor')
       await w.freed(a)
-      const second = await w.granted(b, { tokenFloor: 1 })
-      check(second.token > first.token, `the token should rise above ${first.token}, but is ${second.token}`)
+      risesAbove(await w.granted(b, { tokenFloor: 1 }), first.token)
     },
   },
   {
@@ -151,7 +149,7 @@ export const tokens: readonly CaseDefinition[] = [
 
 const outlive = async (w: ConformanceWorld) => {
   await w.inspect()
-  await w.passMs(w.ttlMs + w.store.capabilities.ttlMsGrain)
+  await outlast(w, w.ttlMs)
 }
 
 /** A token above those of any clock or counter, and well below 2^53. */

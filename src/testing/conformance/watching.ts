@@ -1,6 +1,7 @@
 // G8: a watch wakes a waiter when the key may be free for it, and does not wake the rest of the queue.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
+import { grantAndQueue, outlast, patient, polling } from './steps.js'
 
 export const watching: readonly CaseDefinition[] = [
   {
@@ -64,9 +65,8 @@ export const watching: readonly CaseDefinition[] = [
     title: 'the head of the queue gets a wake-up when another asks and finds the lease expired',
     needs: ['fair'],
     async run(w, [a, b, c]) {
-      const patient = { queue: { pollMs: w.longMs } }
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.refused(b, 'held', patient)
+      await w.refused(b, 'held', patient(w))
       const watching = w.watch(b)
       await w.expire(grant)
       const before = watching.wakeUps
@@ -80,10 +80,10 @@ export const watching: readonly CaseDefinition[] = [
     needs: ['fair'],
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, 'held', { queue: { pollMs: w.ttlMs } })
-      await w.refused(c, 'held', { queue: { pollMs: w.longMs } })
+      await w.refused(b, 'held', polling(w))
+      await w.refused(c, 'held', patient(w))
       await w.freed(a)
-      await w.passMs(w.ttlMs + w.store.capabilities.ttlMsGrain)
+      await outlast(w, w.ttlMs)
       const watching = w.watch(c)
       await w.until(() => watching.wakeUps > 0, 'a wake-up for the next waiter')
     },
@@ -93,10 +93,7 @@ export const watching: readonly CaseDefinition[] = [
     title: 'a release wakes the first waiter and not the second',
     needs: ['fair'],
     async run(w, [a, b, c]) {
-      const patient = { queue: { pollMs: w.longMs } }
-      await w.granted(a)
-      await w.refused(b, 'held', patient)
-      await w.refused(c, 'held', patient)
+      await grantAndQueue(w, a, [b, c])
       const head = w.watch(b)
       const other = w.watch(c)
       await w.subscribed(head, other)
@@ -105,7 +102,7 @@ export const watching: readonly CaseDefinition[] = [
       await w.until(() => head.wakeUps > before.head, 'a wake-up for the head of the queue')
       await w.passMs(w.ttlMs / 2)
       equal(other.wakeUps, before.other, 'the number of wake-ups for the second waiter')
-      await w.granted(b, patient)
+      await w.granted(b, patient(w))
       await w.freed(b)
       await w.until(() => other.wakeUps > before.other, 'a wake-up for the next')
     },

@@ -2,6 +2,7 @@
 // lease.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
+import { grantAndExpire } from './steps.js'
 
 export const withdrawal: readonly CaseDefinition[] = [
   {
@@ -29,7 +30,7 @@ export const withdrawal: readonly CaseDefinition[] = [
     id: 'G6-withdrawal-leaves-others-alone',
     title: 'withdrawing an old claim, or one never seen, leaves the holder alone',
     async run(w, [a, b, c]) {
-      await w.expire(await w.granted(a, { ttlMs: w.ttlMs }))
+      await grantAndExpire(w, a)
       const grant = await w.granted(b)
       await w.withdraw(a)
       await w.withdraw(c)

@@ -1,4 +1,5 @@
 // The helpers of a conformance case: the store under test, a unique key, and a short form of each operation.
+import { chunks } from '../../core/lists.js'
 import { systemRandom } from '../../core/random.js'
 import type {
   AcquireRequest,
@@ -162,7 +163,7 @@ export class ConformanceWorld {
 
   /** Runs a function for each item, 25 at a time, since the first grant of a key is slow in some stores. */
   async forAll<One>(all: readonly One[], run: (one: One) => Promise<unknown>): Promise<void> {
-    for (let from = 0; from < all.length; from += AT_ONCE) await Promise.all(all.slice(from, from + AT_ONCE).map(run))
+    for (const part of chunks(all, AT_ONCE)) await Promise.all(part.map(run))
   }
 
   /** The labels of the clients in the store's queue. */
