@@ -79,6 +79,16 @@ export interface Plan {
   readonly parts: readonly (Task | PlannedFault)[]
 }
 
+/** The choices that all calls and faults of a plan share. */
+interface Setting extends Pick<Plan, 'keys' | 'safetyMs'> {
+  readonly draws: Draws
+  readonly scenario: Scenario
+  /** The number of processes. */
+  readonly slots: number
+  /** The ttl of each key. */
+  readonly ttls: Readonly<Record<string, number>>
+}
+
 /** The number of calls made after the faults have stopped, so that every run has grants. */
 const LAST_CALLS = 45
 
@@ -90,20 +100,11 @@ export function drawPlan(seed: number, name: ScenarioName): Plan {
   const slots = Array.from({ length: scenario.processes ?? draws.whole(3, 4) }, () => drawRates(draws, scenario))
   const safetyMs = draws.between(...scenario.safetyMs)
   const ttls = Object.fromEntries(keys.map((key) => [key, draws.pick(scenario.ttls)]))
-  const tasks = Array.from({ length: scenario.tasks }, (_, i) =>
-    drawTask(draws, scenario, `t${i + 1}`, slots.length, keys, ttls, safetyMs),
-  )
+  const setting: Setting = { draws, scenario, slots: slots.length, keys, ttls, safetyMs }
+  const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(setting, `t${i + 1}`))
   const faults = Object.entries(scenario.blows).flatMap(([kind, most]) =>
     Array.from({ length: draws.whole(Math.ceil(most / 2), most) }, (_, i) =>
-      drawFault(
-        draws,
-        kind as FaultKind,
-        `${kind}${i + 1}`,
-        slots.length,
-        keys,
-        ttls,
-        kind === 'mute' ? safetyMs + scenario.lateMs : safetyMs,
-      ),
+      drawFault(setting, kind as FaultKind, `${kind}${i + 1}`),
     ),
   )
   const lastCallers = Math.ceil(LAST_CALLS / (slots.length * keys.length))
@@ -131,15 +132,7 @@ function drawRates(draws: Draws, { drift, wallsDiffer }: Scenario): Rates {
   return { mono, wall: wallsDiffer ? wall : 1, wallsDiffer }
 }
 
-function drawTask(
-  draws: Draws,
-  scenario: Scenario,
-  name: string,
-  slots: number,
-  keys: readonly string[],
-  ttls: Readonly<Record<string, number>>,
-  safetyMs: number,
-): Task {
+function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, name: string): Task {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
   const program = draws.weighted(scenario.programs)
@@ -177,13 +170,9 @@ function drawTask(
 }
 
 function drawFault(
-  draws: Draws,
+  { draws, scenario, slots, keys, ttls, safetyMs }: Setting,
   is: FaultKind,
   name: string,
-  slots: number,
-  keys: readonly string[],
-  ttls: Readonly<Record<string, number>>,
-  safetyMs: number,
 ): PlannedFault {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
@@ -192,7 +181,7 @@ function drawFault(
   return {
     is,
     name,
-    atMs: draws.between(0, safetyMs),
+    atMs: draws.between(0, is === 'mute' ? safetyMs + scenario.lateMs : safetyMs),
     after: atMoment
       ? { moment: draws.pick<Moment>(['asked', 'holds', 'looked', 'worked', 'renewed']), nth: draws.whole(1, 25) }
       : undefined,

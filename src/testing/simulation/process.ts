@@ -5,6 +5,7 @@
 //           ──sleep──▶ asleep: the same, and the monotonic clock stands still (the whole machine sleeps)
 //           ──crash──▶ dead: nothing is ever delivered again
 import type { Clock, Timer } from '../../core/clock.js'
+import { sleep } from '../../core/sleep.js'
 import type { Draws } from './draws.js'
 import type { Schedule } from './schedule.js'
 
@@ -70,16 +71,7 @@ export class SimulatedProcess {
 
   /** Resolves after `ms` of this process's own time, or as soon as the signal aborts. */
   wait(ms: number, signal?: AbortSignal): Promise<void> {
-    return new Promise((resolve) => {
-      if (signal?.aborted === true) return resolve()
-      const done = () => {
-        timer.cancel()
-        signal?.removeEventListener('abort', done)
-        resolve()
-      }
-      const timer = this.clock.setTimer(ms, done)
-      signal?.addEventListener('abort', done)
-    })
+    return sleep(this.clock, ms, { signal })
   }
 
   pause(): void {

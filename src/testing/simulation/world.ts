@@ -2,6 +2,8 @@
 // injected, and every guarantee must hold. Then the faults stop, and every call must end within a bounded time. A slot
 // is the index of a process, which stays the same after a restart.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
+import { SETTLE_MS } from './checkers/orphans.js'
+import { isGrant } from './checkers/store-view.js'
 import { Draws } from './draws.js'
 import type { Fact, History } from './history.js'
 import { Node, type Surroundings } from './node.js'
@@ -10,12 +12,6 @@ import { SimulatedProcess } from './process.js'
 import { type Scenario, scenarios } from './scenarios.js'
 import { Schedule } from './schedule.js'
 import { type Reached, Stores } from './stores.js'
-
-/**
- * How long background withdrawals may go on after the faults have stopped: the longest pause between two attempts, plus
- * one call, plus some slack.
- */
-export const SETTLE_MS = 8_000
 
 /** The part of `process` that reports unhandled rejections. */
 type Rejections = {
@@ -73,7 +69,7 @@ class World implements Surroundings {
 
   record(fact: Fact): void {
     this.facts.push(fact)
-    if (fact.is === 'served' && fact.verb === 'acquire' && isGranted(fact.answer)) this.#onGrant(fact.key, fact.claim)
+    if (fact.is === 'served' && isGrant(fact)) this.#onGrant(fact.key, fact.claim)
   }
 
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
@@ -374,6 +370,3 @@ const ON_STORE: readonly PlannedFault['is'][] = ['store-restart', 'store-amnesia
 const CLOCK_QUIET_MS = 1_000
 
 const isAlive = (node: Node) => node.process.state !== 'dead' && node.closing !== 'done'
-
-const isGranted = (answer: unknown) =>
-  typeof answer === 'object' && answer !== null && 'is' in answer && answer.is === 'granted'

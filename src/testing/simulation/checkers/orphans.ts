@@ -2,13 +2,13 @@
 // holds its key only for as long as its withdrawal takes. There are two exceptions, which only the ttl ends: grants
 // caused by a duplicated request, and claims of a process that crashed or whose `close()` timed out.
 import type { Fact, History, Violation } from '../history.js'
-import { firstOf, type Hold, isAnswer, type StoreView } from './store-view.js'
+import { firstOf, type Hold, isGrant, type StoreView } from './store-view.js'
 
 /**
  * How long background withdrawals may go on after the faults have stopped: the longest pause between two attempts, plus
  * one call, plus some slack.
  */
-const SETTLE_MS = 8_000
+export const SETTLE_MS = 8_000
 
 export function orphans({ facts, allows }: History): Violation | undefined {
   const wanted = wantedUntil(facts)
@@ -64,7 +64,7 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     }
     if (fact.is === 'phase' && fact.phase === 'end') return lastHolds(ends, view, fact, judge)
     if (fact.is !== 'served') return undefined
-    if (fact.verb === 'acquire' && isAnswer(fact, 'granted')) {
+    if (isGrant(fact)) {
       const end = view.endOf(fact.key, fact.claim, fact.storeMs)
       if (end !== undefined)
         return { guarantee: 'G6', what: 'a claim that was ended is granted again', first: end, second: fact }

@@ -152,6 +152,8 @@ export class StoreView {
 export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'lost' | 'released'): boolean =>
   typeof fact.answer === 'object' && fact.answer !== null && 'is' in fact.answer && fact.answer.is === is
 
+export const isGrant = (fact: Served): boolean => fact.verb === 'acquire' && isAnswer(fact, 'granted')
+
 /**
  * Passes each entry of the history to `judge`, with the store's state before that entry. Returns the first result that
  * is not undefined.

@@ -1,11 +1,11 @@
 // G2: each new holder gets a higher token. A renewal, or an acquire repeated by the holder, never changes the token
 // (G3).
 import type { History, Violation } from '../history.js'
-import { firstOf, isAnswer } from './store-view.js'
+import { firstOf, isGrant } from './store-view.js'
 
 export function tokens({ facts }: History): Violation | undefined {
   return firstOf(facts, (fact, view) => {
-    if (fact.is !== 'served' || fact.verb !== 'acquire' || !isAnswer(fact, 'granted')) return undefined
+    if (fact.is !== 'served' || !isGrant(fact)) return undefined
     const { token } = fact.answer as { token: number }
     const holder = view.holder(fact.key, fact.storeMs)
     const isRepeat = holder?.claim === fact.claim

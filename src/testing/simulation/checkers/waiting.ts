@@ -1,7 +1,7 @@
 // G8: waiting is bounded. After the faults have stopped, a key with waiters stays free for at most the scenario's
 // `gapMsMax`. A lost wake-up or a crashed first waiter delays the grant by one or two poll intervals.
 import type { History, Violation } from '../history.js'
-import { firstOf, isAnswer } from './store-view.js'
+import { firstOf, isGrant } from './store-view.js'
 
 export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   let healedMs = Number.POSITIVE_INFINITY
@@ -23,7 +23,7 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
     if (fact.is === 'fault' && fact.fault === 'crash')
       for (const queue of queues.values())
         for (const [call, { process }] of queue) if (process === fact.process) queue.delete(call)
-    if (fact.is !== 'served' || fact.verb !== 'acquire' || !isAnswer(fact, 'granted')) return undefined
+    if (fact.is !== 'served' || !isGrant(fact)) return undefined
 
     const last = view.hold(fact.key)
     const oldest = [...(queues.get(fact.key)?.values() ?? [])].find(
