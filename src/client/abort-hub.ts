@@ -1,17 +1,15 @@
 // Adds only one listener to a user's signal, however many calls use it. Otherwise a program with one shutdown signal
 // and a thousand waiters would get Node's warning about a listener leak (G9).
 
+import { getOrInsert } from '../core/maps.js'
+
 export class AbortHub {
   readonly #listening = new Map<AbortSignal, Set<() => void>>()
 
   /** Calls `fn` when the signal aborts. Returns a function that unregisters `fn`. */
   on(signal: AbortSignal, fn: () => void): () => void {
-    let fns = this.#listening.get(signal)
-    if (fns === undefined) {
-      fns = new Set()
-      this.#listening.set(signal, fns)
-      signal.addEventListener('abort', this.#onAbort, { once: true })
-    }
+    const fns = getOrInsert(this.#listening, signal, () => new Set())
+    if (fns.size === 0) signal.addEventListener('abort', this.#onAbort, { once: true })
     fns.add(fn)
     return () => this.#off(signal, fns, fn)
   }

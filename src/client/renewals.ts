@@ -3,6 +3,7 @@
 
 import { backoffMs } from '../core/backoff.js'
 import { type LeaseLostError, StoreError } from '../core/errors.js'
+import { getOrInsert } from '../core/maps.js'
 import { lateMsIfSlow } from '../core/repeats.js'
 import type { RequestLimit } from '../core/request-limit.js'
 import type { Caller } from '../core/store-call.js'
@@ -104,8 +105,7 @@ export class Renewals {
       const request = lease.renewalRequest()
       const { callTimeoutMs } = lease.settings
       if (request === undefined) this.#finish(lease, { is: 'unknown', cause: lease.endError }, 0)
-      else if (byTimeout.has(callTimeoutMs)) byTimeout.get(callTimeoutMs)?.push({ lease, request })
-      else byTimeout.set(callTimeoutMs, [{ lease, request }])
+      else getOrInsert(byTimeout, callTimeoutMs, () => []).push({ lease, request })
     }
     for (const [timeoutMs, renewals] of byTimeout)
       while (renewals.length > 0) void this.#send(renewals.splice(0, BATCH_SIZE), timeoutMs)

@@ -1,4 +1,5 @@
 // Helpers for working through many keys.
+import { getOrInsert } from './maps.js'
 
 /** Splits a list into parts of at most `size` items. */
 export function chunks<Item>(items: readonly Item[], size: number): (readonly Item[])[] {
@@ -9,12 +10,7 @@ export function chunks<Item>(items: readonly Item[], size: number): (readonly It
 
 export function groupBy<Item, Group>(items: Iterable<Item>, groupOf: (item: Item) => Group): Map<Group, Item[]> {
   const groups = new Map<Group, Item[]>()
-  for (const item of items) {
-    const name = groupOf(item)
-    const group = groups.get(name)
-    if (group === undefined) groups.set(name, [item])
-    else group.push(item)
-  }
+  for (const item of items) getOrInsert(groups, groupOf(item), () => []).push(item)
   return groups
 }
 

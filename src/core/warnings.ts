@@ -1,7 +1,9 @@
 // Prints background failures that no event listener receives, as process warnings of the type `HoldfastWarning`.
 // Repeats are only counted, so that an outage does not flood the log. docs/troubleshooting.md explains each code.
+
 import { describeCauses } from './causes.js'
 import type { Clock } from './clock.js'
+import { getOrInsert } from './maps.js'
 import { hidePasswords } from './passwords.js'
 
 /** Something went wrong in the background, where no caller gets an error. */
@@ -42,7 +44,8 @@ const windowsByClock = new WeakMap<Clock, Map<string, WindowsByKey>>()
 
 /** Prints `trouble`, unless it was printed in the last minute. Repeats are printed as a count when that minute ends. */
 export function warn(clock: Clock, trouble: Trouble): void {
-  const windows = windowsOf(clock, trouble.code)
+  const byCode = getOrInsert(windowsByClock, clock, () => new Map())
+  const windows = getOrInsert(byCode, trouble.code, () => new Map())
   const nowMs = clock.monoMs()
   for (const [key, { endsMs, repeats }] of windows) if (repeats === 0 && endsMs <= nowMs) windows.delete(key)
   const key = windows.has(trouble.key) || windows.size < KEYS_PER_WINDOW ? trouble.key : OTHER_KEYS
@@ -65,13 +68,6 @@ export function warn(clock: Clock, trouble: Trouble): void {
     print(window.latest, ` (${times} in the last minute${key === OTHER_KEYS ? ', for this and other keys' : ''})`)
   }
   clock.setTimer(window.endsMs - nowMs, printCount).keepAlive(false)
-}
-
-function windowsOf(clock: Clock, code: string): WindowsByKey {
-  const byCode = windowsByClock.get(clock) ?? new Map<string, WindowsByKey>()
-  const windows: WindowsByKey = byCode.get(code) ?? new Map()
-  windowsByClock.set(clock, byCode.set(code, windows))
-  return windows
 }
 
 function print({ code, summary, cause, nextStep, detail }: Trouble, count: string): void {

@@ -5,6 +5,7 @@
 import { backoffMs } from '../core/backoff.js'
 import type { Clock } from '../core/clock.js'
 import { LeaseLostError } from '../core/errors.js'
+import { getOrInsert } from '../core/maps.js'
 import { RequestLimit } from '../core/request-limit.js'
 import { Caller, type CallOptions } from '../core/store-call.js'
 import { Timeline } from '../core/timeline.js'
@@ -22,13 +23,11 @@ export interface Time {
 const times = new WeakMap<Clock, Time>()
 
 export function timeOf(clock: Clock): Time {
-  const known = times.get(clock)
-  if (known !== undefined) return known
-  const timeline = new Timeline(clock)
-  const alarms = new Alarms(clock, timeline, () => {}) // These alarms never throw.
-  const time: Time = { timeline, alarms, caller: new Caller(alarms, timeline) }
-  times.set(clock, time)
-  return time
+  return getOrInsert(times, clock, () => {
+    const timeline = new Timeline(clock)
+    const alarms = new Alarms(clock, timeline, () => {}) // These alarms never throw.
+    return { timeline, alarms, caller: new Caller(alarms, timeline) }
+  })
 }
 
 /**
@@ -44,12 +43,8 @@ export interface RequestLimits {
 const limits = new WeakMap<Records, RequestLimits>()
 
 export function limitsOf(records: Records, { timeline }: Time): RequestLimits {
-  const known = limits.get(records)
-  if (known !== undefined) return known
-  const limit = () => new RequestLimit(timeline)
-  const made = { claims: limit(), renewals: limit(), ends: limit() }
-  limits.set(records, made)
-  return made
+  const limit = (): RequestLimit => new RequestLimit(timeline)
+  return getOrInsert(limits, records, () => ({ claims: limit(), renewals: limit(), ends: limit() }))
 }
 
 /** The pause after the first failed renewal. Later pauses double, and are capped at an eighth of the ttl. */

@@ -1,5 +1,7 @@
 // Asks all clients and caches of the process for their current numbers, and adds them up by group.
+
 import type { Attributes } from '@opentelemetry/api'
+import { getOrInsert } from '../core/maps.js'
 import { type CacheCounter, type Reading, telemetry } from '../core/telemetry.js'
 import type { Groups } from './groups.js'
 import type { ObservedName, Point } from './instruments.js'
@@ -13,9 +15,7 @@ export class Points {
   /** The point starts at 0. */
   at(name: ObservedName, attributes: Attributes): Point {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
-    const point = this.#points.get(id) ?? { name, attributes, value: 0 }
-    this.#points.set(id, point)
-    return point
+    return getOrInsert(this.#points, id, () => ({ name, attributes, value: 0 }))
   }
 
   all(): Iterable<Point> {

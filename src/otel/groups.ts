@@ -1,4 +1,5 @@
 // Names the group under which a key is counted. The number of groups is limited, and with it the number of time series.
+import { getOrInsert } from '../core/maps.js'
 import type { LeaseKind } from '../core/telemetry.js'
 
 const GROUPS_MAX = 100
@@ -24,11 +25,7 @@ export class Groups {
   }
 
   #limited(kind: LeaseKind | 'cache', name: string): string {
-    let names = this.#known.get(kind)
-    if (names === undefined) {
-      names = new Set()
-      this.#known.set(kind, names)
-    }
+    const names = getOrInsert(this.#known, kind, () => new Set())
     if (names.size < GROUPS_MAX) names.add(name)
     return names.has(name) ? name : 'other'
   }
