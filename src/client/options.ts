@@ -5,7 +5,7 @@ import { checkBoolean, checkDuration, checkInteger } from '../core/checks.js'
 import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
-import { checkHolder } from '../core/keys.js'
+import { checkHolder, utf8Bytes } from '../core/keys.js'
 import type { Random } from '../core/random.js'
 import { lateMsOf } from '../core/repeats.js'
 import { type Json, type LeaseStore, LIMIT_MAX } from '../protocol/contract.js'
@@ -264,7 +264,7 @@ function checkMeta(meta: Json | undefined): Json | undefined {
     text = undefined
   }
   if (text === undefined) refuse('meta', meta, 'must be a value that JSON can carry')
-  const bytes = new TextEncoder().encode(text).length
+  const bytes = utf8Bytes(text)
   if (bytes > META_BYTES_MAX) refuse('meta', meta, `must be at most ${META_BYTES_MAX} bytes as JSON (it is ${bytes})`)
   return JSON.parse(text) as Json
 }

@@ -15,8 +15,7 @@ export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX)
   if (key.includes('\0')) throw new InvalidArgumentError(option, key, 'must not contain a NUL character')
   if (!isWellFormed(key))
     throw new InvalidArgumentError(option, key, 'must be well-formed text (it has half of a surrogate pair)')
-  // A UTF-16 unit takes at most three bytes in UTF-8, so the bytes of a short key need not be counted.
-  if (key.length * 3 > bytesMax && utf8Bytes(key) > bytesMax) {
+  if (exceedsBytes(key, bytesMax)) {
     throw new InvalidArgumentError(
       option,
       key,
@@ -36,14 +35,18 @@ export function checkHolder(holder: unknown): asserts holder is string {
 }
 
 const encoder = new TextEncoder()
-const utf8Bytes = (text: string) => encoder.encode(text).length
+export const utf8Bytes = (text: string): number => encoder.encode(text).length
+
+/** A UTF-16 unit takes at most three bytes in UTF-8, so the bytes of a short text need not be counted. */
+export const exceedsBytes = (text: string, bytesMax: number): boolean =>
+  text.length * 3 > bytesMax && utf8Bytes(text) > bytesMax
 
 /**
  * Half a surrogate pair cannot be encoded in UTF-8. Stores would write a replacement character, so two different keys
  * could become the same.
  */
 const LONE_SURROGATE = /[\uD800-\uDBFF](?![\uDC00-\uDFFF])|(?<![\uD800-\uDBFF])[\uDC00-\uDFFF]/
-const isWellFormed: (text: string) => boolean =
+export const isWellFormed: (text: string) => boolean =
   'isWellFormed' in String.prototype
     ? (text) => (text as string & { isWellFormed(): boolean }).isWellFormed()
     : (text) => !LONE_SURROGATE.test(text)

@@ -1,7 +1,10 @@
 // Writes plain data as JSON: null, booleans, finite numbers, strings, and arrays and plain objects of these.
 // Values that JSON would drop or change (undefined, NaN, BigInt, Date, Map, class instances, functions, cycles)
 // are refused with their path.
+
 import { InvalidArgumentError } from '../core/errors.js'
+import { isWellFormed } from '../core/keys.js'
+import { isPlainObject } from '../core/options.js'
 import { toNfc } from './nfc.js'
 
 /** Options of `toPlainJson`. */
@@ -14,8 +17,6 @@ export interface Form {
 
 /** Deeper values are refused, because they could overflow the stack of a parser. */
 const DEPTH_MAX = 200
-
-const LONE_SURROGATE = /[\uD800-\uDBFF](?![\uDC00-\uDFFF])|(?<![\uD800-\uDBFF])[\uDC00-\uDFFF]/
 
 /** Writes the value as JSON. Throws InvalidArgumentError, naming the path, for anything but plain data. */
 export function toPlainJson(value: unknown, form: Form, path = form.what, above: readonly object[] = []): string {
@@ -54,7 +55,7 @@ function text(value: string, { canonical }: Form, path: string): string {
   if (!canonical) return JSON.stringify(value)
   // Keep this error: `fingerprintOfJson` catches it and hashes the raw JSON text instead. Accepting such strings would
   // change fingerprints that are already stored.
-  if (LONE_SURROGATE.test(value)) throw refused(path, value, 'is text with half of a surrogate pair')
+  if (!isWellFormed(value)) throw refused(path, value, 'is text with half of a surrogate pair')
   return JSON.stringify(toNfc(value))
 }
 
@@ -64,9 +65,7 @@ function number(value: number, { canonical }: Form, path: string): string {
 }
 
 function checkPlain(value: object, path: string): void {
-  const prototype: unknown = Object.getPrototypeOf(value)
-  // Object.prototype differs between realms, so it is recognized by having no prototype itself.
-  if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
+  if (!isPlainObject(value)) {
     const { name } = value.constructor ?? {}
     const advice = value instanceof Date ? ': give its toISOString()' : ': give its data as a plain object'
     throw refused(path, value, `is an instance of ${name || 'a class'}${advice}`)

@@ -1,10 +1,10 @@
 // Encodes and decodes stored outcomes. A result that the codec refuses fails in the first run, not in a repeat.
+
 import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'
+import { exceedsBytes } from '../core/keys.js'
 import type { Codec } from './codec.js'
 import type { StoredEnd } from './contract.js'
-
-const encoder = new TextEncoder()
 
 /** Encodes a result. Throws if the codec refuses it or it is too large. */
 export function encodeResult<T>(
@@ -14,7 +14,7 @@ export function encodeResult<T>(
   const text = codec.encode(value)
   if (typeof text !== 'string') throw new InvalidArgumentError('codec', text, 'must encode to text')
   if (text.includes('\0')) throw new InvalidArgumentError('codec', text, 'must encode to text without NUL')
-  if (text.length * 3 > resultBytesMax && encoder.encode(text).length > resultBytesMax) {
+  if (exceedsBytes(text, resultBytesMax)) {
     throw new InvalidArgumentError('result', text, `must be at most ${resultBytesMax} bytes as text (resultBytesMax)`)
   }
   return text
