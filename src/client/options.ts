@@ -6,6 +6,7 @@ import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import type { EventListener } from '../core/events.js'
 import { checkHolder, utf8Bytes } from '../core/keys.js'
+import { defaultCallTimeoutMs, defaultMarginMs, TEN_YEARS_MS, TTL_MS, WAIT_MS } from '../core/lease-times.js'
 import type { Random } from '../core/random.js'
 import { lateMsOf } from '../core/repeats.js'
 import { type Json, type LeaseStore, LIMIT_MAX } from '../protocol/contract.js'
@@ -154,14 +155,7 @@ export interface LeaseSettings {
   readonly signal: AbortSignal | undefined
 }
 
-const TTL_MS = 30_000
-const WAIT_MS = 10_000
-const MARGIN_MS_MIN = 20
-const CALL_TIMEOUT_MS_MAX = 2_000
 const META_BYTES_MAX = 4_096
-
-/** Ten years: longer than any real lease, and small enough that sums of ms stay exact. */
-const TTL_MS_MAX = 10 * 366 * 86_400_000
 
 type DurationName = Extract<keyof AcquireOptions, `${string}Ms`>
 
@@ -175,11 +169,11 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   const ttlMs = Math.ceil(ms('ttlMs', TTL_MS))
   const { ttlMsMin } = store.capabilities
   if (ttlMs < 1) refuse('ttlMs', ttlMs, 'must be above 0')
-  if (ttlMs > TTL_MS_MAX) refuse('ttlMs', ttlMs, `must be at most ${TTL_MS_MAX} (ten years)`)
+  if (ttlMs > TEN_YEARS_MS) refuse('ttlMs', ttlMs, `must be at most ${TEN_YEARS_MS} (ten years)`)
   if (ttlMs < ttlMsMin) refuse('ttlMs', ttlMs, `must be at least ${ttlMsMin} on the ${store.name} store`)
-  const marginMs = ms('marginMs', Math.max(MARGIN_MS_MIN, ttlMs / 10))
+  const marginMs = ms('marginMs', defaultMarginMs(ttlMs))
   const renewEveryMs = ms('renewEveryMs', ttlMs / 2)
-  const callTimeoutMs = ms('callTimeoutMs', Math.min(CALL_TIMEOUT_MS_MAX, ttlMs / 8))
+  const callTimeoutMs = ms('callTimeoutMs', defaultCallTimeoutMs(ttlMs))
   const renew = checkBoolean('renew', orDefault(pick('renew'), true))
   if (marginMs >= ttlMs && pick('marginMs') === undefined)
     refuse('ttlMs', ttlMs, `must be above the default of marginMs (${marginMs})`)
@@ -197,7 +191,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   const maxHoldMs = ms('maxHoldMs', Number.POSITIVE_INFINITY, true)
   if (maxHoldMs <= 0) refuse('maxHoldMs', maxHoldMs, 'must be above 0')
   const minHoldMs = ms('minHoldMs', 0)
-  if (minHoldMs > TTL_MS_MAX) refuse('minHoldMs', minHoldMs, `must be at most ${TTL_MS_MAX} (ten years)`)
+  if (minHoldMs > TEN_YEARS_MS) refuse('minHoldMs', minHoldMs, `must be at most ${TEN_YEARS_MS} (ten years)`)
   if (minHoldMs > maxHoldMs) refuse('minHoldMs', minHoldMs, `must not be above maxHoldMs (${maxHoldMs})`)
   const retry = pick('retry')
   if (retry !== undefined && typeof retry !== 'function')

@@ -5,6 +5,7 @@ import { backoffMs } from '../core/backoff.js'
 import { isPermanent } from '../core/errors.js'
 import type { Events } from '../core/events.js'
 import { JobQueue } from '../core/job-queue.js'
+import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import type { Random } from '../core/random.js'
 import { Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
@@ -16,8 +17,6 @@ import type { LeaseSettings } from './options.js'
 
 /** A thousand leases that are lost together must not cause a thousand simultaneous commands. */
 const IN_FLIGHT_MAX = 16
-const RETRY_BACKOFF = { minMs: 100, maxMs: 5_000 }
-const TRY_FOR_MS_MIN = 60_000
 
 interface WithdrawalsContext {
   readonly store: LeaseStore
@@ -58,7 +57,7 @@ export class Withdrawals {
 
   async #withdraw(key: string, claim: string, settings: LeaseSettings): Promise<void> {
     const { alarms, timeline, events, random, store } = this.#context
-    const untilMs = timeline.now() + Math.max(TRY_FOR_MS_MIN, 2 * settings.ttlMs)
+    const untilMs = timeline.now() + withdrawForMs(settings.ttlMs)
     const repeats = new Repeats<void>(this.#context, 'a withdrawal', settings)
     for (let attempt = 1; ; attempt++) {
       try {
@@ -69,7 +68,7 @@ export class Withdrawals {
         if (nowMs >= untilMs || this.#context.closed) return events.emit({ type: 'withdrawal-failed', key, cause })
         events.emit({ type: 'withdrawal-pending', key, attempt, cause })
         if (isPermanent(cause)) this.#count(-1)
-        await sleep(alarms, backoffMs(attempt, RETRY_BACKOFF, random.unit()), { keepAlive: false })
+        await sleep(alarms, backoffMs(attempt, WITHDRAWAL_BACKOFF, random.unit()), { keepAlive: false })
         if (isPermanent(cause)) this.#count(1)
       }
     }

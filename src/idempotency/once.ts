@@ -5,6 +5,7 @@
 import { backoffMs } from '../core/backoff.js'
 import { checkFunction } from '../core/checks.js'
 import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
+import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { CallOptions } from '../core/store-call.js'
@@ -35,9 +36,6 @@ export interface OnceResult<T> {
 /** The minimum number of attempts to record an outcome. */
 const FINISH_TRIES_MIN = 3
 const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
-
-const WITHDRAW_FOR_MS_MIN = 60_000
-const WITHDRAW_BACKOFF = { minMs: 100, maxMs: 5_000 }
 
 /**
  * Runs `work` once for the key and returns the same result to every repeat within `retentionMs`, including concurrent
@@ -162,9 +160,9 @@ async function withdraw(records: Records, times: CallTimes, request: BeginReques
   const repeats = new Repeats<unknown>(time, 'a withdrawal', times)
   const { ends } = limitsOf(records, time)
   const send = (call: CallOptions) => records.withdraw(request, call)
-  const untilMs = timeline.now() + Math.max(WITHDRAW_FOR_MS_MIN, 2 * request.ttlMs)
+  const untilMs = timeline.now() + withdrawForMs(request.ttlMs)
   for (let attempt = 1; ; attempt++) {
-    const pauseMs = backoffMs(attempt, WITHDRAW_BACKOFF)
+    const pauseMs = backoffMs(attempt, WITHDRAWAL_BACKOFF)
     try {
       await repeats.ask(send, { keepAlive: false, limit: ends })
       return

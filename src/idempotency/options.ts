@@ -5,6 +5,7 @@ import { checkDuration, checkFunction, checkInteger, checkMethods } from '../cor
 import { type Clock, systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
+import { defaultCallTimeoutMs, defaultMarginMs, TEN_YEARS_MS, TTL_MS, WAIT_MS } from '../core/lease-times.js'
 import { checkOptions } from '../core/options.js'
 import { type Random, systemRandom } from '../core/random.js'
 import { lateMsOf } from '../core/repeats.js'
@@ -126,15 +127,10 @@ export interface RecordSettings<T> {
 }
 
 const DAY_MS = 86_400_000
-const TTL_MS = 30_000
-const WAIT_MS = 10_000
-const CALL_TIMEOUT_MS_MAX = 2_000
 const RESULT_BYTES_MAX = 2 ** 20
 
 /** A shorter ttl leaves no time for a renewal. */
 const TTL_MS_MIN = 100
-/** Ten years: small enough that sums of ms stay exact. */
-const MS_MAX = 10 * 366 * DAY_MS
 
 const forgetUnlessInterrupted = (_: unknown, { interrupted }: FailureInfo): FailureDecision =>
   interrupted ? 'unknown' : 'forget'
@@ -173,11 +169,8 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
     failureCodec: failures = failureCodec,
   } = options
   const ttlMs = wholeMs('ttlMs', options.ttlMs ?? TTL_MS, TTL_MS_MIN)
-  const marginMs = Math.max(20, ttlMs / 10)
-  const callTimeoutMs = checkDuration(
-    'callTimeoutMs',
-    options.callTimeoutMs ?? Math.min(CALL_TIMEOUT_MS_MAX, ttlMs / 8),
-  )
+  const marginMs = defaultMarginMs(ttlMs)
+  const callTimeoutMs = checkDuration('callTimeoutMs', options.callTimeoutMs ?? defaultCallTimeoutMs(ttlMs))
   if (callTimeoutMs <= 0 || ttlMs / 2 + callTimeoutMs >= ttlMs - marginMs) {
     throw new InvalidArgumentError(
       'callTimeoutMs',
@@ -237,5 +230,9 @@ function checkFingerprint(fingerprint: unknown): void {
 
 /** Checks a duration, and rounds a fraction up. */
 function wholeMs(option: string, value: unknown, min: number): number {
-  return checkDuration(option, Math.ceil(checkDuration(option, value)), { min, max: MS_MAX, maxText: 'ten years' })
+  return checkDuration(option, Math.ceil(checkDuration(option, value)), {
+    min,
+    max: TEN_YEARS_MS,
+    maxText: 'ten years',
+  })
 }
