@@ -6,9 +6,7 @@ import { type LeaseLostError, StoreError } from '../core/errors.js'
 import { getOrInsert } from '../core/maps.js'
 import { lateMsIfSlow } from '../core/repeats.js'
 import type { RequestLimit } from '../core/request-limit.js'
-import type { Caller } from '../core/store-call.js'
-import type { Timeline } from '../core/timeline.js'
-import type { Alarms } from '../core/timers.js'
+import type { CallContext } from '../core/store-call.js'
 import type { CallOptions, Grant, LeaseStore, RenewOutcome, RenewRequest } from '../protocol/contract.js'
 import type { Claim } from './claim.js'
 import type { LeaseSettings } from './options.js'
@@ -51,11 +49,8 @@ interface Renewal {
   readonly request: RenewRequest
 }
 
-interface RenewalsContext {
+interface RenewalsContext extends CallContext {
   readonly store: LeaseStore
-  readonly caller: Caller
-  readonly timeline: Timeline
-  readonly alarms: Alarms
   readonly releases: RequestLimit
 }
 

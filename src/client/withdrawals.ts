@@ -9,20 +9,15 @@ import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import type { Random } from '../core/random.js'
 import { Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
-import type { Caller } from '../core/store-call.js'
-import type { Timeline } from '../core/timeline.js'
-import type { Alarms } from '../core/timers.js'
+import type { CallContext } from '../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../protocol/contract.js'
 import type { LeaseSettings } from './options.js'
 
 /** A thousand leases that are lost together must not cause a thousand simultaneous commands. */
 const IN_FLIGHT_MAX = 16
 
-interface WithdrawalsContext {
+interface WithdrawalsContext extends CallContext {
   readonly store: LeaseStore
-  readonly caller: Caller
-  readonly timeline: Timeline
-  readonly alarms: Alarms
   readonly events: Events
   readonly random: Random
   readonly closed: boolean

@@ -2,8 +2,7 @@
 // the first answer to any of the requests.
 
 import type { HoldfastError } from './errors.js'
-import type { Caller, CallOptions, RunOptions } from './store-call.js'
-import type { Alarms } from './timers.js'
+import type { CallContext, Caller, CallOptions, RunOptions } from './store-call.js'
 
 /** An answer, and the time when the request that it answers was sent. */
 export interface Answered<T> {
@@ -46,7 +45,7 @@ export interface RepeatOptions<T> extends Pick<RunOptions<T>, 'key' | 'keepAlive
 }
 
 export class Repeats<T> {
-  readonly #context: { readonly caller: Caller; readonly alarms: Alarms }
+  readonly #context: CallContext
   readonly #what: string
   readonly #times: CallTimes
   /** The requests that the store has neither answered nor failed. */
@@ -58,7 +57,7 @@ export class Repeats<T> {
   #endLate: ((error?: HoldfastError) => void) | undefined
 
   /** `what` names the request in error messages. */
-  constructor(context: { readonly caller: Caller; readonly alarms: Alarms }, what: string, times: CallTimes) {
+  constructor(context: CallContext, what: string, times: CallTimes) {
     this.#context = context
     this.#what = what
     this.#times = times

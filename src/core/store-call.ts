@@ -62,43 +62,44 @@ type Send<T> = (call: CallOptions, nowMs: number) => Promise<T>
 /** After a late answer, the store counts as slow for this long. */
 const SLOW_FOR_MS = 60_000
 
-/** What a `Caller` has learned from requests that ended after their timeout. */
-interface LateEnds {
-  /** The store's latest error, cleared by its next answer. The error may explain why later requests time out. */
-  error: HoldfastError | undefined
-  /** Reports an answer that may be late. `timeoutAtMs` is the time of that request's timeout. */
-  onAnswer(timeoutAtMs: number): void
+/** What all calls of one `Caller` share. */
+interface CallerState {
+  readonly alarms: Alarms
+  readonly timeline: Timeline
+  readonly observer: CallObserver | undefined
+  /**
+   * The latest error that the store gave after a timeout, cleared by its next answer. The error may explain why later
+   * requests time out.
+   */
+  lateError: HoldfastError | undefined
+  slowUntilMs: number
+}
+
+/** A `Caller`, with the time and the timers that it uses. */
+export interface CallContext {
+  readonly timeline: Timeline
+  readonly alarms: Alarms
+  readonly caller: Caller
 }
 
 export class Caller {
-  readonly #alarms: Alarms
-  readonly #timeline: Timeline
-  readonly #observer: CallObserver | undefined
-  #slowUntilMs = Number.NEGATIVE_INFINITY
-  readonly #late: LateEnds = {
-    error: undefined,
-    onAnswer: (timeoutAtMs) => {
-      const nowMs = this.#timeline.now()
-      if (nowMs >= timeoutAtMs) this.#slowUntilMs = nowMs + SLOW_FOR_MS
-    },
-  }
+  readonly #state: CallerState
 
   constructor(alarms: Alarms, timeline: Timeline, observer?: CallObserver) {
-    this.#observer = observer
-    this.#alarms = alarms
-    this.#timeline = timeline
+    this.#state = { alarms, timeline, observer, lateError: undefined, slowUntilMs: Number.NEGATIVE_INFINITY }
   }
 
   /** Whether an answer has recently arrived after its timeout. */
   get isSlow(): boolean {
-    return this.#slowUntilMs > Number.NEGATIVE_INFINITY && this.#timeline.now() < this.#slowUntilMs
+    const { slowUntilMs, timeline } = this.#state
+    return slowUntilMs > Number.NEGATIVE_INFINITY && timeline.now() < slowUntilMs
   }
 
   /** Calls `send` and waits at most `timeoutMs` for its answer. `what` names the request in error messages. */
   run<T>(what: string, timeoutMs: number, send: Send<T>, options: RunOptions<T> = {}): Promise<T> {
-    const call = new Call(this.#alarms, this.#observer, this.#late, what, timeoutMs, send, options)
-    if (options.limit === undefined) call.send(this.#timeline.now())
-    else options.limit.start(call, this.#timeline.now())
+    const call = new Call(this.#state, what, timeoutMs, send, options)
+    if (options.limit === undefined) call.send(this.#state.timeline.now())
+    else options.limit.start(call, this.#state.timeline.now())
     return call.answer
   }
 }
@@ -116,9 +117,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   place = -1
   reject!: (error: HoldfastError) => void
   #resolve!: (answer: T) => void
-  readonly #alarms: Alarms
-  readonly #observer: CallObserver | undefined
-  readonly #late: LateEnds
+  readonly #shared: CallerState
   readonly #what: string
   readonly #send: Send<T>
   readonly #options: RunOptions<T>
@@ -128,18 +127,8 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   #lateAlarm: Alarm | undefined
   #isOver = false
 
-  constructor(
-    alarms: Alarms,
-    observer: CallObserver | undefined,
-    late: LateEnds,
-    what: string,
-    timeoutMs: number,
-    send: Send<T>,
-    options: RunOptions<T>,
-  ) {
-    this.#alarms = alarms
-    this.#observer = observer
-    this.#late = late
+  constructor(shared: CallerState, what: string, timeoutMs: number, send: Send<T>, options: RunOptions<T>) {
+    this.#shared = shared
     this.#what = what
     this.#send = send
     this.#options = options
@@ -170,7 +159,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   send(nowMs: number): void {
     try {
       this.#send(this, nowMs).then(this.#answered.bind(this), this.#failed.bind(this))
-      this.#alarms.reset(this, nowMs + this.#waitMs)
+      this.#shared.alarms.reset(this, nowMs + this.#waitMs)
     } catch (thrown) {
       this.#failed(thrown)
     }
@@ -179,11 +168,11 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   /** The timeout has passed. */
   fire(): void {
     const message = `the store did not answer ${this.#what} within ${Math.round(this.#waitMs)} ms`
-    const cause = this.#options.key === undefined ? undefined : this.#late.error
+    const cause = this.#options.key === undefined ? undefined : this.#shared.lateError
     this.#timeout = new StoreError(message, { outcome: 'unknown', ...(cause && { cause }) })
     const runsOn = this.lateMs > 0 && this.#options.awaitsLate !== true
     this.#fail(this.#timeout, runsOn)
-    if (runsOn) this.#lateAlarm = this.#alarms.set(this.atMs + this.lateMs, () => this.#endLate(), false)
+    if (runsOn) this.#lateAlarm = this.#shared.alarms.set(this.atMs + this.lateMs, () => this.#endLate(), false)
     else this.#giveUp()
   }
 
@@ -198,30 +187,36 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   }
 
   #answered(answer: T): void {
-    this.#alarms.cancel(this)
+    this.#shared.alarms.cancel(this)
     this.#options.onSettled?.()
-    this.#observer?.answered()
-    this.#late.error = undefined
+    this.#shared.observer?.answered()
+    this.#shared.lateError = undefined
     if (this.#timeout === undefined) {
-      if (this.#waitMs > this.timeoutMs) this.#late.onAnswer(this.atMs - this.lateMs)
+      if (this.#waitMs > this.timeoutMs) this.#markSlowIfLate(this.atMs - this.lateMs)
       this.#resolve(answer)
       this.#options.limit?.answered()
     } else {
-      this.#alarms.cancel(this.#lateAlarm)
-      this.#late.onAnswer(this.atMs)
+      this.#shared.alarms.cancel(this.#lateAlarm)
+      this.#markSlowIfLate(this.atMs)
       this.#options.onLate?.(answer)
       this.#options.limit?.answeredLate()
     }
   }
 
+  /** `timeoutAtMs` is the time of the timeout of the request that was just answered. */
+  #markSlowIfLate(timeoutAtMs: number): void {
+    const nowMs = this.#shared.timeline.now()
+    if (nowMs >= timeoutAtMs) this.#shared.slowUntilMs = nowMs + SLOW_FOR_MS
+  }
+
   #failed(thrown: unknown): void {
-    this.#alarms.cancel(this)
-    this.#alarms.cancel(this.#lateAlarm)
+    this.#shared.alarms.cancel(this)
+    this.#shared.alarms.cancel(this.#lateAlarm)
     const error = asHoldfastError(this.#what, thrown)
     if (!mayHaveBeenApplied(error)) this.#options.onSettled?.()
     if (this.#timeout === undefined) this.#fail(error)
     else if (!this.#isOver) {
-      this.#late.error = error
+      this.#shared.lateError = error
       this.#options.limit?.failedLate(this)
     }
     this.#options.onFailure?.(error)
@@ -232,7 +227,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     this.reject(error)
     if (runsOn) limit?.overdue(this)
     else limit?.failed(this)
-    if (key !== undefined) this.#observer?.failed(error, key)
+    if (key !== undefined) this.#shared.observer?.failed(error, key)
   }
 }
 

@@ -8,7 +8,7 @@ import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
-import type { CallOptions } from '../core/store-call.js'
+import type { CallContext, CallOptions } from '../core/store-call.js'
 import type { BeginRequest, Begun, End, Records, RunId, StoredEnd } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
 import {
@@ -19,7 +19,7 @@ import {
   type RunInfo,
   type UnknownDecision,
 } from './options.js'
-import { limitsOf, RunLease, type Time, timeOf, withSignalOf } from './run.js'
+import { limitsOf, RunLease, timeOf, withSignalOf } from './run.js'
 import { decodeEnd, encodeResult } from './stored.js'
 import { waitForRun, wakeWaiters } from './waiting.js'
 
@@ -121,7 +121,7 @@ async function begin<T>(
   records: Records,
   settings: OnceSettings<T>,
   request: BeginRequest,
-  time: Time,
+  time: CallContext,
 ): Promise<{ begun: Begun; sentAtMs: number }> {
   const repeats = new Repeats<Begun>(time, 'a claim', settings)
   const { claims } = limitsOf(records, time)
@@ -155,7 +155,7 @@ async function begin<T>(
  * Withdraws a claim in the background, and retries for about a minute or longer. If the claim stayed in the store, it
  * would look like a run with an unknown outcome.
  */
-async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: Time): Promise<void> {
+async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: CallContext): Promise<void> {
   const { alarms, timeline } = time
   const repeats = new Repeats<unknown>(time, 'a withdrawal', times)
   const { ends } = limitsOf(records, time)

@@ -7,22 +7,16 @@ import type { Clock } from '../core/clock.js'
 import { LeaseLostError } from '../core/errors.js'
 import { getOrInsert } from '../core/maps.js'
 import { RequestLimit } from '../core/request-limit.js'
-import { Caller, type CallOptions } from '../core/store-call.js'
+import { type CallContext, Caller, type CallOptions } from '../core/store-call.js'
 import { Timeline } from '../core/timeline.js'
 import { type Alarm, Alarms } from '../core/timers.js'
 import type { Records } from './contract.js'
 import type { OnceSettings, RunInfo } from './options.js'
 
+const times = new WeakMap<Clock, CallContext>()
+
 /** The timers of one clock. All runs on that clock share one platform timer. */
-export interface Time {
-  readonly timeline: Timeline
-  readonly alarms: Alarms
-  readonly caller: Caller
-}
-
-const times = new WeakMap<Clock, Time>()
-
-export function timeOf(clock: Clock): Time {
+export function timeOf(clock: Clock): CallContext {
   return getOrInsert(times, clock, () => {
     const timeline = new Timeline(clock)
     const alarms = new Alarms(clock, timeline, () => {}) // These alarms never throw.
@@ -42,7 +36,7 @@ export interface RequestLimits {
 
 const limits = new WeakMap<Records, RequestLimits>()
 
-export function limitsOf(records: Records, { timeline }: Time): RequestLimits {
+export function limitsOf(records: Records, { timeline }: CallContext): RequestLimits {
   const limit = (): RequestLimit => new RequestLimit(timeline)
   return getOrInsert(limits, records, () => ({ claims: limit(), renewals: limit(), ends: limit() }))
 }
@@ -55,7 +49,7 @@ export class RunLease {
   readonly #records: Records
   readonly #settings: OnceSettings<never>
   readonly #run: { readonly key: string; readonly claim: string; readonly token: number }
-  readonly #time: Time
+  readonly #time: CallContext
   #controller: AbortController | undefined
   #aborted: { readonly reason: unknown } | undefined
   readonly #renewal: Alarm
