@@ -8,8 +8,8 @@ import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
-import type { CallContext, CallOptions } from '../core/store-call.js'
-import type { BeginRequest, Begun, End, Records, RunId, StoredEnd } from './contract.js'
+import { type CallContext, type CallOptions, mayHaveBeenApplied } from '../core/store-call.js'
+import type { BeginRequest, Begun, End, Records, RunId } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
 import {
   checkRecords,
@@ -135,7 +135,7 @@ async function begin<T>(
   try {
     return result(await ask())
   } catch (error) {
-    if (!isUnknown(error)) throw error
+    if (!mayHaveBeenApplied(error)) throw error
   }
   try {
     return result(await ask().catch((error) => repeats.late(error)))
@@ -172,8 +172,6 @@ async function withdraw(records: Records, times: CallTimes, request: BeginReques
     await sleep(alarms, pauseMs, { keepAlive: false })
   }
 }
-
-const isUnknown = (error: unknown) => error instanceof StoreError && error.outcome === 'unknown'
 
 /** One execution of the work, from the start of the run until its outcome is recorded. */
 class OneRun<T> {
@@ -237,31 +235,18 @@ class OneRun<T> {
   }
 
   async #recordResult(value: T): Promise<T> {
-    const outcome: Outcome = { is: 'returned', value }
-    let end: StoredEnd
-    try {
-      end = { is: 'returned', text: encodeResult(value, this.#settings) }
-    } catch (cause) {
-      await this.#leaveUnknown()
-      throw new NotRecordedError(this.#settings.key, outcome, cause)
-    }
-    await this.#record(end, outcome)
+    await this.#record({ is: 'returned', value }, () => ({ is: 'returned', text: encodeResult(value, this.#settings) }))
     return value
   }
 
   /** Records the failure as `onFailure` decides, and rethrows the error of the work. */
   async #recordFailure(error: unknown): Promise<never> {
     const { onFailure, failureCodec } = this.#settings
-    let end: End
-    try {
+    await this.#record({ is: 'threw', error }, () => {
       const decision = onFailure(error, { interrupted: this.#lease.interrupted })
-      if (decision === 'record') end = { is: 'threw', text: failureCodec.encode(error) }
-      else end = { is: decision === 'forget' ? 'forgotten' : 'unknown' }
-    } catch (cause) {
-      await this.#leaveUnknown()
-      throw new NotRecordedError(this.#settings.key, { is: 'threw', error }, cause)
-    }
-    await this.#record(end, { is: 'threw', error })
+      if (decision === 'record') return { is: 'threw', text: failureCodec.encode(error) }
+      return { is: decision === 'forget' ? 'forgotten' : 'unknown' }
+    })
     throw error
   }
 
@@ -269,8 +254,16 @@ class OneRun<T> {
     await this.#finish({ is: 'unknown' }).catch(() => {}) // If this fails, expiry has the same effect.
   }
 
-  async #record(end: End, outcome: Outcome): Promise<void> {
+  /** Records what `encode` makes of the outcome. If `encode` throws, the outcome is left unknown. */
+  async #record(outcome: Outcome, encode: () => End): Promise<void> {
     const { key } = this.#settings
+    let end: End
+    try {
+      end = encode()
+    } catch (cause) {
+      await this.#leaveUnknown()
+      throw new NotRecordedError(key, outcome, cause)
+    }
     let answer: 'recorded' | 'lost'
     try {
       answer = await this.#finish(end)
