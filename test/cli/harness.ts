@@ -4,7 +4,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { afterEach } from 'vitest'
+import { afterEach, type TestContext } from 'vitest'
 import { programPath } from '../servers/programs.js'
 import { type Process, processesWith } from '../servers/ps.js'
 import { pauseAfterPoll } from '../servers/waiting.js'
@@ -58,23 +58,42 @@ export interface Place {
 
 const places: string[] = []
 
-afterEach(() => {
-  for (const folder of places.splice(0)) {
-    for (const { pid } of processesOf(folder)) {
+afterEach(async () => {
+  for (const folder of places.splice(0)) await clear(folder)
+})
+
+async function clear(folder: string): Promise<void> {
+  // A process can start another one between the listing and the signal.
+  await waitUntil('all processes are killed', () => {
+    const left = processesOf(folder)
+    for (const { pid } of left) {
       try {
         process.kill(pid, 'SIGKILL')
       } catch {
         // It has just ended.
       }
     }
-    rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
-  }
-})
+    return left.length === 0
+  })
+  rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
+}
 
-/** Creates a temporary folder with a SQLite store, and helpers that run programs there. */
-export function place(): Place {
+export type OnTestFinished = TestContext['onTestFinished']
+
+/**
+ * The options of a holder whose lease must expire during the test. It survives a stall of 2 s at a renewal, and its
+ * watchdog has 1.4 s between SIGKILL and the expiry.
+ */
+export const SHORT_TTL = ['--ttl', '8s', '--grace', '200ms'] as const
+
+/**
+ * Creates a temporary folder with a SQLite store, and helpers that run programs there. A concurrent test must pass its
+ * own `onTestFinished`. Otherwise the end of any other test clears the folder.
+ */
+export function place(onTestFinished?: OnTestFinished): Place {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-cli-test-'))
-  places.push(folder)
+  if (onTestFinished === undefined) places.push(folder)
+  else onTestFinished(() => clear(folder))
   const file = (name: string) => join(folder, name)
   const read = (name: string) => (existsSync(file(name)) ? readFileSync(file(name), 'utf8') : '')
   const env: NodeJS.ProcessEnv = {
@@ -134,18 +153,23 @@ function running(child: ChildProcess): Running {
 /** Waits until `condition` returns a value, and returns it. */
 export async function waitUntil<Value>(
   what: string,
-  condition: () => Value | undefined | false | null,
+  condition: () => Value | undefined | false | null | Promise<Value | false>,
   timeoutMs = 30_000,
 ): Promise<Value> {
   const end = performance.now() + timeoutMs
   for (;;) {
     const startMs = performance.now()
-    const value = condition()
+    const pending = condition()
+    const busyMs = performance.now() - startMs
+    const value = await pending
     if (value !== undefined && value !== false && value !== null) return value
     if (performance.now() > end) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
-    await pauseAfterPoll(performance.now() - startMs)
+    await pauseAfterPoll(busyMs)
   }
 }
+
+/** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
+export const waitForNoProcess = (at: Place) => waitUntil('no process is left', () => at.processes().length === 0)
 
 /** Starts a `run` that holds the key until `letGo`. */
 export async function hold(at: Place, key: string, ...options: string[]): Promise<Running> {

@@ -103,8 +103,9 @@ describe.each(Object.entries(STORES))('%s refuses the login', (_, start) => {
     Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
     for (const args of COMMANDS) {
       const command = at.start(...args)
-      // Some commands keep trying after they have reported the refusal.
-      await Promise.race([command.ended, vi.waitUntil(command.stderr, 60_000).catch(() => {})])
+      // Some commands keep trying after they have reported the refusal. `ui` reports it only on its page.
+      const hasTried = () => command.stderr() !== '' || command.stdout().includes('http://localhost:')
+      await Promise.race([command.ended, vi.waitUntil(hasTried, 60_000).catch(() => {})])
       const timer = setTimeout(() => command.kill('SIGKILL'), 1_000)
       const { code, stdout, stderr } = await command.ended.finally(() => clearTimeout(timer))
       expect(code, args[0]).not.toBe(0)

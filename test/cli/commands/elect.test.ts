@@ -1,35 +1,53 @@
 // `holdfast elect` with real processes that are stopped, killed, frozen and revoked. The command keeps appending its
 // token to a file, so two leaders at once would show as alternating tokens.
 import { writeFileSync } from 'node:fs'
-import { expect, it, onTestFinished } from 'vitest'
+import { expect, it } from 'vitest'
 import { RedisServer } from '../../servers/redis.js'
-import { beating, type Place, place, tokensInTurn, waitForWaiter, waitUntil } from '../harness.js'
+import {
+  beating,
+  type Place,
+  place,
+  SHORT_TTL,
+  tokensInTurn,
+  waitForNoProcess,
+  waitForWaiter,
+  waitUntil,
+} from '../harness.js'
+import { freezeHolder } from '../store-lock.js'
+
+const LONG_TTL = ['--ttl', '1h']
 
 const leaders = (at: Place) => tokensInTurn(at.lines('beats')).length
 
-async function leaderAndStandby(at: Place, ttl: string, command = beating({ stubborn: true })) {
-  const leader = at.start('elect', 'k', '--holder', 'first', '--ttl', ttl, '--', ...command)
+async function leaderAndStandby(at: Place, ttl: readonly string[], command = beating({ stubborn: true })) {
+  const leader = at.start('elect', 'k', '--holder', 'first', ...ttl, '--', ...command)
   await waitUntil('the first process leads', () => leaders(at) === 1)
-  const standby = at.start('elect', 'k', '--holder', 'second', '--ttl', '1h', '--', ...beating())
+  const standby = at.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...beating())
   await waitForWaiter(at, 'k', 'second')
   return { leader, standby }
 }
 
-it('after kill -9 of the leader its command is ended, and then the standby takes over', async () => {
-  const at = place()
-  const { leader, standby } = await leaderAndStandby(at, '6s')
+it.concurrent('after kill -9 of the leader its command is ended, and then the standby takes over', async ({
+  expect,
+  onTestFinished,
+}) => {
+  const at = place(onTestFinished)
+  const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
   leader.kill('SIGKILL')
   await waitUntil('the standby leads', () => leaders(at) === 2)
   standby.kill('SIGINT')
   expect((await standby.ended).code).toBe(0)
-  await waitUntil('no process is left', () => at.processes().length === 0)
+  await waitForNoProcess(at)
   expect(leaders(at)).toBe(2)
 })
 
-it('a frozen leader is replaced, stands by when it resumes, and can lead again', async () => {
-  const at = place()
-  const { leader, standby } = await leaderAndStandby(at, '6s')
-  leader.kill('SIGSTOP')
+it.concurrent('a frozen leader is replaced, stands by when it resumes, and can lead again', async ({
+  expect,
+  onTestFinished,
+}) => {
+  const at = place(onTestFinished)
+  const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
+  await freezeHolder(at, leader.pid)
   await waitUntil('the standby leads', () => leaders(at) === 2)
   leader.kill('SIGCONT')
   await waitForWaiter(at, 'k', 'first')
@@ -38,12 +56,15 @@ it('a frozen leader is replaced, stands by when it resumes, and can lead again',
   await waitUntil('the first process leads again', () => leaders(at) === 3)
 })
 
-it('a leader that loses the store ends its command, leads again afterwards, and can exit without the store', async () => {
+it.concurrent('a leader that loses the store ends its command, leads again, and can exit without the store', async ({
+  expect,
+  onTestFinished,
+}) => {
   const server = await RedisServer.start()
   onTestFinished(() => server.stop())
-  const at = place()
+  const at = place(onTestFinished)
   at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
-  const leader = at.start('elect', 'k', '--ttl', '5s', '--', ...beating())
+  const leader = at.start('elect', 'k', ...SHORT_TTL, '--', ...beating())
   await waitUntil('it leads', () => leaders(at) === 1)
   await server.freeze()
   await waitUntil('its command has ended', () => at.processes().length === 1)
@@ -54,9 +75,12 @@ it('a leader that loses the store ends its command, leads again afterwards, and 
   expect((await leader.ended).code).toBe(0)
 })
 
-it('revoke --wait returns when the leader has stopped, although the standby holds the key by then', async () => {
-  const at = place()
-  const { leader } = await leaderAndStandby(at, '6s')
+it.concurrent('revoke --wait returns when the leader has stopped, although the standby holds the key by then', async ({
+  expect,
+  onTestFinished,
+}) => {
+  const at = place(onTestFinished)
+  const { leader } = await leaderAndStandby(at, SHORT_TTL)
   const { code, stdout } = await at.holdfast('revoke', 'k', '--wait')
   expect(at.processes().filter(({ command }) => command.startsWith('sh -c trap'))).toEqual([])
   expect([code, stdout]).toEqual([0, expect.stringMatching(/^revoked k, .*\nk is not held by first any more\n$/)])
@@ -71,6 +95,7 @@ it('after SIGTERM the command may finish, beyond --grace, and only then is the l
   const leader = at.start('elect', 'k', '--ttl', '1h', '--grace', '0s', '--', 'sh', '-c', script)
   await waitUntil('the command runs', () => at.lines('log').length === 1)
   leader.kill('SIGTERM')
+  await waitUntil('the command has the signal', () => at.lines('log').length === 2)
   const next = at.start('run', 'k', '--holder', 'next', '--wait', '1m', '--', 'sh', '-c', 'echo next >> log')
   await waitForWaiter(at, 'k', 'next')
   writeFileSync(at.file('go'), '')
@@ -80,7 +105,7 @@ it('after SIGTERM the command may finish, beyond --grace, and only then is the l
 
 it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
   const at = place()
-  const { standby } = await leaderAndStandby(at, '1h')
+  const { standby } = await leaderAndStandby(at, LONG_TTL)
   standby.kill('SIGTERM')
   expect(await standby.ended).toMatchObject({ code: 0, stdout: '', stderr: '' })
   expect(JSON.parse((await at.holdfast('show', 'k', '--json')).stdout)).toMatchObject({ holder: 'first', waiters: [] })
@@ -88,7 +113,7 @@ it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
 
 it('a SIGUSR1 that a standby receives does not kill the command that it starts later', async () => {
   const at = place()
-  const { leader, standby } = await leaderAndStandby(at, '1h', beating())
+  const { leader, standby } = await leaderAndStandby(at, LONG_TTL, beating())
   standby.kill('SIGUSR1')
   leader.kill('SIGTERM')
   await waitUntil(

@@ -95,7 +95,7 @@ describe('watch', () => {
     const at = place()
     const watch = at.start('watch', 'k')
     await waitUntil('it has started', () => watch.stdout().includes('unknown'))
-    const run = await hold(at, 'k', '--holder', 'me')
+    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
     await waitUntil('it shows the holder', () =>
       /k {2}held by me \(token \d+, 1 change, .* left\)\n/.test(watch.stdout()),
     )
@@ -126,8 +126,9 @@ describe('watch', () => {
 
   it('exits silently when its output pipe is closed', async () => {
     const at = place()
-    const piped = at.spawn('sh', ['-c', `"${process.execPath}" "${MAIN}" watch k | head -n 1; echo done`])
-    await waitUntil('the first line has come', () => piped.stdout().includes('unknown'))
+    const reader = '{ head -n 1; exec <&-; touch closed; }'
+    const piped = at.spawn('sh', ['-c', `"${process.execPath}" "${MAIN}" watch k | ${reader}; echo done`])
+    await waitUntil('the pipe is closed', () => existsSync(at.file('closed')))
     await at.holdfast('run', 'k', '--', 'true')
     await piped.ended
     expect(piped.stdout()).toMatch(/unknown\ndone\n$/)
@@ -138,7 +139,8 @@ describe('watch', () => {
 describe('revoke', () => {
   it('says when the lease expires, and keeps other processes out until then', async () => {
     const at = place()
-    const run = await hold(at, 'k', '--holder', 'me')
+    // The holder learns of the revocation at its renewal, which must come after all the checks.
+    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '55s')
     const { code, stdout, stderr } = await at.holdfast('revoke', 'k')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(stdout).toMatch(

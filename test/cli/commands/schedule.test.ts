@@ -3,7 +3,8 @@ import { writeFileSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
-import { lives, onTerminal, type Place, place, type Running, waitUntil } from '../harness.js'
+import { lives, onTerminal, type Place, place, type Running, SHORT_TTL, waitUntil } from '../harness.js'
+import { freezeHolder } from '../store-lock.js'
 
 const RECORD = 'echo $HOLDFAST_SCHEDULED_FOR $HOLDFAST_TOKEN $$ >> runs'
 const QUICK = ['--', 'sh', '-c', RECORD]
@@ -40,7 +41,9 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
   await waitUntil('two more times have passed', () => Date.now() > untilMs)
   writeFileSync(at.file('go'), '')
   expect((await nthRun(at, 1)).time).toBeGreaterThan(untilMs)
-  await expect.poll(job.stderr).toMatch(quiet ? /^$/ : /skipped the run of \S+Z: the previous run was still going/)
+  await expect
+    .poll(job.stderr, { timeout: 30_000 })
+    .toMatch(quiet ? /^$/ : /skipped the run of \S+Z: the previous run was still going/)
 })
 
 it('a run that exits with an error is reported and not repeated, even with --restart-interrupted', async () => {
@@ -57,7 +60,7 @@ it('a run that exits with an error is reported and not repeated, even with --res
     `${RECORD}; exit 255`,
   )
   expect((await nthRun(at, 1)).time).toBeGreaterThan((await nthRun(at, 0)).time)
-  await expect.poll(job.stderr).toMatch(/the run of \S+Z failed: COMMAND exited with 255\n/)
+  await expect.poll(job.stderr, { timeout: 30_000 }).toMatch(/the run of \S+Z failed: COMMAND exited with 255\n/)
 })
 
 it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
@@ -93,12 +96,13 @@ it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
 })
 
 describe('an interrupted run', () => {
-  async function interrupted(interrupt: (job: Running, run: Run) => unknown, ...options: string[]) {
-    const at = place()
-    const start = () => at.start('schedule', 'k', '--every', '200ms', '--ttl', '5s', ...options, ...UNTIL_GO)
+  type Interrupt = (job: Running, run: Run, at: Place) => unknown
+
+  async function interrupted(at: Place, interrupt: Interrupt, ...options: string[]) {
+    const start = () => at.start('schedule', 'k', '--every', '200ms', ...SHORT_TTL, ...options, ...UNTIL_GO)
     const job = start()
     const first = await nthRun(at, 0)
-    interrupt(job, first)
+    await interrupt(job, first, at)
     start()
     const second = await nthRun(at, 1)
     expect(lives(first.pid)).toBe(false)
@@ -106,18 +110,18 @@ describe('an interrupted run', () => {
     return { first, second }
   }
 
-  it.each<[string, (job: Running, run: Run) => unknown]>([
+  it.concurrent.for<[string, Interrupt]>([
     ['holdfast is killed', (job) => job.kill('SIGKILL')],
-    ['holdfast is frozen', (job) => job.kill('SIGSTOP')],
+    ['holdfast is frozen', (job, _, at) => freezeHolder(at, job.pid)],
     ['holdfast is shut down', (job) => job.kill('SIGTERM')],
     ['only the command is killed', (_, { pid }) => process.kill(pid, 'SIGKILL')],
-  ])('starts again with --restart-interrupted when %s', async (_, interrupt) => {
-    const { first, second } = await interrupted(interrupt, '--restart-interrupted')
+  ])('starts again with --restart-interrupted when %s', async ([, interrupt], { expect, onTestFinished }) => {
+    const { first, second } = await interrupted(place(onTestFinished), interrupt, '--restart-interrupted')
     expect(second.time).toBe(first.time)
   })
 
   it('is not repeated by default', async () => {
-    const { first, second } = await interrupted((job) => job.kill('SIGTERM'))
+    const { first, second } = await interrupted(place(), (job) => job.kill('SIGTERM'))
     expect(second.time).toBeGreaterThan(first.time)
   })
 })

@@ -2,14 +2,26 @@
 import { expect, it } from 'vitest'
 import { hold, place, waitUntil } from '../harness.js'
 
-it('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async () => {
-  const at = place()
+it.concurrent('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async ({
+  expect,
+  onTestFinished,
+}) => {
+  const at = place(onTestFinished)
   await hold(at, 'k', '--limit', '2')
-  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '6s')
+  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '8s')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '0s', '--', 'true')).code).toBe(75)
   killed.kill('SIGKILL')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '1m', '--', 'true')).code).toBe(0)
   expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+})
+
+it.concurrent('revoke --wait waits for all holders, which exit with 79', async ({ expect, onTestFinished }) => {
+  const at = place(onTestFinished)
+  const first = await hold(at, 'k', '--limit', '2', '--ttl', '8s', '--holder', 'a')
+  const second = await hold(at, 'k', '--limit', '2', '--ttl', '12s', '--holder', 'b')
+  expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by a, b any more')
+  expect(at.processes().filter(({ command }) => command.startsWith('sh'))).toEqual([])
+  expect([(await first.ended).code, (await second.ended).code]).toEqual([79, 79])
 })
 
 it('ls, show and watch name every holder, and JSON has none of their claims', async () => {
@@ -25,15 +37,6 @@ it('ls, show and watch name every holder, and JSON has none of their claims', as
   await waitUntil('watch shows both holders', () => watch.stdout().includes('held by a, b ('))
   second.kill('SIGTERM')
   await waitUntil('watch shows that one has left', () => watch.stdout().includes('held by a ('))
-})
-
-it('revoke --wait waits for all holders, which exit with 79', async () => {
-  const at = place()
-  const first = await hold(at, 'k', '--limit', '2', '--ttl', '6s', '--holder', 'a')
-  const second = await hold(at, 'k', '--limit', '2', '--ttl', '10s', '--holder', 'b')
-  expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by a, b any more')
-  expect(at.processes().filter(({ command }) => command.startsWith('sh'))).toEqual([])
-  expect([(await first.ended).code, (await second.ended).code]).toEqual([79, 79])
 })
 
 it.each(['0', '1001', '1.5'])('--limit %s is refused', async (limit) => {

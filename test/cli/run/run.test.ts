@@ -105,7 +105,7 @@ describe('run', () => {
 
   it('keeps the key taken for --min-hold, also when the command has long ended', async () => {
     const { holdfast } = place()
-    const run = await holdfast('run', 'k', '--ttl', '3s', '--min-hold', '1h', '--', 'true')
+    const run = await holdfast('run', 'k', '--ttl', '30s', '--min-hold', '1h', '--', 'true')
     expect(run.code).toBe(0)
     const left = JSON.parse((await holdfast('show', 'k', '--json')).stdout) as { state: string; remainingMs: number }
     expect(left.state).toBe('held')
@@ -188,6 +188,8 @@ describe('run refuses, before it asks any store, naming option and value', () =>
   })
 
   it('takes the smallest ttl with the biggest grace', async () => {
-    expect((await place().holdfast('run', 'k', '--ttl', '3s', '--grace', '750ms', '--', 'true')).code).toBe(0)
+    const { code, stderr } = await place().holdfast('run', 'k', '--ttl', '3s', '--grace', '750ms', '--', 'true')
+    // A busy machine can lose so short a lease, which also shows that the options were accepted.
+    expect([0, 79], stderr).toContain(code)
   })
 })

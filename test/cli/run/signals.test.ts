@@ -1,9 +1,20 @@
 // Signals to `holdfast run` reach the command's whole process group, and Ctrl-C and Ctrl-Z work as for any shell job.
 // `script` of util-linux provides a real terminal.
 import { existsSync, writeFileSync } from 'node:fs'
-import { DatabaseSync } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
-import { lives, MAIN, type Place, place, type Running, shellOnTerminal, waitForWaiter, waitUntil } from '../harness.js'
+import {
+  lives,
+  MAIN,
+  type Place,
+  place,
+  type Running,
+  SHORT_TTL,
+  shellOnTerminal,
+  waitForNoProcess,
+  waitForWaiter,
+  waitUntil,
+} from '../harness.js'
+import { lockStore } from '../store-lock.js'
 
 /** A shell with job control on a terminal of its own. */
 function terminal(at: Place): Running {
@@ -42,8 +53,7 @@ describe('signals', () => {
     const at = place()
     const run = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.01; done')
     await waitUntil('it runs', () => existsSync(at.file('started')))
-    const store = new DatabaseSync(at.file('leases.db'))
-    store.exec('BEGIN IMMEDIATE')
+    const unlock = lockStore(at)
     writeFileSync(at.file('go'), '')
     await waitUntil('the command has ended', () => !at.processes().some(({ command }) => command.startsWith('sh')))
     let sent = 0
@@ -51,8 +61,7 @@ describe('signals', () => {
       run.kill('SIGTERM')
       return ++sent === 30
     })
-    store.exec('COMMIT')
-    store.close()
+    unlock()
     expect((await run.ended).code).toBe(0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
   })
@@ -85,14 +94,18 @@ describe('on a terminal', () => {
     expect(shell.stdout()).toContain('caught it')
     shell.write('exit\n')
     await shell.ended
-    expect(at.processes()).toEqual([])
+    await waitForNoProcess(at)
   })
 
   it('Ctrl-Z stops the command and holdfast but not the watchdog, and fg continues them', async () => {
     const at = place()
     const shell = terminal(at)
-    shell.write(`${holdfast} run k -- sh -c 'while [ ! -e go ]; do echo x >> beats; sleep 0.01; done; exit 4'\n`)
+    const script = 'trap "echo x > got" WINCH; while [ ! -e go ]; do echo x >> beats; sleep 0.01; done; exit 4'
+    shell.write(`${holdfast} run k -- sh -c '${script}'\n`)
     await waitUntil('it runs', () => at.lines('beats').length > 0)
+    // The command starts before holdfast knows its group. A forwarded signal shows that holdfast can stop the group.
+    for (const { pid, command } of at.processes()) if (command.includes(MAIN)) process.kill(pid, 'SIGWINCH')
+    await waitUntil('holdfast forwards signals', () => existsSync(at.file('got')))
     shell.write('\x1a')
     await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))
     // A process stops only when it is next scheduled, which takes a while on a busy machine.
@@ -100,7 +113,8 @@ describe('on a terminal', () => {
       const all = at.processes()
       const watchdog = all.find(({ command }) => command.includes('watchdog'))
       const command = all.filter(({ pgid }) => pgid === all.find(({ ppid }) => ppid === watchdog?.pid)?.pid)
-      const stopped = command.length > 0 && command.every(({ state }) => state === 'T')
+      // A shell stays in the state D if its child is stopped between vfork and exec.
+      const stopped = /^D*T[DT]*$/.test(command.map(({ state }) => state).join(''))
       return stopped && watchdog?.state === 'S' && all.find(({ pid }) => pid === watchdog.ppid)?.state === 'T'
     })
     const beats = at.lines('beats').length
@@ -114,7 +128,8 @@ describe('on a terminal', () => {
   it('a job that is stopped by Ctrl-Z past its ttl is ended, and fg says that the lease was lost', async () => {
     const at = place()
     const shell = terminal(at)
-    shell.write(`${holdfast} run k --ttl 3s -- sh -c 'echo $$ > pid; while :; do echo x >> beats; sleep 0.01; done'\n`)
+    const script = 'echo $$ > pid; while :; do echo x >> beats; sleep 0.01; done'
+    shell.write(`${holdfast} run k ${SHORT_TTL.join(' ')} -- sh -c '${script}'\n`)
     await waitUntil('it runs', () => at.lines('beats').length > 0)
     shell.write('\x1a')
     await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))

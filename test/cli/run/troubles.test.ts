@@ -30,7 +30,7 @@ it.each([['elect k'], ['schedule k --every 500ms']])('%s --timeout ends a hung c
   const at = place()
   const job = at.start(...words.split(' '), '--timeout', '200ms', '--', 'sh', '-c', UNTIL_GO)
   await started(at, 2)
-  await expect.poll(job.stderr).toContain('COMMAND was ended after its --timeout of 200ms')
+  await expect.poll(job.stderr, { timeout: 30_000 }).toContain('COMMAND was ended after its --timeout of 200ms')
 })
 
 it.each([
@@ -87,7 +87,9 @@ it("the library's warning for a run that was given up is printed once", async ()
   const script = 'echo start >> log; if [ $(wc -l < log) -le 3 ]; then kill -9 $$; fi'
   const job = at.start('schedule', 'k', '--every', '500ms', '--restart-interrupted', '--', 'sh', '-c', script)
   await started(at, 4)
-  await expect.poll(() => job.stderr().match(/was given up.*\[HOLDFAST_RUN_GIVEN_UP\]/g)).toHaveLength(1)
+  await expect
+    .poll(() => job.stderr().match(/was given up.*\[HOLDFAST_RUN_GIVEN_UP\]/g), { timeout: 30_000 })
+    .toHaveLength(1)
 })
 
 it('a pattern that AWS reads differently still runs, with a warning', async () => {

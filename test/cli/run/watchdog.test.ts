@@ -8,7 +8,8 @@ import { earlier, type Instant, later, now, untilMs } from '../../../src/cli/run
 import { threadStates } from '../../servers/ps.js'
 import { lives, place, waitUntil } from '../harness.js'
 
-const guard = () => Guard.start({ key: 'k', graceMs: 200, files: [], onExited: () => {} })
+// A watchdog that is late by more than the grace period sends SIGKILL instead of SIGTERM.
+const guard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
 
 describe('the watchdog', () => {
   it.each<[string, (at: Instant) => Instant]>([
@@ -22,19 +23,19 @@ describe('the watchdog', () => {
     expect(existsSync(at.file('ran'))).toBe(false)
   })
 
-  it.each<[string, (at: Instant) => Instant]>([
-    ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 1_000, wallMs: at.wallMs + 60_000 })],
-    ['the wall clock', (at) => ({ monoMs: at.monoMs + 60_000, wallMs: at.wallMs + 1_000 })],
-  ])('ends the command at its deadline by %s', async (_, deadline) => {
-    const { env } = place()
+  it.concurrent.for<[string, (at: Instant) => Instant]>([
+    ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 3_000, wallMs: at.wallMs + 600_000 })],
+    ['the wall clock', (at) => ({ monoMs: at.monoMs + 600_000, wallMs: at.wallMs + 3_000 })],
+  ])('ends the command at its deadline by %s', async ([, deadline], { expect, onTestFinished }) => {
+    const { env } = place(onTestFinished)
     const command = { file: 'sleep', args: ['600'], env: { ...env } as Record<string, string>, files: [] }
     const started = await (await guard()).run(command, deadline(now()))
     if (started.is !== 'started') throw new Error('it did not start')
     expect(await started.gone).toMatchObject({ signal: 'SIGTERM', endedBy: 'deadline' })
   })
 
-  it('uses the latest deadline, and exits with its command', async () => {
-    const at = place()
+  it.concurrent('uses the latest deadline, and exits with its command', async ({ expect, onTestFinished }) => {
+    const at = place(onTestFinished)
     const watch = await guard()
     const command = {
       file: 'sh',
@@ -42,7 +43,7 @@ describe('the watchdog', () => {
       env: { ...at.env } as Record<string, string>,
       files: [],
     }
-    const first = later(now(), 1_500)
+    const first = later(now(), 4_000)
     const started = await watch.run(command, first)
     if (started.is !== 'started') throw new Error('it did not start')
     watch.renewed(later(now(), 60_000))
@@ -77,7 +78,7 @@ describe('the watchdog', () => {
 describe('a process group', () => {
   it('counts as ended when only a zombie is left', async () => {
     // With job control the job has its own group. The shell then becomes `sleep`, which reaps no children.
-    const shell = spawn('bash', ['-c', 'set -m; sleep 0.3 & echo $!; exec sleep 600'], {
+    const shell = spawn('bash', ['-c', 'set -m; sleep 600 & echo $!; exec sleep 600'], {
       stdio: ['ignore', 'pipe', 'ignore'],
     })
     try {
@@ -86,6 +87,10 @@ describe('a process group', () => {
         text += data
       })
       const pgid = await waitUntil('it tells the group', () => (text.includes('\n') ? Number(text) : undefined))
+      await waitUntil('the shell is gone', () =>
+        execFileSync('ps', ['-o', 'comm=', '-p', `${shell.pid}`]).includes('sleep'),
+      )
+      process.kill(pgid, 'SIGKILL')
       await waitUntil('the job has ended', () => !lives(pgid))
       expect(signalGroup(pgid, 0)).toBe(true)
       expect(isGroupGone(pgid)).toBe(true)

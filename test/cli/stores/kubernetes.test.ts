@@ -63,9 +63,9 @@ describe.each([
   it('runs a command under a lease, shows, lists, watches and revokes it', async () => {
     const at = here()
     const key = way.replaceAll(' ', '-')
-    const held = at.start('run', key, '--ttl', '5s', '--wait', '6s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
+    const held = at.start('run', key, '--ttl', '10s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 5 })
+    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 10 })
     const shown = await at.holdfast('show', key, '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
     expect((await at.holdfast('ls')).stdout).toContain(key)
@@ -79,11 +79,16 @@ describe.each([
     expect((await watching.ended).code).toBe(0)
   }, 60_000)
 
-  it('runs the demo, without a fence', async () => {
-    const { code, stdout } = await here().holdfast('demo', '--json', '--store')
-    expect(code).toBe(0)
-    expect(stdout).toContain('"did":')
-  }, 60_000)
+  // Each of the demo's four processes would load the large client for a kubeconfig.
+  it.runIf(here === inPod || process.env.HOLDFAST_SOAK === '1')(
+    'runs the demo, without a fence',
+    async () => {
+      const { code, stdout } = await here().holdfast('demo', '--json', '--store')
+      expect(code).toBe(0)
+      expect(stdout).toContain('"did":')
+    },
+    60_000,
+  )
 
   it('doctor says which rights the account has', async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')

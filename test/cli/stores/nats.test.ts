@@ -7,7 +7,7 @@ import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { NatsServer } from '../../servers/nats.js'
 import { pass } from '../../servers/waiting.js'
-import { hold, type Place, place, waitUntil } from '../harness.js'
+import { hold, type OnTestFinished, type Place, place, waitUntil } from '../harness.js'
 
 describe('nats:', () => {
   let server: NatsServer
@@ -15,26 +15,18 @@ describe('nats:', () => {
     server = await NatsServer.start()
   }, 60_000)
   afterAll(() => server?.stop())
-  const here = (bucket = 'leases'): Place => {
-    const at = place()
+  const here = (bucket: string, onTestFinished?: OnTestFinished): Place => {
+    const at = place(onTestFinished)
     at.env.HOLDFAST_STORE = `nats://127.0.0.1:${server.port}/${bucket}`
     return at
   }
 
-  it('makes the bucket, runs a command under a lease, shows, lists and revokes it', async () => {
-    const at = here()
-    const held = at.start(
-      'run',
-      'report',
-      '--ttl',
-      '5s',
-      '--wait',
-      '6s',
-      '--',
-      'sh',
-      '-c',
-      'echo $HOLDFAST_TOKEN; read x',
-    )
+  it.concurrent('makes the bucket, runs a command under a lease, shows, lists and revokes it', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const at = here('leases', onTestFinished)
+    const held = at.start('run', 'report', '--ttl', '10s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
     const shown = await at.holdfast('show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key: 'report', state: 'held', token: Number(held.stdout()) })
@@ -49,21 +41,28 @@ describe('nats:', () => {
     expect((await watching.ended).code).toBe(0)
   }, 60_000)
 
-  it('--wait 0s skips beside a live holder, and a run long after a crash gets the key', async () => {
-    const at = here()
-    const held = at.start('run', 'busy', '--ttl', '6s', '--', 'sh', '-c', 'echo held; read x')
+  it.concurrent('--wait 0s skips beside a live holder, and a run long after a crash gets the key', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const at = here('busy', onTestFinished)
+    const held = at.start('run', 'busy', '--ttl', '8s', '--', 'sh', '-c', 'echo held; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    const { code, stderr } = await at.holdfast('run', 'busy', '--ttl', '6s', '--wait', '0s', '--', 'true')
+    const { code, stderr } = await at.holdfast('run', 'busy', '--ttl', '8s', '--wait', '0s', '--', 'true')
     expect(code).toBe(75)
     expect(stderr).toMatch(/^holdfast: "busy" is held by /)
     held.kill('SIGKILL')
-    await pass(6_500)
-    expect((await at.holdfast('run', 'busy', '--ttl', '6s', '--wait', '0s', '--', 'true')).code).toBe(0)
+    await held.ended
+    await pass(8_500)
+    expect((await at.holdfast('run', 'busy', '--ttl', '8s', '--wait', '0s', '--', 'true')).code).toBe(0)
   }, 60_000)
 
-  it('revoke --wait returns when the lease of a killed holder has expired, although this store has no clock', async () => {
-    const at = here('killed')
-    const run = await hold(at, 'k', '--ttl', '5s', '--holder', 'dead')
+  it.concurrent('revoke --wait returns when a killed holder has expired, although this store has no clock', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const at = here('killed', onTestFinished)
+    const run = await hold(at, 'k', '--ttl', '12s', '--holder', 'dead')
     run.kill('SIGKILL')
     expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by dead any more')
   })

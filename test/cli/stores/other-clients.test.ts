@@ -24,8 +24,11 @@ afterAll(async () => {
   for (const stop of stops) await stop()
 })
 
-/** Uses each command once; the second `run` has to wait for nothing. */
-async function useAll(at: Place, node = process.execPath): Promise<void> {
+/**
+ * Uses each command once; the second `run` has to wait for nothing. The demo waits for a lease to expire, so outside
+ * the soak it runs only on request.
+ */
+async function useAll(at: Place, { node = process.execPath, withDemo = false } = {}): Promise<void> {
   const holdfast = (...args: string[]) => at.spawn(node, [MAIN, ...args]).ended
   expect(await holdfast('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
   const again = [node, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
@@ -35,11 +38,13 @@ async function useAll(at: Place, node = process.execPath): Promise<void> {
   })
   expect(await holdfast('run', 'k', '--wait', '0s', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
   expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
-  expect(await holdfast('demo', '--store')).toMatchObject({
-    code: 0,
-    stderr: '',
-    stdout: expect.stringContaining('refused as stale'),
-  })
+  if (withDemo || process.env.HOLDFAST_SOAK === '1') {
+    expect(await holdfast('demo', '--store')).toMatchObject({
+      code: 0,
+      stderr: '',
+      stdout: expect.stringContaining('refused as stale'),
+    })
+  }
   const { stdout, stderr } = await holdfast('doctor')
   expect(stderr).toBe('')
   expect(stdout).not.toMatch(/problem: (?!durability)/)
@@ -49,7 +54,7 @@ describe('node-redis', () => {
   it('on one server', async () => {
     const server = await RedisServer.start('--requirepass', 's3cret')
     stops.push(() => server.stop())
-    await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`))
+    await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
     const { code, stderr } = await project('redis', `redis://${HOST}:${server.port}`).holdfast('ls')
     expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server wants a password/) })
   })
@@ -71,8 +76,8 @@ describe('node-redis', () => {
     const server = await RedisServer.start()
     stops.push(() => server.stop())
     const gone = `${HOST}:${await freePort()}`
-    for (const url of [`redis://${gone}`, `redis+cluster://${gone}`, `redis+sentinel://${gone}/x`]) {
-      const { code, stderr } = await project('redis', url).holdfast('ls')
+    const urls = [`redis://${gone}`, `redis+cluster://${gone}`, `redis+sentinel://${gone}/x`]
+    for (const { code, stderr } of await Promise.all(urls.map((url) => project('redis', url).holdfast('ls')))) {
       expect({ code, stderr }).toEqual({
         code: 69,
         stderr: expect.stringMatching(/^holdfast: cannot reach .*: check .*\n$/),
@@ -89,7 +94,7 @@ describe('node-redis', () => {
 it('postgres.js', async () => {
   const server = await PostgresServer.start()
   stops.push(() => server.stop())
-  await useAll(project('postgres', server.url))
+  await useAll(project('postgres', server.url), { withDemo: true })
 })
 
 describe('SQLite by', () => {
@@ -101,6 +106,6 @@ describe('SQLite by', () => {
     ['better-sqlite3', 'better-sqlite3', 'test/clients/node_modules', process.execPath],
     ['libsql', 'libsql', 'node_modules', process.execPath],
   ])('%s', async (_, client, folder, node) => {
-    await useAll(project(client, '', folder), node)
+    await useAll(project(client, '', folder), { node })
   })
 })

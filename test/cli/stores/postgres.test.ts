@@ -47,7 +47,9 @@ describe('on one server', () => {
   it('doctor reports only the real weaknesses of the test server', async () => {
     const { stdout } = await here().holdfast('doctor', '--json')
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
-    expect(findings.filter(({ level }) => level === 'problem' || level === 'warning').map(({ what }) => what)).toEqual([
+    // The level of the round trip depends on the load of this machine.
+    const settings = findings.filter(({ what }) => what !== 'round trip')
+    expect(settings.filter(({ level }) => level === 'problem' || level === 'warning').map(({ what }) => what)).toEqual([
       'durability', // the servers of the tests run with fsync off
     ])
     await server.sql("alter role postgres set default_transaction_isolation = 'serializable'")
@@ -64,7 +66,7 @@ describe('on one server', () => {
     await server.sql("alter role postgres set statement_timeout = '400ms'")
     if (known.length > 0) await server.sql("alter role postgres set transaction_timeout = '450ms'")
     const { stdout } = await here().holdfast('doctor')
-    await server.sql('alter role postgres reset all')
+    await server.sql('set statement_timeout = 0; alter role postgres reset all')
     expect(stdout).toMatch(/warning +statement_timeout +400 ms/)
     expect(/warning +transaction_timeout +450 ms/.test(stdout)).toBe(known.length > 0)
   })
@@ -134,17 +136,21 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
   })
 
   it('says what each setting of the session does, and how far the clocks are apart', async () => {
-    for (const set of ["idle_session_timeout = '5s'", "statement_timeout = '100ms'", "timezone = 'Asia/Seoul'"]) {
-      await primary.sql(`alter role postgres set ${set}`)
-    }
-    await primary.sql('alter role postgres set default_transaction_read_only = on')
+    // One session makes all changes, since the timeout applies to later sessions. doctor warns below 500 ms.
+    const changes = [
+      "idle_session_timeout = '5s'",
+      "statement_timeout = '490ms'",
+      "timezone = 'Asia/Seoul'",
+      'default_transaction_read_only = on',
+    ]
+    await primary.sql(changes.map((set) => `alter role postgres set ${set}`).join('; '))
     primary.setClock(3)
     const found = await doctor(primary)
     primary.setClock(0)
-    await primary.sql('begin read write; alter role postgres reset all; commit')
+    await primary.sql('begin read write; set statement_timeout = 0; alter role postgres reset all; commit')
     expect(found).toMatchObject({
       idle_session_timeout: 'warning: 5000 ms',
-      statement_timeout: 'warning: 100 ms',
+      statement_timeout: 'warning: 490 ms',
       TimeZone: 'ok: Asia/Seoul',
       default_transaction_read_only: 'note: on',
       durability: 'ok: fsync on, full_page_writes on',

@@ -5,7 +5,18 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { freePort } from '../../servers/ports.js'
 import { programPath } from '../../servers/programs.js'
 import { cli, RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
-import { beating, lives, MAIN, type Place, place, tokensInTurn, waitUntil } from '../harness.js'
+import {
+  beating,
+  lives,
+  MAIN,
+  type OnTestFinished,
+  type Place,
+  place,
+  SHORT_TTL,
+  tokensInTurn,
+  waitForNoProcess,
+  waitUntil,
+} from '../harness.js'
 
 const SECRET = 'pa/ss@wörd,%'
 
@@ -19,8 +30,8 @@ afterAll(() => server.stop())
 const urlOf = (port: number) => `redis://127.0.0.1:${port}`
 
 /** A test folder that uses this store. */
-function placeOn(url: string): Place {
-  const at = place()
+function placeOn(url: string, onTestFinished?: OnTestFinished): Place {
+  const at = place(onTestFinished)
   at.env.HOLDFAST_STORE = url
   return at
 }
@@ -32,8 +43,8 @@ const own = () => `${urlOf(server.port)}/${++databases}`
 const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.01; done']
 
 describe('on one server', () => {
-  it('run, ls, show, watch and revoke work as on SQLite', async () => {
-    const at = placeOn(own())
+  it.concurrent('run, ls, show, watch and revoke work as on SQLite', async ({ expect, onTestFinished }) => {
+    const at = placeOn(own(), onTestFinished)
     const watch = at.start('watch', 'jobs/k')
     await waitUntil('it watches', () => watch.stdout().includes('unknown'))
     const run = at.start('run', 'jobs/k', '--holder', 'first', '--', ...holding)
@@ -56,46 +67,52 @@ describe('on one server', () => {
     expect((await run.ended).code).toBe(79)
     watch.kill('SIGINT')
     expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
-    expect(at.processes()).toEqual([])
+    await waitForNoProcess(at)
   })
 
-  it.each([
+  it.concurrent.for([
     ['that obeys SIGTERM', false],
     ['that ignores SIGTERM', true],
-  ])('holders do not overlap when one is stopped past its ttl, with a command %s', async (_, stubborn) => {
-    const at = placeOn(own())
-    const run = at.start('run', 'k', '--ttl', '3s', '--', ...beating({ stubborn }))
-    await waitUntil('it writes', () => at.lines('beats').length > 0)
-    const command = at.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
-    run.kill('SIGSTOP')
-    const write = 'echo "$HOLDFAST_TOKEN" >> beats'
-    expect((await at.holdfast('run', 'k', '--ttl', '3s', '--wait', '1m', '--', 'sh', '-c', write)).code).toBe(0)
-    expect(lives(command)).toBe(false)
-    run.kill('SIGCONT')
-    expect((await run.ended).code).toBe(79)
-    expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
-  })
+  ] as const)(
+    'holders do not overlap when one is stopped past its ttl, with a command %s',
+    async ([, stubborn], { expect, onTestFinished }) => {
+      const at = placeOn(own(), onTestFinished)
+      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating({ stubborn }))
+      await waitUntil('it writes', () => at.lines('beats').length > 0)
+      const command = at.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
+      run.kill('SIGSTOP')
+      const write = 'echo "$HOLDFAST_TOKEN" >> beats'
+      expect((await at.holdfast('run', 'k', '--wait', '1m', '--', 'sh', '-c', write)).code).toBe(0)
+      expect(lives(command)).toBe(false)
+      run.kill('SIGCONT')
+      expect((await run.ended).code).toBe(79)
+      expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
+    },
+  )
 
-  it('the command is ended when the server dies for good, before its ttl is over; and nothing hangs', async () => {
+  it.concurrent('the command is ended within its ttl when the server dies for good, and nothing hangs', async ({
+    expect,
+    onTestFinished,
+  }) => {
     const mortal = await RedisServer.start()
     try {
-      const at = placeOn(urlOf(mortal.port))
-      const run = at.start('run', 'k', '--ttl', '3s', '--', ...beating())
+      const at = placeOn(urlOf(mortal.port), onTestFinished)
+      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating())
       await waitUntil('it writes', () => at.lines('beats').length > 0)
       await mortal.kill()
       const { code, stderr } = await run.ended
       expect(code).toBe(79)
       expect(stderr.split('\n').filter((line) => line !== '' && !line.startsWith('holdfast: '))).toEqual([])
-      expect(at.processes()).toEqual([])
+      await waitForNoProcess(at)
     } finally {
       await mortal.stop()
     }
   })
 
-  it('watch ends with 69 in one line when the server dies under it', async () => {
+  it.concurrent('watch ends with 69 in one line when the server dies under it', async ({ expect, onTestFinished }) => {
     const mortal = await RedisServer.start()
     try {
-      const watch = placeOn(urlOf(mortal.port)).start('watch', 'k')
+      const watch = placeOn(urlOf(mortal.port), onTestFinished).start('watch', 'k')
       await waitUntil('it watches', () => watch.stdout().includes('unknown'))
       await mortal.kill()
       expect(await watch.ended).toMatchObject({ code: 69, stderr: expect.stringMatching(/^holdfast: [^\n]*\n$/) })
@@ -124,7 +141,7 @@ describe('on one server', () => {
     await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
     demo.kill(signal)
     await demo.ended
-    await waitUntil('all have ended', () => at.processes().length === 0)
+    await waitForNoProcess(at)
     expect(await cli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
   })
 
@@ -166,24 +183,32 @@ describe('a password', () => {
 })
 
 describe('a server that cannot be used gives 69 in one line:', () => {
-  const failing = async (url: string) => {
-    const { code, stdout, stderr } = await placeOn(url).holdfast('run', 'k', '--', 'true')
+  const failing = async (url: string, onTestFinished?: OnTestFinished) => {
+    const { code, stdout, stderr } = await placeOn(url, onTestFinished).holdfast('run', 'k', '--', 'true')
     expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*\n$/)
     return stderr
   }
 
-  it.each([
+  it.concurrent.for([
     ['sentinels that are not there', 'redis+sentinel://HOST/x', /check the addresses of the sentinels/],
     ['a Cluster that is not there', 'redis+cluster://HOST', /none of the servers in the URL can be reached/],
     ['a socket that is not there', 'redis://?socket=SOCKET', /ENOENT/],
     ['a quorum without a majority', 'quorum:redis://HOST/1,redis://HOST/2', /no majority \(2\) of its 2 nodes/],
-  ])('%s', async (_, url, message) => {
-    expect(
-      await failing(
-        url.replace('SOCKET', place().file('missing.sock')).replaceAll('HOST', `127.0.0.1:${await freePort()}`),
-      ),
-    ).toMatch(message)
+  ] as const)('%s', async ([, pattern, message], { expect, onTestFinished }) => {
+    const socket = place(onTestFinished).file('missing.sock')
+    const url = pattern.replace('SOCKET', socket).replaceAll('HOST', `127.0.0.1:${await freePort()}`)
+    expect(await failing(url, onTestFinished)).toMatch(message)
+  })
+
+  it.concurrent('one that hangs', async ({ expect, onTestFinished }) => {
+    const hung = await RedisServer.start()
+    try {
+      await hung.freeze()
+      expect(await failing(urlOf(hung.port), onTestFinished)).toMatch(/no answer within 5 s/)
+    } finally {
+      await hung.stop()
+    }
   })
 
   it('a database that it does not have: nothing is kept in another one', async () => {
@@ -195,16 +220,6 @@ describe('a server that cannot be used gives 69 in one line:', () => {
 
   it('one that is no Cluster', async () => {
     expect(await failing(`redis+cluster://127.0.0.1:${server.port}`)).toMatch(/this is no Cluster: use a redis: URL/)
-  })
-
-  it('one that hangs', async () => {
-    const hung = await RedisServer.start()
-    try {
-      await hung.freeze()
-      expect(await failing(urlOf(hung.port))).toMatch(/no answer within 5 s/)
-    } finally {
-      await hung.stop()
-    }
   })
 
   it('a replica, when it is asked to write', async () => {
@@ -273,6 +288,9 @@ describe('through Sentinel', () => {
   it('run, ls and doctor find the primary', async () => {
     const replication = await RedisReplication.start()
     try {
+      // doctor accepts this much, and a stall of the primary causes no failover.
+      for (const port of replication.sentinelPorts)
+        await cli(port, 'sentinel', 'set', replication.name, 'down-after-milliseconds', '10000')
       const hosts = replication.sentinelPorts.map((port) => `127.0.0.1:${port}`)
       const at = placeOn(
         `redis+sentinel://127.0.0.1:${await freePort()},${hosts.join(',')}/${replication.name}?replicas=1`,
@@ -285,7 +303,7 @@ describe('through Sentinel', () => {
       expect((await at.holdfast('ls', '--all')).stdout).toMatch(/\nk /)
       const { stdout } = await at.holdfast('doctor')
       expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no answer: connect ECONNREFUSED/)
-      expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 1 s, failover-timeout 5 s/)
+      expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
       expect(stdout).toMatch(/warning +- +replicas +1 connected, min-replicas-to-write 0/)
       const unknown = await at.holdfast('ls', '--store', `redis+sentinel://${hosts[0]}/other`)
       expect(unknown.code).toBe(69)
@@ -300,6 +318,7 @@ describe('in a Cluster', () => {
   it('run, ls, the demo and doctor work', async () => {
     const cluster = await RedisCluster.start()
     try {
+      for (const port of cluster.ports) await cli(port, 'config', 'set', 'cluster-node-timeout', '10000')
       const at = placeOn(`redis+cluster://127.0.0.1:${await freePort()},127.0.0.1:${cluster.ports[0]}`)
       for (const key of ['a', 'b', 'c']) expect((await at.holdfast('run', key, '--', 'true')).code).toBe(0)
       expect((await at.holdfast('ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
@@ -309,7 +328,7 @@ describe('in a Cluster', () => {
       const { code, stdout } = await at.holdfast('doctor')
       expect(code).toBe(0)
       expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 masters/)
-      expect(stdout).toMatch(/ok +- +cluster-node-timeout +2000 ms/)
+      expect(stdout).toMatch(/ok +- +cluster-node-timeout +10000 ms/)
       expect(stdout.match(/ maxmemory-policy /g)).toHaveLength(3)
     } finally {
       await cluster.stop()

@@ -19,7 +19,7 @@ const HOST = '127.0.0.1'
 async function reasonOf(url: string): Promise<string> {
   const startedAt = performance.now()
   const { code, stdout, stderr } = await place().holdfast('ls', '--store', url)
-  expect(performance.now() - startedAt).toBeLessThan(15_000) // 5 s, and the start of a process on a busy machine
+  expect(performance.now() - startedAt).toBeLessThan(19_000) // 5 s and a slow start, but less than a login may take
   expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
   const [, reason = ''] = /^holdfast: cannot reach \S+: ([^\n]+)\n$/.exec(stderr) ?? [stderr]
   expect(reason, stderr).not.toBe('')
