@@ -7,7 +7,7 @@ import type { Inspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { Database } from '../../shared/sql/database.js'
-import type { Executor } from '../../shared/sql/driver.js'
+import { type Executor, executorFor } from '../../shared/sql/driver.js'
 import type { Schema } from '../../shared/sql/schema.js'
 import type { Answer } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
@@ -49,7 +49,7 @@ export class Installation {
     columns: ReadonlyMap<string, readonly string[]>,
   ) {
     this.#driver = driver
-    this.#catalog = { query: (text, values = []) => driver.run({ text, values }, CALL) }
+    this.#catalog = executorFor(driver, CALL)
     this.#own = own
     this.#tables = tables
     this.#columns = columns

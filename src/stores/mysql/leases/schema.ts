@@ -4,10 +4,10 @@
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
-import { VERSION } from '../../shared/sql/schema-version.js'
+import { readVersion, VERSION, type VersionedSchema } from '../../shared/sql/schema-version.js'
 import { missingTables, namesIn } from '../driver/catalog.js'
-import { textOf } from '../driver/client.js'
-import { classify } from '../driver/failure.js'
+import { classify, errnoOf } from '../driver/failure.js'
+import type { MysqlDriver } from '../driver/mysql2.js'
 import { createDatabaseSql, type MysqlNames, type Names, namesOf, STORE_OPTIONS } from '../driver/names.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import { ONE_KEY_PROCEDURES } from './one-key-sql.js'
@@ -109,16 +109,7 @@ const named = (text: string, names: Names): string =>
     isProcedure ? names.procedure(name) : String(names[name as keyof Names]),
   )
 
-/** Returns the version in the meta table, or undefined if that table is missing or empty. */
-export async function storedVersion({ query }: Executor, { meta }: Names): Promise<number | undefined> {
-  try {
-    const [row] = (await query(`SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`)).rows
-    return row && Number(textOf(row[0]))
-  } catch (error) {
-    if (classify(error) === 'missing') return undefined
-    throw error
-  }
-}
+const versionSql = ({ meta }: Names): string => `SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`
 
 /**
  * Reads the procedures before the tables, the reverse of the order of creation. Otherwise a first installation between
@@ -127,7 +118,7 @@ export async function storedVersion({ query }: Executor, { meta }: Names): Promi
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
   const { database, table } = names
   const routines = await namesIn(executor, 'routines', database, `${table}_v`)
-  const version = await storedVersion(executor, names)
+  const version = await readVersion(executor, versionSql(names), classify)
   const suffixes = ['', '_waiter', '_ended', ...(version === 1 ? [] : ['_waiter_limit', '_holder'])]
   const missing = await missingTables(
     executor,
@@ -139,6 +130,20 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
     wasInstalled: version !== undefined || routines.some((name) => /^_v\d+_acquire$/.test(name.slice(table.length))),
   }
 }
+
+/** A user with EXECUTE on single procedures gets this error also for a procedure that does not exist. */
+const EXECUTE_DENIED = 1370
+
+export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema => ({
+  name: 'the tables and procedures of the leases',
+  command: 'holdfast schema mysql',
+  api: 'mysqlSchema()',
+  loss: "Leases and queues are gone: a holder learns that at its next renewal, and tokens rise only by the server's clock",
+  versionSql: versionSql(names),
+  mayBeMissing: (error) => classify(error) === 'missing' || errnoOf(error) === EXECUTE_DENIED,
+  inspect: (executor) => inspectLeases(executor, names),
+  create: () => driver.define('the creation of tables and procedures', creationSql(names)),
+})
 
 /**
  * The SQL that creates the store's tables and procedures, to run with the `mysql` or `mariadb` command when the store

@@ -131,7 +131,6 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000)
   const procedures = new Procedures(driver, names, { migrate, clock, random })
-  const { database, schemaVersion } = procedures
   const fastPath = new FastPath(driver, names, clock)
   const pruning = new Pruning(pruningOf(procedures, retentionMs), { clock, name: 'the leases in MySQL' })
   // MySQL has no notifications, so one query without locks polls for all waiters of this process.
@@ -157,7 +156,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     seeLocks: 'information_schema.innodb_trx',
     isLocked,
     pause: (attempt, leftMs) =>
-      attempt === META_CHECK_ATTEMPT ? procedures.checkMeta(leftMs) : database.pause(attempt),
+      attempt === META_CHECK_ATTEMPT ? procedures.checkMeta(leftMs) : procedures.pause(attempt),
   }
   const acquires = batchesOf<AcquireRequest>(locks, {
     label: 'an acquire',
@@ -199,7 +198,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     const text = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
       WHERE lease_key = ? AND claim = ? AND expires_us > ${NOW} AND revoked = 0`
     const values = [ttlMs, ttlMs, bytesOf(key), bytesOf(claim)]
-    return (await database.run({ text, values }, { label: 'a renewal', ...limitsOf(call) })).changed > 0
+    return (await procedures.run({ text, values }, { label: 'a renewal', ...limitsOf(call) })).changed > 0
   }
 
   /**
@@ -248,7 +247,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         pruning.countWrite()
         return readAcquire(reply, key, ttlMs)
       }
-      if ((request.limit ?? 1) > 1) return schemaVersion.withLimit(call, callProcedure).then(read)
+      if ((request.limit ?? 1) > 1) return procedures.withLimit(call, callProcedure).then(read)
       if (!fastPath.canAcquire(request)) return callProcedure(call).then(read)
       const startMonoMs = clock.monoMs()
       return fastPath.acquire(request, call).then((applied) => {
@@ -263,7 +262,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
     async renew(leases, call) {
       check()
       return renewEach(leases, (lease) =>
-        schemaVersion.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
+        procedures.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
       )
     },
 
@@ -277,7 +276,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         return readRelease(reply)
       }
       if (limit > 1 || !fastPath.canRelease(key))
-        return schemaVersion.orUpgraded(call, () => callProcedure(call).then(read))
+        return procedures.orUpgraded(call, () => callProcedure(call).then(read))
       const startMonoMs = clock.monoMs()
       return fastPath.release(claimed, call).then((applied) => {
         // The fast path releases only keys without a queue.
@@ -300,18 +299,18 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async inspect(key, call) {
       check()
-      await schemaVersion.refresh(call)
-      const rows = await procedures.read('inspect', [bytesOf(key)], { label: 'an inspection', ...limitsOf(call) })
+      await procedures.refreshVersion(call)
+      const rows = await procedures.select('inspect', [bytesOf(key)], { label: 'an inspection', ...limitsOf(call) })
       return readRecords(rows)[0]?.record ?? null
     },
 
     async *list({ prefix = '', free = false } = {}) {
       check()
-      await schemaVersion.refresh()
+      await procedures.refreshVersion()
       let after = ''
       while (true) {
         const values = [bytesOf(after), bytesOf(prefix), free ? 1 : 0, ROWS_PER_PAGE]
-        const rows = await procedures.read('list', values, { label: 'a listing' })
+        const rows = await procedures.select('list', values, { label: 'a listing' })
         const page = readRecords(rows)
         for (const { key, record } of page) {
           if (!key.startsWith(prefix)) return
@@ -324,7 +323,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async revoke(key, { force = false } = {}, call) {
       check()
-      await schemaVersion.refresh(call)
+      await procedures.refreshVersion(call)
       let before = readRecords([])[0]
       const reply = await runSingle(locks, 'a revocation', call, async (timeoutMs, spareMs) => {
         const values = [bytesOf(key), force ? 1 : 0, endedRetentionMs]
@@ -353,7 +352,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async install() {
       check()
-      await database.install()
+      await procedures.install()
     },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {

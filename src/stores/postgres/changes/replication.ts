@@ -8,7 +8,7 @@ import type { Feed } from '../../../cache/follow/sql-log.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { groupBy } from '../../../core/lists.js'
-import type { Executor } from '../../shared/sql/driver.js'
+import { type Executor, executorFor } from '../../shared/sql/driver.js'
 import { executorOf } from '../driver/application.js'
 import { type CacheTables, linesOf, textRows } from '../driver/cache-tables.js'
 import type { PostgresClient } from '../driver/client.js'
@@ -106,7 +106,7 @@ export class Replication implements Feed {
     if (this.#streaming === undefined) return false
     const { stream, output } = this.#streaming
     const taken = await stream.peek(isAtEnd ? 0n : end)
-    const pool: Executor = { query: (text, values = []) => this.#own.driver.run({ text, values }, this.#own.call) }
+    const pool = executorFor(this.#own.driver, this.#own.call)
     // Reading the same messages again would start from the wrong state, so a failure needs a new stream.
     const hasCopied = await this.#copy(pool, output, taken.messages).catch(async (error: unknown) => {
       await stream.close()

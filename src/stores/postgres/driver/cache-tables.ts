@@ -1,7 +1,7 @@
 // Names and creates the tables of a change log or a journal.
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import type { Executor } from '../../shared/sql/driver.js'
+import { type Executor, executorFor } from '../../shared/sql/driver.js'
 import type { PostgresClient } from './client.js'
 import { PostgresDriver } from './driver.js'
 import { codeOf } from './failure.js'
@@ -44,7 +44,7 @@ export class CacheTables {
 
   /** Queries the server's catalogs. */
   catalog(text: string, ...values: string[]): Promise<string[][]> {
-    return textRows({ query: () => this.driver.run({ text, values }, this.call) }, text)
+    return textRows(executorFor(this.driver, this.call), text, ...values)
   }
 
   /** Runs `definition` if one of the tables is missing, and then `steps`. With nothing to do, it needs no rights. */

@@ -11,7 +11,7 @@ export async function* list(
   { prefix = '', free = false }: ListOptions = {},
 ): AsyncGenerator<LeaseRecord> {
   const { leases, fn } = database.names
-  await database.version.refresh()
+  await database.refreshVersion()
   const text = (version: number) => `select key, ${fn('record', version)}(l, ${NOW}) as record from ${leases} l
     where key > $1 and key >= $2 and ($3::boolean or more or (claim <> '' and expires_us > ${NOW}))
     order by key limit ${ROWS_PER_PAGE}`

@@ -4,11 +4,11 @@
 import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import type { Condition, Schema } from '../../shared/sql/schema.js'
-import { type SchemaVersion, VERSION } from '../../shared/sql/schema-version.js'
+import type { Condition } from '../../shared/sql/schema.js'
+import { VERSION, type VersionedSchema } from '../../shared/sql/schema-version.js'
 import { beginInstallSql, existing, INSTALL_CALL, inspectTables, schemaCommand } from '../driver/catalog.js'
 import type { PostgresDriver } from '../driver/driver.js'
-import { codeOf, FOREIGN_TABLE } from '../driver/failure.js'
+import { classify, codeOf, FOREIGN_TABLE } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { literal, type Names, namesOf, type PostgresNames, type Sql, STORE_OPTIONS } from '../driver/names.js'
 import { LIMIT_FUNCTIONS } from './limit-sql.js'
@@ -129,17 +129,18 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
   return inspectTables(executor, { tables, functions, requiredRow: { table: names.meta, where: 'true' } })
 }
 
-export const leasesSchema = (driver: PostgresDriver, names: Names, version: SchemaVersion): Schema => ({
+export const leasesSchema = (driver: PostgresDriver, names: Names): VersionedSchema => ({
   name: 'the tables of the leases',
   command: schemaCommand(names.given),
   api: 'postgresSchema()',
   loss: "Holders may have lost their leases, and learn that at their next renewal. Tokens rise only by the server's clock",
+  versionSql: `select version::text from ${names.meta}`,
+  mayBeMissing: (error) => classify(error) === 'missing',
   inspect: (executor) => inspectLeases(executor, names),
   async create() {
     await driver.script(schemaText(names), INSTALL_CALL).catch((cause: unknown) => {
       if (!['42P01', '42703'].includes(codeOf(cause) ?? '')) throw cause
       throw new StoreError(FOREIGN_TABLE, { outcome: 'none', permanent: true, cause })
     })
-    version.pin()
   },
 })

@@ -130,7 +130,6 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     probe: (message) => database.executor(PROBE_CALL).query('select pg_notify($1, $2)', [names.channel, message]),
   })
   const pruning = new Pruning(pruningOf(database, retentionMs), { clock, name: 'the leases in Postgres' })
-  const schema = database.version
   let closed = false
 
   function check(): void {
@@ -172,19 +171,19 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
       if (closed) return Promise.reject(closedError('postgres'))
       return (request.limit ?? 1) === 1
         ? acquire(request, call)
-        : schema.withLimit(call, (own) => acquire(request, own))
+        : database.withLimit(call, (own) => acquire(request, own))
     },
 
     async renew(leases, call) {
       check()
       return renewEach(leases, (lease) =>
-        schema.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
+        database.orUpgraded(call, () => renewOne(lease, call, lockedRenewalMs(leases.length))),
       )
     },
 
     release(grant, call) {
       if (closed) return Promise.reject(closedError('postgres'))
-      return schema.orUpgraded(call, () => releases.run(grant, call, readRelease))
+      return database.orUpgraded(call, () => releases.run(grant, call, readRelease))
     },
 
     async withdraw(key, claim, call) {
@@ -195,7 +194,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
     async inspect(key, call) {
       check()
-      await schema.refresh(call)
+      await database.refreshVersion(call)
       return inspect(key, call)
     },
 
@@ -206,7 +205,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
     async revoke(key, { force = false } = {}, call) {
       check()
-      await schema.refresh(call)
+      await database.refreshVersion(call)
       const row = await callSingle(operation('revoke', 'a revocation'), [key, force, endedRetentionMs], call)
       return readRecord(row?.[0])
     },

@@ -11,6 +11,7 @@ import {
   DEFAULT_TIMEOUT_MS,
   type Driver,
   type Executor,
+  executorFor,
   INSTALL_TIMEOUT_MS,
   type Result,
   type Statement,
@@ -49,7 +50,7 @@ export class Database<Answer extends Result = Result> {
 
   /** Returns an executor that runs each statement with `run`. */
   executor(call: Call): Executor<Answer> {
-    return { query: (text, values = []) => this.run({ text, values }, call) }
+    return executorFor(this, call)
   }
 
   /** Returns an executor for the application's open transaction. */
@@ -87,7 +88,7 @@ export class Database<Answer extends Result = Result> {
     const sendOrSkip = (timeoutMs: number): Promise<T> =>
       send(timeoutMs).catch(async (error: unknown) => {
         if (!this.#options.migrate || this.#hasSeenTables || this.#driver.classify(error) !== 'missing') throw error
-        const { wasInstalled } = await this.#schema.inspect(this.#catalog(timeoutMs))
+        const { wasInstalled } = await this.#schema.inspect(this.catalog(timeoutMs))
         throw wasInstalled ? error : NOT_INSTALLED
       })
     return this.attempt(call, sendOrSkip).catch((error) =>
@@ -122,6 +123,11 @@ export class Database<Answer extends Result = Result> {
     return sleep(clock, backoffMs(attempt, RETRY_BACKOFF, random.unit()))
   }
 
+  /** Returns an executor for checks of the tables. It neither installs nor retries. */
+  protected catalog(timeoutMs: number | undefined, spareMs?: number): Executor {
+    return executorFor(this.#driver, { label: 'a check of the tables', timeoutMs, spareMs })
+  }
+
   /** Pauses, and returns whether time is left for another attempt. */
   async #pauseBefore(endMonoMs: number, attempt: number): Promise<boolean> {
     await this.pause(attempt)
@@ -130,16 +136,11 @@ export class Database<Answer extends Result = Result> {
 
   async #install(tx?: Executor): Promise<void> {
     const hadSeenTables = this.#hasSeenTables
-    const { missing, wasInstalled } = await this.#schema.inspect(tx ?? this.#catalog(INSTALL_TIMEOUT_MS))
+    const { missing, wasInstalled } = await this.#schema.inspect(tx ?? this.catalog(INSTALL_TIMEOUT_MS))
     await this.#schema.create(tx)
     // The application may still roll its transaction back.
     if (tx === undefined) this.#hasSeenTables = true
     reportRepair(this.#options.clock, this.#schema, { missing, wasInstalled: wasInstalled || hadSeenTables })
-  }
-
-  #catalog(timeoutMs: number): Executor {
-    const call = { label: 'a check of the tables', timeoutMs }
-    return { query: (text, values = []) => this.#driver.run({ text, values }, call) }
   }
 }
 

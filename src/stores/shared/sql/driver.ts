@@ -53,3 +53,11 @@ export interface Driver<Answer extends Result = Result> {
   /** Takes a StoreError of `run`, or an error of the client library. */
   classify(error: unknown): FailureKind
 }
+
+/** Returns an executor that runs each statement with `run` of `runner`. */
+export const executorFor = <Answer extends Result>(
+  runner: Pick<Driver<Answer>, 'run'>,
+  call: Call,
+): Executor<Answer> => ({
+  query: (text, values = []) => runner.run({ text, values }, call),
+})
