@@ -1,11 +1,10 @@
 // The store of leases in MySQL and MariaDB, with one row for each key. Stored procedures decide by the server's clock.
 // Operations that a process requests at the same time share one call and one transaction.
 import { checkInteger } from '../../../core/checks.js'
-import { type Clock, systemClock } from '../../../core/clock.js'
+import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
-import { type Random, systemRandom } from '../../../core/random.js'
+import { systemRandom } from '../../../core/random.js'
 import type {
   AcquireRequest,
   CallOptions,
@@ -22,6 +21,7 @@ import { checkingOptions, limitsOf } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs, type RowLocks, runSingle } from '../../shared/sql/batches.js'
+import { type SqlStoreOptions, sqlCapabilities } from '../../shared/sql/lease-store.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
 import { bytesOf, type MysqlPool, textOf } from '../driver/client.js'
 import { MysqlDriver } from '../driver/mysql2.js'
@@ -47,23 +47,12 @@ import {
 } from './reply.js'
 
 /** The options of `mysqlStore`. */
-export interface MysqlStoreOptions extends MysqlNames {
+export interface MysqlStoreOptions extends MysqlNames, SqlStoreOptions {
   /**
    * Whether missing tables and procedures are created at the first use. Default true. With false, run the SQL of
    * `mysqlSchema`.
    */
   readonly migrate?: boolean
-  /** After how many ms the row of a free key is deleted. Its tokens go on rising. Default: 24 hours. */
-  readonly retentionMs?: number
-  /**
-   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. Default 60,000; two ttls
-   * at least.
-   */
-  readonly endedRetentionMs?: number
-  /** For timeouts and background work. Default: the system clock. */
-  readonly clock?: Clock
-  /** For jitter. Default: the platform's generator. */
-  readonly random?: Random
 }
 
 /** A store in MySQL or MariaDB. */
@@ -82,20 +71,7 @@ export interface MysqlStore extends LeaseStore {
 }
 
 /** What the MySQL store supports. */
-export const mysqlCapabilities: StoreCapabilities = {
-  clock: 'server',
-  tokens: 'microseconds',
-  holdSurvives: ['client restart', 'store restart', 'power loss'],
-  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
-  ttlMsMin: 1,
-  ttlMsGrain: 1,
-  wakeUp: 'look',
-  fair: true,
-  limit: true,
-  lastRenewal: true,
-  tokenFloor: true,
-  keyBytesMax: KEY_BYTES_MAX,
-}
+export const mysqlCapabilities: StoreCapabilities = sqlCapabilities('look')
 
 /** The sizes of batches: an acquire or release of 128 keys takes the server about 2 ms, a renewal of 500 about 5 ms. */
 const BATCH_MAX = 128

@@ -1,10 +1,9 @@
 // The store of leases in Postgres: one row for each key. Functions in the database decide, by the server's clock. The
 // store keeps no state in a session, so that it works through any pool or proxy.
 import { checkInteger } from '../../../core/checks.js'
-import { type Clock, systemClock } from '../../../core/clock.js'
-import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { systemClock } from '../../../core/clock.js'
 import { checkOptions } from '../../../core/options.js'
-import { type Random, systemRandom } from '../../../core/random.js'
+import { systemRandom } from '../../../core/random.js'
 import type {
   AcquireRequest,
   CallOptions,
@@ -20,6 +19,7 @@ import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs } from '../../shared/sql/batches.js'
 import type { Statement } from '../../shared/sql/driver.js'
+import { type SqlStoreOptions, sqlCapabilities } from '../../shared/sql/lease-store.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
 import { migrateOnce } from '../driver/catalog.js'
 import { adapterOf, type PostgresClient } from '../driver/client.js'
@@ -36,7 +36,7 @@ import { readAcquire, readRecord, readRelease, readRenew } from './reply.js'
 import { tablesOf } from './schema.js'
 
 /** The options of `postgresStore`. */
-export interface PostgresStoreOptions extends PostgresNames {
+export interface PostgresStoreOptions extends PostgresNames, SqlStoreOptions {
   /**
    * Whether missing tables and functions are created at the first use. Default true. With false, run the SQL of
    * `postgresSchema`.
@@ -53,17 +53,6 @@ export interface PostgresStoreOptions extends PostgresNames {
    * then poll.
    */
   readonly listen?: false | PostgresClient
-  /** After how many ms the row of a free key is deleted. Its tokens go on rising. Default: 24 hours. */
-  readonly retentionMs?: number
-  /**
-   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. Default 60,000; two ttls
-   * at least.
-   */
-  readonly endedRetentionMs?: number
-  /** For timeouts and background work. Default: the system clock. */
-  readonly clock?: Clock
-  /** For jitter. Default: the platform's generator. */
-  readonly random?: Random
 }
 
 /** A store in Postgres. */
@@ -82,20 +71,7 @@ export interface PostgresStore extends LeaseStore {
 const PROBE_CALL = { label: 'a probe', timeoutMs: 2_000 }
 
 /** What the Postgres store supports. */
-export const postgresCapabilities: StoreCapabilities = {
-  clock: 'server',
-  tokens: 'microseconds',
-  holdSurvives: ['client restart', 'store restart', 'power loss'],
-  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
-  ttlMsMin: 1,
-  ttlMsGrain: 1,
-  wakeUp: 'push',
-  fair: true,
-  limit: true,
-  lastRenewal: true,
-  tokenFloor: true,
-  keyBytesMax: KEY_BYTES_MAX,
-}
+export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
 
 /**
  * A store of leases in Postgres 12 or newer, through the application's own pool. While clients wait, it keeps one more
