@@ -3,6 +3,7 @@
 // atomic step as the write.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
+import { listOf } from '../core/lists.js'
 import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'
 
@@ -69,7 +70,7 @@ export function resourceOf(grant: Grant, options: AdmitOptions = {}): string {
  * cannot deadlock.
  */
 export function inKeyOrder(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
-  const list: readonly Grant[] = Array.isArray(grants) ? grants : [grants]
+  const list = listOf(grants)
   if (list.length === 0) throw new InvalidArgumentError('grant', grants, 'must be a grant, or a list of at least one')
   if (list.length > 1 && options?.resource !== undefined) {
     throw new InvalidArgumentError(

@@ -2,17 +2,9 @@
 // so that neither the connection's character set nor its sql_mode can change them. Numbers come back as text, so that
 // no token is rounded.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import type {
-  AcquireRequest,
-  Granted,
-  Json,
-  LeaseRecord,
-  Refused,
-  ReleaseOutcome,
-  RenewOutcome,
-  RenewRequest,
-} from '../../../protocol/contract.js'
-import { acquireOutcome, exactToken, LOCKED, releaseOutcome, renewOutcome } from '../../shared/answer-codes.js'
+import { groupBy } from '../../../core/lists.js'
+import type { AcquireRequest, Granted, Json, LeaseRecord, Refused, RenewRequest } from '../../../protocol/contract.js'
+import { acquireOutcome, exactToken, LOCKED } from '../../shared/answer-codes.js'
 import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
 import { type Row, textOf } from '../driver/client.js'
 
@@ -118,22 +110,12 @@ function answersOf(row: Row | undefined): string[][] {
 export const readAcquire = (reply: Reply, key: string, ttlMs: number): Granted | Refused =>
   acquireOutcome({ ...reply, remainingMs: Math.ceil(reply.remainingUs / 1000) }, key, ttlMs)
 
-export const readRenew = ({ code }: Reply, ttlMs: number): RenewOutcome => renewOutcome(code, ttlMs)
-
-export const readRelease = ({ code }: Reply): ReleaseOutcome => releaseOutcome(code)
-
 /**
  * Groups rows by key. Each waiter and each holder with a limit has a row. The record is null for a key that was
  * never granted and has no waiters.
  */
 export function readRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
-  const byKey = new Map<string, Row[]>()
-  for (const row of rows) {
-    const key = textOf(row.lease_key)
-    const same = byKey.get(key)
-    if (same === undefined) byKey.set(key, [row])
-    else same.push(row)
-  }
+  const byKey = groupBy(rows, (row) => textOf(row.lease_key))
   return [...byKey].map(([key, same]) => ({ key, record: readRecord(key, same) }))
 }
 

@@ -16,7 +16,7 @@ import type {
   StoreCapabilities,
   WatchOptions,
 } from '../../../protocol/contract.js'
-import { exactToken } from '../../shared/answer-codes.js'
+import { exactToken, releaseOutcome, renewOutcome } from '../../shared/answer-codes.js'
 import { checkingOptions, limitsOf } from '../../shared/call-options.js'
 import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
@@ -39,8 +39,6 @@ import {
   type Reply,
   readAcquire,
   readRecords,
-  readRelease,
-  readRenew,
   releaseValues,
   renewValues,
   singleReply,
@@ -162,7 +160,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
   async function renewOne(lease: RenewRequest, call: CallOptions | undefined, lockedMs: number): Promise<RenewOutcome> {
     if (lease.last === true && (await renewLast(lease, call))) return { is: 'renewed', ttlMs: lease.ttlMs }
-    return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
+    return renewals.run(lease, call, (reply) => renewOutcome(reply.code, lease.ttlMs), lockedMs)
   }
 
   /**
@@ -249,7 +247,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
       const read = (reply: Reply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
         if (reply.code === 1 && reply.wake === '') fastPath.released(key)
-        return readRelease(reply)
+        return releaseOutcome(reply.code)
       }
       if (limit > 1 || !fastPath.canRelease(key))
         return procedures.orUpgraded(call, () => callProcedure(call).then(read))
