@@ -23,6 +23,7 @@ import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Value } from '../../shared/sql/driver.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
+import { ATTEMPTS_MAX, keptChangingError, rounded, STATE_OF } from '../../shared/sql/record-rows.js'
 import { missingTablesError, type Schema } from '../../shared/sql/schema.js'
 import type { MysqlTransaction } from '../driver/application.js'
 import { inspectMarked } from '../driver/catalog.js'
@@ -63,8 +64,6 @@ export const mysqlRecordsCapabilities: RecordsCapabilities = {
   survives: ['client restart', 'store restart', 'power loss'],
   keyBytesMax: KEY_BYTES_MAX,
 }
-
-const ATTEMPTS_MAX = 20
 
 /**
  * How long a transaction waits for the creation of the table. The wait is limited because the transaction may hold the
@@ -135,34 +134,24 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     run: Run,
     load: string,
     key: string,
-    decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Outcome> | 'gone',
-  ): Promise<Outcome | 'gone'> {
+    decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Outcome>,
+  ): Promise<Outcome> {
     for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
       const loaded = decodeRecord((await run('a read of a record', load, [bytesOf(key)])).rows[0])
-      const step = decide(loaded?.record, loaded?.nowMs ?? 0)
-      if (step === 'gone') return 'gone'
-      const { record, answer } = step
-      if (loaded === undefined || record === undefined || isSame(loaded.record, record)) return answer
+      const { record, answer } = decide(loaded.record, loaded.nowMs)
+      if (loaded.record === undefined || record === undefined || isSame(loaded.record, record)) return answer
       const saved = await run('a record', sql.save, saveValues(key, loaded.record, record))
       if (saved.changed > 0) return answer
     }
-    throw new StoreError('other clients kept changing the record of this key: try again', { outcome: 'none' })
+    throw keptChangingError()
   }
-
-  const begin = (request: BeginRequest) => (record: protocol.RecordState | undefined, nowMs: number) =>
-    record === undefined
-      ? 'gone'
-      : protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, Math.floor(nowMs * 1000)))
 
   async function finish(run: Run, load: string, key: string, claim: string, end: End, retentionMs: number) {
     if ('text' in end) {
-      const values = [END_STATE[end.is], bytesOf(end.text), retentionMs * 1000, bytesOf(key), bytesOf(claim)]
+      const values = [STATE_OF[end.is], bytesOf(end.text), retentionMs * 1000, bytesOf(key), bytesOf(claim)]
       if ((await run('a record', sql.done, values)).changed > 0) return 'recorded'
     }
-    const answer = await step(run, load, key, (record, nowMs) =>
-      protocol.finish(record, claim, end, retentionMs, nowMs),
-    )
-    return answer === 'recorded' ? answer : 'lost'
+    return await step(run, load, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs))
   }
 
   return {
@@ -182,18 +171,14 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
           pruning.countWrite()
           return { is: 'run', token: inserted.insertId, attempt: 1, afterUnknown: false }
         }
-        const begun = await step(through(call), sql.load, request.key, begin(request))
+        const begun = await step(through(call), sql.load, request.key, (record, nowMs) => begin(record, request, nowMs))
         if (begun !== 'gone') return rounded(begun)
       }
-      throw new StoreError('other clients kept changing the record of this key: try again', { outcome: 'none' })
+      throw keptChangingError()
     },
 
-    async extend({ key, claim }, ttlMs, retentionMs, call) {
-      const answer = await step(through(call), sql.load, key, (record, nowMs) =>
-        protocol.extend(record, claim, ttlMs, retentionMs, nowMs),
-      )
-      return answer === 'extended' ? answer : 'lost'
-    },
+    extend: ({ key, claim }, ttlMs, retentionMs, call) =>
+      step(through(call), sql.load, key, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
 
     finish: ({ key, claim }, end, retentionMs, call) => finish(through(call), sql.load, key, claim, end, retentionMs),
 
@@ -209,7 +194,7 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
 
     async inspect(key, call) {
       const loaded = decodeRecord((await through(call)('an inspection', sql.load, [bytesOf(key)])).rows[0])
-      return protocol.view(key, loaded?.record, loaded?.nowMs ?? 0)
+      return protocol.view(key, loaded.record, loaded.nowMs)
     },
 
     async prune(call) {
@@ -227,8 +212,8 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
         const inside = await within(tx)
         await inside('a claim', sql.insertInside, insertValues(request))
         pruning.countWrite()
-        const begun = await step<Begun>(inside, sql.loadInside, request.key, (record, nowMs) => {
-          if (record?.claim !== request.claim) return begin(request)(record, nowMs)
+        const begun = await step<Begun | 'gone'>(inside, sql.loadInside, request.key, (record, nowMs) => {
+          if (record?.claim !== request.claim) return begin(record, request, nowMs)
           const { token, attempt, afterUnknown } = record
           return { record, answer: { is: 'run', token, attempt, afterUnknown } }
         })
@@ -240,6 +225,16 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
   }
 }
 
+/** Decides a claim whose insert has met a row. `gone`: that row has been deleted since. */
+function begin(
+  record: protocol.RecordState | undefined,
+  request: BeginRequest,
+  nowMs: number,
+): protocol.RecordStep<Begun | 'gone'> {
+  if (record === undefined) return { record, answer: 'gone' }
+  return protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, Math.floor(nowMs * 1000)))
+}
+
 const NOTHING = bytesOf('')
 
 /** The values of `insert`. */
@@ -249,8 +244,3 @@ function insertValues({ key, fingerprint, claim, holder, ttlMs, retentionMs }: B
 }
 
 type Run = (label: string, text: string, values: Value[]) => Promise<Answer>
-
-const END_STATE = { returned: 2, threw: 3 } as const
-
-const rounded = (begun: Begun): Begun =>
-  begun.is === 'running' ? { ...begun, remainingMs: Math.ceil(begun.remainingMs) } : begun

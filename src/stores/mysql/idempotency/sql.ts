@@ -4,9 +4,9 @@
 
 import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
-import type { StoredEnd } from '../../../idempotency/contract.js'
 import type { RecordState } from '../../../idempotency/protocol.js'
 import type { Cells, Value } from '../../shared/sql/driver.js'
+import { COLUMNS, decodeRow, type Loaded, NO_RECORD, STATE_OF } from '../../shared/sql/record-rows.js'
 import { markerSql } from '../driver/catalog.js'
 import { bytesOf, textOf } from '../driver/client.js'
 import { createDatabaseSql, NOW, qualified } from '../driver/names.js'
@@ -54,7 +54,6 @@ export interface RecordsSql {
 
 export const DEFAULT_TABLE = 'holdfast_record'
 
-const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 const ROW = `state, fingerprint, claim, holder, CAST(token AS CHAR) AS token, attempt, after_unknown,
   CAST(term_us AS CHAR) AS term_us, CAST(keep_us AS CHAR) AS keep_us, end_text, CAST(${NOW} AS CHAR) AS us`
 const ROW_NAMES = [...COLUMNS.split(', '), 'us']
@@ -124,43 +123,17 @@ export function mysqlRecordsSchema(options: MysqlRecordsNames = {}): string {
   return `-- Holdfast: records, version 1\n${upgrade}\n${schema.join(';\n\n')};\n`
 }
 
-const STATES = ['free', 'running', 'done', 'done'] as const
-const STATE_OF = { free: 0, running: 1, done: 2 } as const
-const END_OF = { returned: 2, threw: 3 } as const
-
-const stateOf = (record: RecordState): number => (record.end === null ? STATE_OF[record.state] : END_OF[record.end.is])
-
-export interface Loaded {
-  readonly record: RecordState
-  readonly nowMs: number
-}
+const stateOf = (record: RecordState): number => STATE_OF[record.end?.is ?? record.state]
 
 /** Reads the columns by position, since an ORM can rename them. */
-export function decodeRecord(cells: Cells | undefined): Loaded | undefined {
-  if (cells === undefined) return undefined
+export function decodeRecord(cells: Cells | undefined): Loaded {
+  if (cells === undefined) return NO_RECORD
   const row = Object.fromEntries(ROW_NAMES.map((name, i) => [name, cells[i]]))
-  const state = Number(row.state)
-  const end: StoredEnd | null =
-    state < 2 ? null : { is: state === 3 ? 'threw' : 'returned', text: textOf(row.end_text) }
   const token = Number(textOf(row.token))
   if (!Number.isSafeInteger(token)) {
     throw new StoreError('the token of this record is beyond 2^53 - 1: remove its row', { outcome: 'none' })
   }
-  return {
-    nowMs: Number(textOf(row.us)) / 1000,
-    record: {
-      state: STATES[state] ?? 'free',
-      fingerprint: textOf(row.fingerprint),
-      claim: textOf(row.claim),
-      holder: textOf(row.holder),
-      token,
-      attempt: Number(row.attempt),
-      afterUnknown: Number(row.after_unknown) === 1,
-      runEndsMs: Number(textOf(row.term_us)) / 1000,
-      keepMs: Number(textOf(row.keep_us)) / 1000,
-      end,
-    },
-  }
+  return decodeRow(row, token, textOf)
 }
 
 const usOf = (ms: number) => Math.round(ms * 1000)

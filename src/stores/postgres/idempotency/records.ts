@@ -2,7 +2,7 @@
 // transaction. The server's clock decides. No state is kept in a session, so that any proxy works.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type {
@@ -11,7 +11,6 @@ import type {
   End,
   Records,
   RecordsCapabilities,
-  StoredEnd,
   TransactionRecords,
 } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
@@ -24,6 +23,15 @@ import { Database } from '../../shared/sql/database.js'
 import type { Cells, Executor, Statement } from '../../shared/sql/driver.js'
 import { ormOfTransaction } from '../../shared/sql/orm-checks.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
+import {
+  ATTEMPTS_MAX,
+  decodeRow,
+  keptChangingError,
+  type Loaded,
+  NO_RECORD,
+  rounded,
+  STATE_OF,
+} from '../../shared/sql/record-rows.js'
 import type { Schema } from '../../shared/sql/schema.js'
 import { executorOf, outsideTransaction, type PostgresTransaction } from '../driver/application.js'
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/catalog.js'
@@ -65,9 +73,6 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
   survives: ['client restart', 'store restart', 'power loss'],
   keyBytesMax: KEY_BYTES_MAX,
 }
-
-/** How often `begin` is repeated when other clients change the record at the same time. */
-const ATTEMPTS_MAX = 20
 
 /**
  * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).
@@ -124,9 +129,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
       if (Number(inside) === 0) return 'outside'
       const begun = readBegun(found, request)
       if (begun !== undefined) return begun
-      if (attempt > ATTEMPTS_MAX) {
-        throw new StoreError('other clients kept changing the record of this key: try again', { outcome: 'none' })
-      }
+      if (attempt > ATTEMPTS_MAX) throw keptChangingError()
     }
   }
 
@@ -238,35 +241,13 @@ const recordsSchema = (driver: PostgresDriver, sql: RecordsSql, names: PostgresR
   },
 })
 
-const STATES = ['free', 'running', 'done', 'done'] as const
-const STATE_OF = { returned: 2, threw: 3 } as const
-
 type Found = Readonly<Record<string, unknown>>
 
 /** Reads the JSON of a row. A value that is not text means that the key has no record. */
-function recordIn(found: unknown): { record: protocol.RecordState | undefined; nowMs: number } {
-  if (typeof found !== 'string') return { record: undefined, nowMs: 0 }
-  return recordOf(JSON.parse(found) as Found)
-}
+const recordIn = (found: unknown): Loaded =>
+  typeof found === 'string' ? recordOf(JSON.parse(found) as Found) : NO_RECORD
 
-function recordOf(row: Found): { record: protocol.RecordState; nowMs: number } {
-  const state = Number(row.state)
-  const end: StoredEnd | null =
-    state < 2 ? null : { is: state === 3 ? 'threw' : 'returned', text: String(row.end_text) }
-  const record: protocol.RecordState = {
-    state: STATES[state] ?? 'free',
-    fingerprint: String(row.fingerprint),
-    claim: String(row.claim),
-    holder: String(row.holder),
-    token: exact(row.token),
-    attempt: Number(row.attempt),
-    afterUnknown: row.after_unknown === true,
-    runEndsMs: Number(row.term_us) / 1000,
-    keepMs: Number(row.keep_us) / 1000,
-    end,
-  }
-  return { record, nowMs: Number(row.us) / 1000 }
-}
+const recordOf = (row: Found): Loaded => decodeRow(row, exact(row.token), String)
 
 /** Returns undefined if the request has to be sent again, since another client changed the row during the statement. */
 function readBegun(found: unknown, request: BeginRequest): Begun | undefined {
@@ -282,9 +263,7 @@ function readBegun(found: unknown, request: BeginRequest): Begun | undefined {
   }
   const { record, nowMs } = recordOf(row)
   const { answer } = protocol.begin(record, request, nowMs, (previous) => previous + 1)
-  if (answer.is === 'run') return undefined
-  if (answer.is === 'running') return { ...answer, remainingMs: Math.ceil(answer.remainingMs) }
-  return answer
+  return answer.is === 'run' ? undefined : rounded(answer)
 }
 
 function exact(token: unknown): number {

@@ -2,6 +2,7 @@
 // idempotency/protocol.ts. If a statement changes nothing, the client reads the row, and those rules give the reason.
 import { checkOptions } from '../../../core/options.js'
 import type { RunId, StoredEnd } from '../../../idempotency/contract.js'
+import { COLUMNS } from '../../shared/sql/record-rows.js'
 import { beginInstallSql, markerOf, type Objects } from '../driver/catalog.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW } from '../driver/names.js'
@@ -90,8 +91,6 @@ const tableText = (name: string) => `create table if not exists ${name} (
   keep_us bigint not null,
   end_text text
 ) with (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.1)`
-
-const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 
 /**
  * Whether the variable that `mark` has set still exists: outside a transaction it lasts for that statement only.
