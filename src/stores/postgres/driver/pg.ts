@@ -1,7 +1,9 @@
 // The adapter for pg (node-postgres). It takes a connection from the pool for each statement, so it knows whether a
 // failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
+
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { memoize } from '../../../core/memoize.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { type Adapter, cellsOf, type Row, type RunOptions } from './adapter.js'
 import { failure, keepsSession } from './failure.js'
@@ -65,15 +67,7 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
     })
   }
 
-  const statementNames = new Map<string, string>()
-  function statementName(text: string): string {
-    let name = statementNames.get(text)
-    if (name === undefined) {
-      name = hashed(text)
-      statementNames.set(text, name)
-    }
-    return name
-  }
+  const statementName = memoize(hashed)
 
   async function inTransaction(connection: PooledConnection, query: Query): Promise<Row[]> {
     try {

@@ -3,6 +3,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { LeaseLostError, StoreError } from '../../../core/errors.js'
+import { memoize } from '../../../core/memoize.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
@@ -210,18 +211,12 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
   }
 
   const transactions = new FencedTransactions()
-  const pools = new WeakMap<PostgresClient, { driver: PostgresDriver; database: Database; migrate(): void }>()
-
-  function poolOf(client: PostgresClient) {
-    const known = pools.get(client)
-    if (known !== undefined) return known
+  const poolOf = memoize((client: PostgresClient) => {
     const driver = new PostgresDriver(client, systemClock)
     const tables = tablesOn(() => driver.script(schema, INSTALL_CALL))
     const database = new Database(driver, tables, { migrate: true, clock: systemClock })
-    const pool = { driver, database, migrate: migrateOnce(driver, marker.sql) }
-    pools.set(client, pool)
-    return pool
-  }
+    return { driver, database, migrate: migrateOnce(driver, marker.sql) }
+  }, new WeakMap())
 
   /** Admits a grant for `transaction`, with a shared lock if its token is in the table already. */
   async function lockFence(tx: Executor, grant: Grant): Promise<FenceLock> {

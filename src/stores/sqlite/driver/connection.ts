@@ -3,6 +3,7 @@
 
 import { statSync } from 'node:fs'
 import type { Clock } from '../../../core/clock.js'
+import { memoize } from '../../../core/memoize.js'
 import { warn } from '../../../core/warnings.js'
 import type { KeyState, Step } from '../../../protocol/protocol.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
@@ -90,8 +91,8 @@ export class Connection {
   readonly checkpoint: () => void
   readonly fastPath: FastPath
   /** Prepared statements by their SQL. The store has a fixed set of them. */
-  readonly #readers = new Map<string, Reader>()
-  readonly #writers = new Map<string, SqliteStatement>()
+  readonly #reader = memoize((text: string) => prepareReader(this.#db, text))
+  readonly #writer = memoize((text: string) => this.#db.prepare(text))
   readonly #ensured = new Set<string>()
   #inTransaction = false
   #offsetMs: number // A cached value: another process may have raised the offset.
@@ -204,22 +205,12 @@ export class Connection {
   }
 
   read(text: string, ...values: SqliteValue[]): (readonly unknown[])[] {
-    let reader = this.#readers.get(text)
-    if (reader === undefined) {
-      reader = prepareReader(this.#db, text)
-      this.#readers.set(text, reader)
-    }
-    return reader.all(...values)
+    return this.#reader(text).all(...values)
   }
 
   /** Returns the number of changed rows. */
   write(text: string, ...values: SqliteValue[]): number {
-    let statement = this.#writers.get(text)
-    if (statement === undefined) {
-      statement = this.#db.prepare(text)
-      this.#writers.set(text, statement)
-    }
-    return Number(statement.run(...values).changes)
+    return Number(this.#writer(text).run(...values).changes)
   }
 
   /** Runs repeatable statements that create a table or an index, once per connection. */

@@ -4,6 +4,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { memoize } from '../../../core/memoize.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, admits, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -11,7 +12,7 @@ import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { checkInTransaction, creatingTable, identifier, type SqliteTransactionDatabase } from '../driver/application.js'
-import { rollbackQuietly, type SqliteStatement } from '../driver/client.js'
+import { rollbackQuietly } from '../driver/client.js'
 import { checkOrmTransaction, lacksTable, runSteps, type Steps, type SynchronousDrizzle } from '../driver/orm.js'
 
 /** The application's connection, of any supported driver. */
@@ -142,15 +143,7 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
   // (resource) → token, claim
   const readText = `SELECT CAST(token AS TEXT) AS admitted, claim FROM ${name} WHERE resource = ?`
 
-  const statements = new WeakMap<SqliteFenceDatabase, SqliteStatement>()
-
-  function prepared(db: SqliteFenceDatabase): SqliteStatement {
-    const known = statements.get(db)
-    if (known !== undefined) return known
-    const statement = db.prepare(admitText)
-    statements.set(db, statement)
-    return statement
-  }
+  const prepared = memoize((db: SqliteFenceDatabase) => db.prepare(admitText), new WeakMap())
 
   const loss = 'The fence admits any token for a resource until a newer holder has written'
   const withTable = creatingTable({ name: table, create: schema, loss, clock: systemClock })
