@@ -40,6 +40,10 @@ END`
 const END = `COMMIT AND NO CHAIN NO RELEASE;
     SET SESSION innodb_lock_wait_timeout = v_lock_wait;`
 
+/** The body of a procedure that only runs `query`, at the time v_us. */
+const reading = (query: string): string =>
+  transaction('DECLARE v_us BIGINT;', `SET v_us = ${NOW};\n    ${query}\n    ${END}`)
+
 /**
  * The operations as rows. Each is a JSON array: key, claim, ttl, poll interval, index of the holder, and optional fields.
  */
@@ -67,6 +71,30 @@ const attempt = (statement: string, done = 'ROW_COUNT()') => `BEGIN
         ${statement};
         SET v_done = ${done};
       END`
+
+/** Runs a statement for all held leases of a batch. If it takes longer than SLACK_US, it is undone and v_us is 0. */
+const forAllHeld = (statement: string): string => `SET v_us = 0;
+    IF p_count > 1 THEN
+      SET v_us = ${NOW};
+      ${attempt(statement)};
+      IF ${NOW} > v_us + ${SLACK_US} THEN
+        ROLLBACK AND NO CHAIN NO RELEASE;
+        SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+        START TRANSACTION READ WRITE;
+        SET v_us = 0, v_done = 0;
+      END IF;
+    END IF;`
+
+/** Runs `body` for each operation that is still undecided. v_done counts 2 for each one that a batch has decided. */
+const forEachRemaining = (variables: string, body: string): string => `IF v_done < 2 * p_count THEN
+      OPEN v_cursor;
+      every_op: LOOP
+        FETCH v_cursor INTO ${variables};
+        IF v_over THEN LEAVE every_op; END IF;
+        ${body}
+      END LOOP;
+      CLOSE v_cursor;
+    END IF;`
 
 /** Shared by the loops over the remaining operations. */
 const LOOP_VARIABLES = `DECLARE v_us, v_ttl, v_poll BIGINT;
@@ -114,12 +142,9 @@ ${transaction(
         'v_done + 2 * ROW_COUNT()',
       )};
     END IF;
-    IF v_done < 2 * p_count THEN
-      OPEN v_cursor;
-      every_op: LOOP
-        FETCH v_cursor INTO v_i, v_key, v_claim, v_ttl, v_poll, v_holder, v_more;
-        IF v_over THEN LEAVE every_op; END IF;
-        SET v_who = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder, ']'))));
+    ${forEachRemaining(
+      'v_i, v_key, v_claim, v_ttl, v_poll, v_holder, v_more',
+      `SET v_who = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder, ']'))));
         SET v_replaces = NULL, v_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;
         IF v_more THEN
           SET v_replaces = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_ops, CONCAT('$[', v_i - 1, '][5]'))));
@@ -130,10 +155,8 @@ ${transaction(
         CALL {procedure:acquire_one}(v_key, v_claim, v_who, v_ttl, v_poll, NULLIF(v_replaces, ''), v_floor, NULLIF(v_meta, ''), v_limit,
           v_is, v_token, v_left, v_by, v_replaced, v_wake);
         SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ',', COALESCE(v_token, 0), ',', COALESCE(v_left, 0), ',',
-          COALESCE(v_replaced, -1), ',', COALESCE(HEX(v_by), ''), ',', COALESCE(HEX(v_wake), ''), ';');
-      END LOOP;
-      CLOSE v_cursor;
-    END IF;
+          COALESCE(v_replaced, -1), ',', COALESCE(HEX(v_by), ''), ',', COALESCE(HEX(v_wake), ''), ';');`,
+    )}
     ${END}
     SELECT CAST(v_us AS CHAR) AS at_us, v_answers AS answers;`,
 )}`
@@ -149,32 +172,17 @@ ${transaction(
         AND l.revoked = 0 AND l.expires_us >= v_us + o.t * 1000)
       ORDER BY o.i;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
-  `SET v_us = 0;
-    IF p_count > 1 THEN
-      SET v_us = ${NOW};
-      ${attempt(`INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
+  `${forAllHeld(`INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
         SELECT l.lease_key, GREATEST(l.expires_us, v_us + o.t * 1000), o.t
         FROM ${ops(KEY, CLAIM, TTL)} STRAIGHT_JOIN {leases} l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
         WHERE l.claim = UNHEX(o.c) AND l.expires_us > v_us + ${SLACK_US} AND l.revoked = 0
         ${LOCKED}
-        ON DUPLICATE KEY UPDATE expires_us = VALUES(expires_us), ttl_ms = VALUES(ttl_ms)`)};
-      IF ${NOW} > v_us + ${SLACK_US} THEN
-        ROLLBACK AND NO CHAIN NO RELEASE;
-        SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-        START TRANSACTION READ WRITE;
-        SET v_us = 0, v_done = 0;
-      END IF;
-    END IF;
-    IF v_done < 2 * p_count THEN
-      OPEN v_cursor;
-      every_op: LOOP
-        FETCH v_cursor INTO v_i, v_key, v_claim, v_ttl, v_is_last;
-        IF v_over THEN LEAVE every_op; END IF;
-        CALL {procedure:renew_one}(v_key, v_claim, v_ttl, v_is_last, v_is);
-        IF v_is <> 1 THEN SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ';'); END IF;
-      END LOOP;
-      CLOSE v_cursor;
-    END IF;
+        ON DUPLICATE KEY UPDATE expires_us = VALUES(expires_us), ttl_ms = VALUES(ttl_ms)`)}
+    ${forEachRemaining(
+      'v_i, v_key, v_claim, v_ttl, v_is_last',
+      `CALL {procedure:renew_one}(v_key, v_claim, v_ttl, v_is_last, v_is);
+        IF v_is <> 1 THEN SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ';'); END IF;`,
+    )}
     ${END}
     SELECT v_answers AS answers;`,
 )}`
@@ -191,33 +199,18 @@ ${transaction(
         AND l.last_ended = UNHEX(o.c) AND l.expires_us = v_us)
       ORDER BY o.i;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_over = 1;`,
-  `SET v_us = 0;
-    IF p_count > 1 THEN
-      SET v_us = ${NOW};
-      ${attempt(`INSERT INTO {leases} (lease_key, expires_us)
+  `${forAllHeld(`INSERT INTO {leases} (lease_key, expires_us)
         SELECT l.lease_key, v_us
         FROM ${ops(KEY, CLAIM)} STRAIGHT_JOIN {leases} l FORCE INDEX (PRIMARY) ON l.lease_key = UNHEX(o.k)
         WHERE l.claim = UNHEX(o.c) AND l.expires_us > v_us + ${SLACK_US} AND l.more = 0
         ${LOCKED}
-        ON DUPLICATE KEY UPDATE last_ended = {leases}.claim, claim = '', revoked = 0, expires_us = VALUES(expires_us)`)};
-      IF ${NOW} > v_us + ${SLACK_US} THEN
-        ROLLBACK AND NO CHAIN NO RELEASE;
-        SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-        START TRANSACTION READ WRITE;
-        SET v_us = 0, v_done = 0;
-      END IF;
-    END IF;
-    IF v_done < 2 * p_count THEN
-      OPEN v_cursor;
-      every_op: LOOP
-        FETCH v_cursor INTO v_i, v_key, v_claim;
-        IF v_over THEN LEAVE every_op; END IF;
-        SET v_wake = NULL;
+        ON DUPLICATE KEY UPDATE last_ended = {leases}.claim, claim = '', revoked = 0, expires_us = VALUES(expires_us)`)}
+    ${forEachRemaining(
+      'v_i, v_key, v_claim',
+      `SET v_wake = NULL;
         CALL {procedure:release_one}(v_key, v_claim, v_is, v_wake);
-        SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ',', COALESCE(HEX(v_wake), '-'), ';');
-      END LOOP;
-      CLOSE v_cursor;
-    END IF;
+        SET v_answers = CONCAT(v_answers, v_i, ',', v_is, ',', COALESCE(HEX(v_wake), '-'), ';');`,
+    )}
     ${END}
     SELECT v_answers AS answers;`,
 )}`
@@ -283,23 +276,15 @@ ${transaction(
 
 /** (key) → the record. */
 const INSPECT = `PROCEDURE {procedure:inspect}(IN p_key VARBINARY(512))
-${transaction(
-  'DECLARE v_us BIGINT;',
-  `SET v_us = ${NOW};
-    ${records('{leases}', 'l.lease_key = p_key')}
-    ${END}`,
-)}`
+${reading(records('{leases}', 'l.lease_key = p_key'))}`
 
 /** (after, prefix, whether to list free keys, limit) → the records of the next keys, in the order of their bytes. */
 const LIST = `PROCEDURE {procedure:list}(IN p_after VARBINARY(512), IN p_prefix VARBINARY(512), IN p_free INT, IN p_limit INT)
-${transaction(
-  'DECLARE v_us BIGINT;',
-  `SET v_us = ${NOW};
-    ${records(`(
+${reading(
+  records(`(
       SELECT * FROM {leases} WHERE lease_key > p_after AND lease_key >= p_prefix
         AND (p_free OR more OR (claim <> '' AND expires_us > v_us)) ORDER BY lease_key LIMIT p_limit
-    )`)}
-    ${END}`,
+    )`),
 )}`
 
 /** The `limit` (most holders at once) that a waiting claim asked for. It is known only if the claim is queued. */
@@ -308,16 +293,11 @@ const OWN_LIMIT = `(SELECT COALESCE(MIN(COALESCE(q.max_holders, 1)), ${LIMIT_MAX
 
 /** (keys and claims) → the positions of the claims for which the key may be free. */
 const LOOK = `PROCEDURE {procedure:look}(IN p_ops LONGTEXT CHARACTER SET ascii)
-${transaction(
-  'DECLARE v_us BIGINT;',
-  `SET v_us = ${NOW};
-    SELECT o.i AS place FROM ${ops(POSITION, KEY, CLAIM)} LEFT JOIN {leases} l ON l.lease_key = UNHEX(o.k)
+${reading(`SELECT o.i AS place FROM ${ops(POSITION, KEY, CLAIM)} LEFT JOIN {leases} l ON l.lease_key = UNHEX(o.k)
       WHERE CASE WHEN l.lease_key IS NULL THEN 1
         WHEN l.claim NOT IN ('', '${SHARED}') AND v_us < l.expires_us THEN 0
         WHEN (l.claim = '' OR l.expires_us <= v_us) AND (l.more = 0 OR v_us >= l.reserved_us) THEN 1
-        ELSE ${hasRoom({ key: 'l.lease_key', keyClaim: 'l.claim', claim: 'UNHEX(o.c)', limit: OWN_LIMIT })} END;
-    ${END}`,
-)}`
+        ELSE ${hasRoom({ key: 'l.lease_key', keyClaim: 'l.claim', claim: 'UNHEX(o.c)', limit: OWN_LIMIT })} END;`)}`
 
 /**
  * (after, limit, age) → how many of the next keys were deleted, and the last key of this page; NULL at the end. A row

@@ -300,10 +300,8 @@ begin
 end $body$;
 `
 
-/** Returns 1 when renewed, -7 when the row is locked and `waits` is false, else why the lease is lost. */
-const RENEW_ONE: Sql = ({ leases, fn }) => `
-create or replace function ${fn('renew_one')}(k text, c text, ttl bigint, is_last boolean, waits boolean) returns int language plpgsql as $body$
-declare
+/** Opens a function with the locked row in `r` and the time in `us`. Returns 0 without a row, and -7 if it is locked. */
+const beginWithRow = (leases: string): string => `declare
   r ${leases};
   us bigint;
 begin
@@ -314,7 +312,12 @@ begin
     select * into r from ${leases} where key = k for no key update skip locked;
     if not found then return case when exists (select from ${leases} where key = k) then -7 else 0 end; end if;
   end if;
-  us := ${NOW};
+  us := ${NOW};`
+
+/** Returns 1 when renewed, -7 when the row is locked and `waits` is false, else why the lease is lost. */
+const RENEW_ONE: Sql = ({ leases, fn }) => `
+create or replace function ${fn('renew_one')}(k text, c text, ttl bigint, is_last boolean, waits boolean) returns int language plpgsql as $body$
+${beginWithRow(leases)}
   if ${IS_SHARED} then return ${fn('renew_shared')}(r, c, ttl, is_last, us); end if;
   if r.claim <> c or not (${HELD}) or r.revoked then return ${fn('why_lost')}(r, c); end if;
   update ${leases} set expires_us = greatest(expires_us, us + ttl * 1000), ttl_ms = ttl where key = k;
@@ -325,18 +328,7 @@ end $body$;
 /** Returns 1 when released, -7 when the row is locked and `waits` is false, else why the lease is lost. */
 const RELEASE_ONE: Sql = ({ leases, fn }) => `
 create or replace function ${fn('release_one')}(k text, c text, waits boolean) returns int language plpgsql as $body$
-declare
-  r ${leases};
-  us bigint;
-begin
-  if waits then
-    select * into r from ${leases} where key = k for no key update;
-    if not found then return 0; end if;
-  else
-    select * into r from ${leases} where key = k for no key update skip locked;
-    if not found then return case when exists (select from ${leases} where key = k) then -7 else 0 end; end if;
-  end if;
-  us := ${NOW};
+${beginWithRow(leases)}
   if (case when ${IS_SHARED} then (${fn('holder')}(r, c, us)).claim is null else r.claim <> c or not (${HELD}) end) then
     return case when ${fn('has_released')}(r, c) then 1 else ${fn('why_lost')}(r, c) end;
   end if;

@@ -167,6 +167,20 @@ begin
 end $body$;
 `
 
+/**
+ * Follows the statement for all keys, which has decided the operations in `places`. If those are all, the function
+ * returns. Otherwise `done` is null for each operation that is left.
+ */
+const MARK_DONE = `if cardinality(places) = n then
+    plain := array_to_json(array_fill(1, array[n]));
+    return;
+  end if;
+  waits := ${ONE_KEY};
+  done := array_fill(null::int, array[n]);
+  for i in 1..coalesce(cardinality(places), 0) loop
+    done[places[i]] := 1;
+  end loop;`
+
 /** Answers: 1 renewed, -7 locked, or why the lease is lost (0 to -3, see one-key-sql.ts). */
 const RENEW: Sql = ({ leases, fn }) => `
 create or replace function ${fn('renew_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
@@ -203,15 +217,7 @@ begin
     return;
   end if;
   places := ${fn('renew_plain')}(j);
-  if cardinality(places) = n then
-    plain := array_to_json(array_fill(1, array[n]));
-    return;
-  end if;
-  waits := ${ONE_KEY};
-  done := array_fill(null::int, array[n]);
-  for i in 1..coalesce(cardinality(places), 0) loop
-    done[places[i]] := 1;
-  end loop;
+  ${MARK_DONE}
   perform set_config('lock_timeout', wait, true);
   for i in select place from generate_series(1, n) place where done[place] is null loop
     done[i] := ${fn('renew_one')}(j->'k'->>(i - 1), j->'c'->>(i - 1), (j->'t'->>(i - 1))::bigint,
@@ -267,15 +273,7 @@ begin
     return;
   end if;
   places := ${fn('release_plain')}(j);
-  if cardinality(places) = n then
-    plain := array_to_json(array_fill(1, array[n]));
-    return;
-  end if;
-  waits := ${ONE_KEY};
-  done := array_fill(null::int, array[n]);
-  for i in 1..coalesce(cardinality(places), 0) loop
-    done[places[i]] := 1;
-  end loop;
+  ${MARK_DONE}
   for i in select place from generate_series(1, n) place where done[place] is null order by (j->'k'->>(place - 1)) collate "C" loop
     done[i] := ${fn('release_one')}(j->'k'->>(i - 1), j->'c'->>(i - 1), waits);
   end loop;
