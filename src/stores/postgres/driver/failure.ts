@@ -117,6 +117,14 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
   })
 }
 
+export function timedOut(label: string, timeoutMs: number, sent: boolean): StoreError {
+  const within = `within ${Math.round(timeoutMs)} ms`
+  const message = sent
+    ? `Postgres did not answer ${label} ${within}`
+    : `${label} was not sent: the pool had no free connection ${within}: make it bigger, or hold connections for less time`
+  return new StoreError(message, { outcome: sent ? 'unknown' : 'none' })
+}
+
 export const noWakeUps = (): StoreError =>
   new StoreError(
     'the connection that listens for wake-ups hears nothing: it goes through a proxy that assigns connections to transactions. Give postgresStore { listen } a pool that connects to the server itself, or listen: false to do without wake-ups',

@@ -2,11 +2,10 @@
 // failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
 
 import type { Clock } from '../../../core/clock.js'
-import { StoreError } from '../../../core/errors.js'
 import { memoize } from '../../../core/memoize.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { type Adapter, cellsOf, type Row, type RunOptions } from './adapter.js'
-import { failure, keepsSession } from './failure.js'
+import { failure, keepsSession, timedOut } from './failure.js'
 import { hashed } from './names.js'
 import { listenBesidePool } from './pg-listener.js'
 import { connected, type PgPool, type PgPoolExtras, type PooledConnection, type Query } from './pg-pool.js'
@@ -25,39 +24,30 @@ export function pgAdapter(pool: PgPool, clock: Clock): Adapter {
   ): Promise<T> {
     return new Promise((resolve, reject) => {
       let connection: PooledConnection | undefined
-      let timedOut = false
+      let hasTimedOut = false
       const timer = new StatementTimer(clock, timeoutMs, spareMs, (limitMs) => {
-        timedOut = true
+        hasTimedOut = true
         connection?.release(true)
-        reject(
-          connection === undefined
-            ? new StoreError(
-                `${label} was not sent: the pool had no free connection within ${Math.round(limitMs)} ms: make it bigger, or hold connections for less time`,
-                { outcome: 'none' },
-              )
-            : new StoreError(`Postgres did not answer ${label} within ${Math.round(limitMs)} ms`, {
-                outcome: 'unknown',
-              }),
-        )
+        reject(timedOut(label, limitMs, connection !== undefined))
       })
       const failed = (error: unknown) => {
-        if (timedOut) return
+        if (hasTimedOut) return
         timer.cancel()
         reject(failure(error, label, connection !== undefined))
       }
       connected(pool).then((taken) => {
-        if (timedOut) return taken.release()
+        if (hasTimedOut) return taken.release()
         connection = taken
         timer.connected()
         use(taken).then(
           (value) => {
-            if (timedOut) return
+            if (hasTimedOut) return
             timer.cancel()
             taken.release()
             resolve(value)
           },
           (error) => {
-            if (timedOut) return
+            if (hasTimedOut) return
             const isBroken = !keepsSession(error)
             taken.release(isBroken)
             failed(error)

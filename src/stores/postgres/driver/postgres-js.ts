@@ -1,9 +1,8 @@
 // The adapter for postgres.js. That library has its own pool, and its own connection for LISTEN, which reconnects by
 // itself.
 import type { Clock } from '../../../core/clock.js'
-import { StoreError } from '../../../core/errors.js'
 import { type Adapter, cellsOf, type ListenEvents, type Row } from './adapter.js'
-import { failure } from './failure.js'
+import { failure, timedOut } from './failure.js'
 
 interface PostgresJsQueries {
   unsafe(text: string, values?: never[], options?: { prepare?: boolean }): PromiseLike<readonly Row[]>
@@ -25,11 +24,7 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
 
   function run<T>(label: string, timeoutMs: number, send: () => PromiseLike<T>): Promise<T> {
     return new Promise((resolve, reject) => {
-      const timer = clock.setTimer(timeoutMs, () =>
-        reject(
-          new StoreError(`Postgres did not answer ${label} within ${Math.round(timeoutMs)} ms`, { outcome: 'unknown' }),
-        ),
-      )
+      const timer = clock.setTimer(timeoutMs, () => reject(timedOut(label, timeoutMs, true)))
       send().then(
         (value) => {
           timer.cancel()
