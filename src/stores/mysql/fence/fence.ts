@@ -9,7 +9,7 @@ import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
-import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
 import { checkConnection, checkInTransaction } from '../driver/application.js'
@@ -259,11 +259,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         work,
       ),
 
-    predicate(grant, predicateOptions = {}) {
-      checkOptions(predicateOptions, ['column'])
-      const { column = 'fence' } = predicateOptions
-      checkGrant(grant)
-      const quoted = identifier('column', column)
+    predicate(grant, predicateOptions) {
+      const quoted = identifier('column', fenceColumnOf(grant, predicateOptions))
       return {
         set: `${quoted} = ?`,
         where: `(${quoted} IS NULL OR CAST(${quoted} AS SIGNED) <= ?)`,

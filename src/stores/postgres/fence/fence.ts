@@ -11,7 +11,7 @@ import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
 import { reportRepair, type Schema } from '../../shared/sql/schema.js'
@@ -272,11 +272,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       for (const values of admissions) verify((await executor.query(statementText, values).catch(advise(noFence))).rows)
     },
 
-    predicate(grant, predicateOptions = {}) {
-      checkOptions(predicateOptions, ['column'])
-      const { column = 'fence' } = predicateOptions
-      checkGrant(grant)
-      const quoted = identifier('column', column)
+    predicate(grant, predicateOptions) {
+      const quoted = identifier('column', fenceColumnOf(grant, predicateOptions))
       const { token } = grant
       return {
         set: `${quoted} = ${token}`,

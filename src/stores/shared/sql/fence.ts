@@ -1,5 +1,7 @@
-// Reads the answers of a fence's statements, for all SQL engines.
+// The parts of a fence that all SQL engines share: the arguments of `predicate`, and the answers of the statements.
 import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
+import { checkOptions } from '../../../core/options.js'
+import { checkGrant } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
 import type { Cells } from './driver.js'
 
@@ -28,6 +30,13 @@ export function verifyAdmission(
   const hasResource = typeof resource === 'string' || resource instanceof Uint8Array
   if (!hasResource || typeof isAdmitted !== 'boolean') throw new InvalidArgumentError('rows', rows, expected)
   if (!isAdmitted) throw new StaleTokenError(textOf(resource), Number(textOf(asked)), Number(textOf(admitted)))
+}
+
+/** Checks the arguments of `predicate`, and returns the name of the column with the token. */
+export function fenceColumnOf(grant: Grant, options: { readonly column?: string } = {}): string {
+  checkOptions(options, ['column'])
+  checkGrant(grant)
+  return options.column === undefined ? 'fence' : options.column
 }
 
 /**

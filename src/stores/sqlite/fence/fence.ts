@@ -8,7 +8,7 @@ import { memoize } from '../../../core/memoize.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, admits, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
+import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { checkInTransaction, creatingTable, identifier, type SqliteTransactionDatabase } from '../driver/application.js'
@@ -226,11 +226,8 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
 
     verify: (rows) => verifyAdmission(rows, 'must be the one row that fence.statement returned'),
 
-    predicate(grant, predicateOptions = {}) {
-      checkOptions(predicateOptions, ['column'])
-      const { column = 'fence' } = predicateOptions
-      checkGrant(grant)
-      const quoted = identifier('column', column)
+    predicate(grant, predicateOptions) {
+      const quoted = identifier('column', fenceColumnOf(grant, predicateOptions))
       return {
         set: `${quoted} = ?`,
         where: `(${quoted} IS NULL OR CAST(${quoted} AS INTEGER) <= ?)`,
