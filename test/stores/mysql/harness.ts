@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll } from 'vitest'
 import type { LeaseStore } from '../../../src/protocol/contract.js'
 import { type MysqlStore, type MysqlStoreOptions, mysqlStore } from '../../../src/stores/mysql/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
-import { MysqlServer, type MysqlServerOptions } from '../../servers/mysql.js'
+import { MysqlServer, type MysqlServerOptions, waitUntil } from '../../servers/mysql.js'
 
 export const HOUR_MS = 3_600_000
 
@@ -37,6 +37,12 @@ export const reasonOf = (promise: Promise<unknown>): Promise<unknown> =>
     },
     (error) => error,
   )
+
+/** Waits for the pruning pass that a store starts after its first acquire. mysql2 has no public counters. */
+export function untilIdle({ pool }: Pool): Promise<unknown> {
+  const lists = pool as unknown as Record<'_allConnections' | '_freeConnections', { length: number }>
+  return waitUntil('idle connections', () => lists._freeConnections.length === lists._allConnections.length)
+}
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
 export class Bench {

@@ -6,6 +6,7 @@ import { doctorOfMysql } from '../../../src/cli/stores/mysql/doctor.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
+import { lenientClock } from '../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request } from './harness.js'
 
 const bench = Bench.here()
@@ -32,7 +33,7 @@ const permanent = (command: string) => ({ permanent: true, message: expect.strin
 
 /** Installs the tables of a store, and returns a token that it has granted. */
 async function installed(table: string): Promise<number> {
-  const store = bench.store({ table })
+  const store = bench.store({ table, clock: lenientClock() })
   const token = await granted(store, 'held', 'a')
   await store.close()
   return token
@@ -89,7 +90,7 @@ describe('the table of records in MySQL', () => {
 
   it('is repaired by once in a new process, and not with migrate: false', async () => {
     const table = fresh('records')
-    const first = mysqlRecords(bench.shared, { table })
+    const first = mysqlRecords(bench.shared, { table, clock: lenientClock() })
     await once(first, options, () => 'first')
     await first.close()
     expect(repairs).toEqual([])

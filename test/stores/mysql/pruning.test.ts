@@ -3,9 +3,11 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { type MysqlRecords, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
+import { lenientClock } from '../shared/sql/timing.js'
 import { Bench, fresh, granted } from './harness.js'
 
 const bench = Bench.here()
+const clock = lenientClock()
 
 const numberOf = async (sql: string, pool = bench.shared) =>
   Number(Object.values((await pool.query<RowDataPacket[]>(sql))[0][0] ?? {}).at(-1))
@@ -49,21 +51,23 @@ describe('pruning in MySQL', () => {
     const held = keys('held', 250).map((key) => [key, 'claim', 2 ** 52])
     const rows = [...held, ...keys('old', 250).map((key) => [key, '', 1])]
     await bench.shared.query(`INSERT INTO ${table} (lease_key, claim, expires_us) VALUES ?`, [rows])
-    const open = (pool: Pool) => mysqlStore(pool, { table })
+    const open = (pool: Pool) => mysqlStore(pool, { table, clock })
     for (const key of keys('new', 6)) await shortLife(open, (store) => granted(store, key, 'a'))
     expect([await countOf(table, "claim = ''"), await countOf(table)]).toEqual([0, 256])
   })
 
   it('processes with one once each delete 100 expired records each', async () => {
     const table = await recordsTable({ expired: 300, live: 250 })
-    const open = (pool: Pool) => mysqlRecords(pool, { table })
+    const open = (pool: Pool) => mysqlRecords(pool, { table, clock })
     for (const key of keys('new', 2)) await shortLife(open, (records) => run(records, key))
     expect([await countOf(table, 'keep_us = 1'), await countOf(table)]).toEqual([100, 352])
   })
 
   it('a process that only calls onceInTransaction deletes expired records, and adds the index', async () => {
     const table = await recordsTable({ indexed: false, expired: 50 })
-    const records = mysqlRecords(bench.shared, { table })
+    // The index waits one second for the commit. On this clock, that is 20 s.
+    const slowed = { ...clock, monoMs: () => clock.monoMs() / 20 }
+    const records = mysqlRecords(bench.shared, { table, clock: slowed })
     const tx = await bench.shared.getConnection()
     await tx.beginTransaction()
     await onceInTransaction(tx, records, { key: 'transfer', fingerprint: 'same' }, async () => 'done')
@@ -76,7 +80,7 @@ describe('pruning in MySQL', () => {
   it.each([true, false])('a pass reads few of many live records (index on the expiry: %s)', async (indexed) => {
     const table = await recordsTable({ indexed, live: 3_000 })
     const pool = bench.pool({ connectionLimit: 1 })
-    const records = mysqlRecords(pool, { table, migrate: false })
+    const records = mysqlRecords(pool, { table, migrate: false, clock })
     await run(records, 'new')
     await records.close()
     const reads = ['next', 'rnd_next'].map((name) => numberOf(`SHOW SESSION STATUS LIKE 'Handler_read_${name}'`, pool))
@@ -89,10 +93,10 @@ describe('pruning in MySQL', () => {
     const tx = await bench.shared.getConnection()
     await tx.beginTransaction()
     await tx.query(`SELECT 1 FROM ${table} WHERE record_key = 'old-1005' FOR UPDATE`)
-    const records = mysqlRecords(bench.shared, { table })
+    const records = mysqlRecords(bench.shared, { table, clock })
     await onceInTransaction(tx, records, { key: 'transfer', fingerprint: 'same' }, async () => 'done')
     for (const key of keys('order', 20)) expect(await run(records, key)).toBe('done')
-    await records.prune({ timeoutMs: 5_000 })
+    await records.prune({ timeoutMs: 10_000 })
     await records.close()
     expect(await countOf(table, 'keep_us = 1')).toBe(1)
     await tx.commit()

@@ -6,7 +6,7 @@ import { pass } from '../../servers/postgres.js'
 import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import type { Connected } from './clients.js'
 
-const SIDE_BY_SIDE = 20
+const SIDE_BY_SIDE = 40
 
 export function postgresConformance<Servers>(
   name: string,
@@ -38,7 +38,8 @@ export function postgresConformance<Servers>(
           store,
           open: () => postgresStore(connected.client, own),
           passMs: pass,
-          ttlMs: 2_500,
+          // Some cases leave only half a ttl for a call, which must be enough on a busy machine.
+          ttlMs: 4_000,
           prune: () => store.prune({ olderThanMs: 0 }),
           close: () => tables.push(table),
         }

@@ -4,7 +4,7 @@ import { afterAll, beforeAll } from 'vitest'
 import type { LeaseStore } from '../../../src/protocol/contract.js'
 import { type PostgresClient, type PostgresStoreOptions, postgresStore } from '../../../src/stores/postgres/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
-import { PostgresServer, type ServerOptions } from '../../servers/postgres.js'
+import { PostgresServer, type ServerOptions, waitUntil } from '../../servers/postgres.js'
 import { pgPool } from './clients.js'
 
 export const HOUR_MS = 3_600_000
@@ -36,6 +36,10 @@ export const errorOf = (promise: Promise<unknown>): Promise<unknown> =>
     () => undefined,
     (error: unknown) => error,
   )
+
+/** Waits for the background work that a store starts after its first acquire. */
+export const untilIdle = (pool: pg.Pool): Promise<unknown> =>
+  waitUntil('idle connections', () => pool.waitingCount === 0 && pool.idleCount === pool.totalCount)
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
 export class Bench {

@@ -18,7 +18,7 @@ import {
 } from '../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../servers/postgres.js'
 import { clientKinds } from './clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from './harness.js'
+import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from './harness.js'
 
 const bench = Bench.here()
 const sql = (text: string) => bench.server.sql(text)
@@ -120,8 +120,10 @@ describe.each(clientKinds)('$name', ({ open }) => {
 })
 
 it('after the whole schema is dropped, a holder loses its lease at the renewal, and the next token is bigger', async () => {
-  const store = bench.store({ schema }, bench.pool({ max: 1 }))
+  const pool = bench.pool({ max: 1 })
+  const store = bench.store({ schema }, pool)
   const token = await granted(store, 'k', 'a')
+  await untilIdle(pool) // a pruning pass could deadlock with the drop
   await sql(`drop schema ${schema} cascade`)
   expect(await store.renew([{ key: 'k', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'lost' }])
   expectRepairOf('holdfast_lease')

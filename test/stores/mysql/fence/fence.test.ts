@@ -5,6 +5,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { waitUntil } from '../../../servers/mysql.js'
+import { lenientClock } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, reasonOf, request } from '../harness.js'
 
 const bench = Bench.here()
@@ -227,13 +228,13 @@ describe('whileHeld', () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
       const store = bench.store()
       const key = fresh()
-      const token = await granted(store, key, 'a', { ttlMs: 3_000 })
+      const token = await granted(store, key, 'a')
       const tx = await bench.shared.getConnection()
       await tx.query(`SET TRANSACTION ISOLATION LEVEL ${level}`)
       await tx.beginTransaction()
       await tx.query('SELECT * FROM report LIMIT 1') // an old snapshot
       await fence.whileHeld(tx, grantOf(key, 'a', token))
-      expect(await store.renew([{ key, claim: 'a', ttlMs: 3_000 }])).toEqual([{ is: 'renewed', ttlMs: 3_000 }])
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
       expect(await store.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
 
       let next: unknown
@@ -270,7 +271,7 @@ describe('whileHeld', () => {
   })
 
   it('in a batch of acquires only the one whose lease is tied to a transaction waits', async () => {
-    const store = bench.store()
+    const store = bench.store({ clock: lenientClock() })
     const [tied, ...others] = Array.from({ length: 12 }, () => fresh())
     const token = await granted(store, tied ?? '', 'a', { ttlMs: 1 })
     const tx = await bench.shared.getConnection()
@@ -281,10 +282,10 @@ describe('whileHeld', () => {
       await granted(store, key, 'x')
       await store.release(grantOf(key, 'x'))
     }
-    const blocked = store.acquire(request(tied ?? '', 'b', { ttlMs: HOUR_MS }), { timeoutMs: 3_000 })
+    const blocked = reasonOf(store.acquire(request(tied ?? '', 'b'), { timeoutMs: 1_500 }))
     const answers = await Promise.all(others.map((key) => store.acquire(request(key, 'b'))))
     expect(answers.every(({ is }) => is === 'granted')).toBe(true)
-    expect(await reasonOf(blocked)).toMatchObject({ outcome: 'none' })
+    expect(await blocked).toMatchObject({ outcome: 'none' })
     await tx.rollback()
     tx.release()
   })

@@ -165,10 +165,10 @@ describe('mysql records', () => {
     expect(await once(mysqlRecords(pool, { table: `set up ${name}` }), { key, fingerprint: 'f' }, () => ({}))).toEqual(
       receipt,
     )
-    const request = asks({ key: 'dead', ttlMs: 800 })
+    const request = asks({ key: 'dead', ttlMs: 60_000 })
     await ran(records, request)
     expect(await records.begin(asks({ key: 'dead' }))).toMatchObject({ is: 'running' })
-    await pass(900)
+    await pool.query(`UPDATE \`set up ${name}\` SET term_us = term_us - 60000000 WHERE record_key = 'dead'`)
     expect(await records.begin(asks({ key: 'dead' }))).toMatchObject({ is: 'unknown' })
     expect(await ran(records, asks({ key: 'dead', takeOver: true }))).toMatchObject({ attempt: 2, afterUnknown: true })
     await own.end()

@@ -8,6 +8,7 @@ import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { pass, waitUntil } from '../../../servers/mysql.js'
+import { expire, lenientClock } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
 import { NaiveRowLock, NaiveSessionLock, naiveTransaction } from './naive.js'
 
@@ -78,12 +79,10 @@ describe('claims', () => {
   it('two acquisitions with the same holder name are two claims, and the late write of the first is refused', async () => {
     const store = bench.store()
     const [key, holder] = [fresh(), 'host:1']
-    const first = await granted(store, key, 'first', { holder, ttlMs: 2_000 })
+    const first = await granted(store, key, 'first', { holder })
     expect(await store.acquire(request(key, 'second', { holder }))).toMatchObject({ because: 'held' })
-    const second = await waitUntil('the expiry', async () => {
-      const answer = await store.acquire(request(key, 'second', { holder }))
-      return answer.is === 'granted' ? answer.token : undefined
-    })
+    await expire(store, key, 'first')
+    const second = await granted(store, key, 'second', { holder })
     const fence = mysqlFence()
     const session = await bench.pool({ connectionLimit: 1 }).getConnection()
     await fence.install(session)
@@ -111,7 +110,8 @@ describe('claims', () => {
 describe('acquire', () => {
   it('after a lost reply the repeated acquire succeeds, or the lease is withdrawn long before it expires', async () => {
     const proxy = await bench.proxy()
-    const pool = bench.pool({ port: proxy.port })
+    // On a second connection, the lost reply could be the one to the preparation of the statement.
+    const pool = bench.pool({ port: proxy.port, connectionLimit: 1 })
     const store = bench.store({}, pool)
     const [kept, given] = [fresh(), fresh()]
     for (const claim of ['warm', 'warmer', 'warmest']) {
@@ -235,7 +235,7 @@ describe('acquire', () => {
     const raw = await bench.shared.getConnection()
     await raw.beginTransaction()
     await raw.query('SELECT * FROM naive_lock WHERE name = ? FOR UPDATE', [name])
-    const asked = bench.store({}, pool).release(grantOf(key, 'a'), { timeoutMs: 1_500 })
+    const asked = bench.store({ clock: lenientClock() }, pool).release(grantOf(key, 'a'), { timeoutMs: 1_500 })
     expect(await reasonOf(asked)).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(await reasonOf(naive.take(name, 'b', 60))).toMatchObject({ errno: 1205 })
     await lock.end()
@@ -363,7 +363,7 @@ describe('sessions', () => {
     short(pool)
     const leases = createLeases({ store: bench.store({}, pool), closeStore: false })
     const key = fresh()
-    const lease = await leases.acquire(key, { ttlMs: 12_000, renewEveryMs: 3_000 })
+    const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 3_000 })
     const naivePool = bench.pool({ connectionLimit: 1 })
     short(naivePool)
     const naive = new NaiveSessionLock(naivePool)
@@ -371,8 +371,9 @@ describe('sessions', () => {
     const other = new NaiveSessionLock(bench.pool({ connectionLimit: 1 }))
     await waitUntil('the end of the session', () => other.acquire(key))
     expect([naive.held, other.held]).toEqual([true, true]) // two holders at once
-    const { remainingMs } = lease
-    await waitUntil('a renewal', () => lease.remainingMs > remainingMs)
+    const deadlineMs = () => performance.now() + lease.remainingMs
+    const beforeMs = deadlineMs()
+    await waitUntil('a renewal', () => deadlineMs() > beforeMs + 1_000)
     expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
     await lease.release()
     await leases.close()

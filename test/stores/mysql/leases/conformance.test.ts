@@ -32,8 +32,8 @@ describe('mysql', () => {
         store,
         open: () => mysqlStore(pool, { table }),
         passMs: pass,
-        // MySQL needs more processor time for a call. A busy machine must not overrun the ttl between two calls.
-        ttlMs: isMysql ? 4_000 : 2_500,
+        // Some cases leave only half a ttl for a call, which must be enough on a busy machine.
+        ttlMs: 4_000,
         prune: () => store.prune({ olderThanMs: 0 }),
         close: () => tables.push(table),
       }

@@ -4,7 +4,8 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { type MysqlStore, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
+import { lenientClock } from '../../shared/sql/timing.js'
+import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request, untilIdle } from '../harness.js'
 
 const bench = Bench.here()
 
@@ -26,12 +27,13 @@ async function fastKeys(store: MysqlStore, count: number): Promise<string[]> {
     await pairs(fresh('claim'))
     return (await calls()) === before
   })
+  await untilIdle(bench.shared) // the pruning calls a procedure
   return keys
 }
 
 /** Acquires keys through another store. Closing that store waits for its pruning, which calls a procedure. */
 async function grantedElsewhere(table: string, keys: readonly string[]): Promise<void> {
-  const store = bench.store({ table })
+  const store = bench.store({ table, clock: lenientClock() })
   await Promise.all(keys.map((key) => granted(store, key, 'x')))
   await store.close()
 }
@@ -149,7 +151,7 @@ describe.skipIf(isMysql)('the fast path', () => {
   })
 
   it('an acquire waits for a transaction that is tied to the last lease (whileHeld)', async () => {
-    const store = bench.store()
+    const store = bench.store({ clock: lenientClock() })
     const keys = await fastKeys(store, 2)
     const [first] = await Promise.all(keys.map((key) => granted(store, key, 'a', { holder: 'one' })))
     const grant = { ...grantOf(keys[0] ?? '', 'a', first), holder: 'one' }
@@ -158,7 +160,7 @@ describe.skipIf(isMysql)('the fast path', () => {
     await mysqlFence().whileHeld(tx, grant)
     await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
     const [refused, other] = await Promise.allSettled(
-      keys.map((key) => store.acquire(request(key, 'b', { holder: 'one' }), { timeoutMs: 8_000 })),
+      keys.map((key) => store.acquire(request(key, 'b', { holder: 'one' }), { timeoutMs: 3_000 })),
     )
     expect(refused).toMatchObject({ status: 'rejected', reason: { outcome: 'none' } })
     expect(other).toMatchObject({ status: 'fulfilled', value: { is: 'granted' } })

@@ -6,6 +6,7 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, pass, waitUntil } from '../../../servers/mysql.js'
+import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
 
 const fence = mysqlFence()
@@ -27,7 +28,8 @@ class Writers {
   constructor(bench: Bench, key: string, count: number) {
     this.#key = key
     this.#pools = Array.from({ length: count }, () => bench.pool({ connectionLimit: 3 }))
-    this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: 2_000 }))
+    // Without a fence, the order holds only if no holder stalls for a whole ttl.
+    this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: 6_000 }))
   }
 
   static async install(pool: Pool): Promise<void> {
@@ -180,7 +182,7 @@ describe('rows that another transaction has locked', () => {
 
   it('for longer than the timeout: every operation rejects with outcome none, and no connection is lost', async () => {
     const pool = bench.pool({ connectionLimit: 2 })
-    const store = bench.store({}, pool)
+    const store = bench.store({ clock: lenientClock() }, pool)
     const keys = [fresh(), fresh(), fresh()]
     for (const key of keys) await granted(store, key, 'a')
     const other = bench.pool()
@@ -202,14 +204,15 @@ describe('rows that another transaction has locked', () => {
 
   it('a long transaction on the same pool does not end a lease', async () => {
     const pool = bench.pool({ connectionLimit: 2 })
-    const leases = createLeases({ store: mysqlStore(pool), ttlMs: 4_000 })
+    const leases = createLeases({ store: mysqlStore(pool), ttlMs: 60_000, renewEveryMs: 500 })
     const key = fresh()
     await leases.hold(key, async ({ signal, grant }) => {
       const tx = await pool.getConnection()
       await tx.beginTransaction()
       await tx.query('SELECT * FROM holdfast_lease') // an old snapshot
       const store = bench.store()
-      await waitUntil('a renewal', async () => ((await store.inspect(key))?.heldMs ?? 0) > 4_500)
+      const { heldMs = 0 } = (await store.inspect(key)) ?? {}
+      await waitUntil('a renewal', async () => (await renewedAfterMs(store, key)) > heldMs + 500)
       expect(await store.inspect(key)).toMatchObject({ state: 'held', token: grant.token })
       await tx.commit()
       tx.release()
@@ -301,7 +304,7 @@ describe('a lost reply', () => {
     const far = bench.store()
     const key = fresh()
     const token = await granted(near, key, 'a', { ttlMs: 60_000 })
-    const renew = (ttlMs = HOUR_MS) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs: 500 })
+    const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
     /**
      * Runs each operation twice on the connection, so that its statement is prepared: otherwise that reply would be
      * lost.
@@ -316,7 +319,7 @@ describe('a lost reply', () => {
     }
     await warmUp()
     proxy.swallowReplies()
-    expect(await reasonOf(renew())).toMatchObject({ outcome: 'unknown' })
+    expect(await reasonOf(renew(HOUR_MS, 500))).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
     await waitUntil('the change', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 60_000)
     expect(await renew()).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])

@@ -13,6 +13,7 @@ import { checkVersion } from '../../../../src/stores/mysql/driver/mysql2.js'
 import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, isMysql, waitUntil } from '../../../servers/mysql.js'
 import { lateClock } from '../../../servers/waiting.js'
+import { expire } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
 
 const bench = Bench.here()
@@ -215,35 +216,32 @@ describe('tables and rights', () => {
     await granted(one, key, 'a') // created again
   })
 
-  // A Node process takes some 50 MB.
-  it.skipIf(freemem() < 4 * 2 ** 30)(
-    '50 processes that start at the same time create the tables, and each key has one holder',
-    { timeout: 300_000 },
-    async () => {
-      await bench.pool().query('CREATE DATABASE bare')
-      const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
-      const url = `mysql://root@127.0.0.1:${bench.server.port}/bare`
-      const workers: ChildProcess[] = []
-      try {
-        while (workers.length < 50) {
-          const some = Array.from({ length: 5 }, () =>
-            fork(program, [url, '1'], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
-          )
-          workers.push(...some)
-          await Promise.all(some.map((worker) => once(worker, 'message'))) // loaded, and waiting for the start
-        }
-        const answers = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
-        for (const worker of workers) worker.send('go')
-        const said = (await answers) as { granted: string[]; errors: string[] }[]
-        expect(said.flatMap(({ errors }) => errors)).toEqual([])
-        expect(said.flatMap(({ granted: keys }) => keys).sort()).toEqual(
-          Array.from({ length: 10 }, (_, i) => `key ${i}`),
+  // A Node process takes some 50 MB, and far more time to start than a pool.
+  const processes = process.env.HOLDFAST_SOAK === '1' && freemem() > 4 * 2 ** 30 ? 50 : 5
+  it('50 pools in several processes that start at the same time create the tables, and each key has one holder', {
+    timeout: 300_000,
+  }, async () => {
+    await bench.pool().query('CREATE DATABASE bare')
+    const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
+    const url = `mysql://root@127.0.0.1:${bench.server.port}/bare`
+    const workers: ChildProcess[] = []
+    try {
+      while (workers.length < processes) {
+        const some = Array.from({ length: 5 }, () =>
+          fork(program, [url, String(50 / processes)], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
         )
-      } finally {
-        for (const worker of workers) worker.kill('SIGKILL')
+        workers.push(...some)
+        await Promise.all(some.map((worker) => once(worker, 'message'))) // loaded, and waiting for the start
       }
-    },
-  )
+      const answers = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
+      for (const worker of workers) worker.send('go')
+      const said = (await answers) as { granted: string[]; errors: string[] }[]
+      expect(said.flatMap(({ errors }) => errors)).toEqual([])
+      expect(said.flatMap(({ granted: keys }) => keys).sort()).toEqual(Array.from({ length: 10 }, (_, i) => `key ${i}`))
+    } finally {
+      for (const worker of workers) worker.kill('SIGKILL')
+    }
+  })
 
   it('a deadlock is retried within the call, twice in a row', async () => {
     const table = fresh('loses')
@@ -402,11 +400,9 @@ describe('tables and rights', () => {
     await all((key) => store.revoke(key))
     expect(await renewed()).toEqual(keys.map(() => ({ is: 'lost', reason: 'revoked' })))
     await all((key) => store.release(grantOf(key, 'b')))
-    await all((key) => granted(store, key, 'd', { ttlMs: 300 }))
+    await all((key) => granted(store, key, 'd'))
     await all((key) => store.acquire(request(key, 'e', { queue: { pollMs: HOUR_MS } })))
-    await waitUntil('they have expired', async () =>
-      (await all((key) => store.inspect(key))).every((it) => it?.state === 'free'),
-    )
+    await all((key) => expire(store, key, 'd'))
     for (const answer of await all((key) => store.release(grantOf(key, 'd'))))
       expect(answer).toMatchObject({ is: 'lost' })
     for (const answer of await all((key) => store.acquire(request(key, 'f'))))

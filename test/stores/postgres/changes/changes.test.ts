@@ -26,6 +26,13 @@ async function following(world: World, from: 'triggers' | 'replication' = 'trigg
   }
 }
 
+/** A read of a slot returns no changes if the server needs more than a second to decode them. */
+const nextBatch = (log: Awaited<ReturnType<ChangeDatabase['open']>>, position: string) =>
+  waitUntil('a batch', async () => {
+    const batch = await log.read(position)
+    return batch?.changes.length ? batch : undefined
+  })
+
 describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (from) => {
   it('invalidates inserted, updated and deleted rows, keeps the others, and clears after TRUNCATE', async () => {
     const world = await newWorld()
@@ -106,8 +113,9 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
     const total = isSoak ? 1_000_000 : 52_000
     await world.pool.query(`insert into items select generate_series(100, ${total - 1})`)
     await world.pool.query(`insert into items values (${total})`)
+    const read = (at: string) => (from === 'triggers' ? log.read(at) : nextBatch(log, at))
     for (let next = 100; next <= total; ) {
-      const { changes = [], position: after = '' } = (await log.read(position)) ?? {}
+      const { changes = [], position: after = '' } = (await read(position)) ?? {}
       expect(changes.length).toSatisfy((length: number) => length > 0 && length <= 500)
       expect(changes.filter(({ row }) => row?.id !== next++)).toEqual([])
       position = after
@@ -148,10 +156,10 @@ describe('logical replication', () => {
     })
     const writing = world.pool.query('update items set n = 1 where id = 1')
     await waitUntil('the update waits', async () => (await waiting()) === 2)
-    await expect(log.read(position)).rejects.toThrow('not visible yet')
+    await expect(nextBatch(log, position)).rejects.toThrow('not visible yet')
     await setStandby('')
     await writing
-    expect((await log.read(position))?.changes.map(({ row }) => row?.n)).toEqual([0, 1])
+    expect((await nextBatch(log, position)).changes.map(({ row }) => row?.n)).toEqual([0, 1])
   })
 
   it('replaces a lost slot and clears the cache', async () => {
@@ -159,6 +167,9 @@ describe('logical replication', () => {
     const { items, follower } = await following(world, 'replication')
     await items.get(1)
     await follower.close()
+    await waitUntil('a free slot', () =>
+      world.count('pg_replication_slots where database = current_database() and not active'),
+    )
     await world.pool.query(
       'select pg_drop_replication_slot(slot_name) from pg_replication_slots where database = current_database()',
     )

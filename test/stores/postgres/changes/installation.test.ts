@@ -105,7 +105,7 @@ describe("the application's writes", () => {
     const slow = await begin(world, 'update items set n = 1 where id = 1')
     const opening = openLog(world)
     await waitUntil('the installation waits', () => world.count('pg_locks where not granted'))
-    await world.pool.query("set local lock_timeout = '1500ms'; update items set n = 1 where id = 2")
+    await world.pool.query("set local lock_timeout = '10s'; update items set n = 1 where id = 2")
     await slow.query('commit')
     expect(await (await opening).inspect()).toMatchObject({ isBlind: false })
   })

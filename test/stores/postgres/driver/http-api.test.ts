@@ -3,8 +3,8 @@
 import { beforeAll, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { waitUntil } from '../../../servers/postgres.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { lenientClock } from '../../shared/sql/timing.js'
+import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
 
 const bench = Bench.here()
 const as = (role: string) => bench.pool({ options: `-c role=${role}` })
@@ -59,12 +59,15 @@ it('the tables stay closed when such a role is granted all rights later', async 
 
 it('tables from before such a role existed are closed when a process first uses them', async () => {
   expect((await as('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
-  const pool = bench.pool()
-  await granted(bench.store({ table: 'old' }, pool), 'held', 'secret')
-  await once(postgresRecords(pool, { table: 'old_record' }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
+  // The store gives up if a table is in use. With one connection, its pruning and the next queries wait their turn.
+  const [pool, clock] = [bench.pool({ max: 1 }), lenientClock()]
+  await granted(bench.store({ table: 'old', clock }, pool), 'held', 'secret')
+  await once(postgresRecords(pool, { table: 'old_record', clock }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
   await postgresFence({ table: 'old_fence' }).install(pool)
+  await untilIdle(pool)
+  const anon = as('anon')
   for (const table of ['old', 'old_waiter', 'old_holder', 'old_ended', 'old_meta', 'old_record', 'old_fence']) {
-    await waitUntil(table, () => errorOf(as('anon').query(`select from ${table}`)))
+    expect(await errorOf(anon.query(`select from ${table}`)), table).toMatchObject({ code: '42501' })
   }
 })
 

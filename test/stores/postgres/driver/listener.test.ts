@@ -90,7 +90,7 @@ describe('the connection that listens', () => {
     const again = waiters.map(({ watch }) => watch?.next())
     await endAll("application_name = 'shared' and query ilike 'listen%'")
     expect(await Promise.all(again)).toMatchObject([{ done: false }, { done: false }])
-    expect(await listening()).toBe(1)
+    await waitUntil('the old backend has exited', async () => (await listening()) === 1)
 
     const [one, other] = waiters
     await one?.store.close()

@@ -5,6 +5,7 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { pass, waitUntil } from '../../../servers/postgres.js'
+import { expire, lenientClock } from '../../shared/sql/timing.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
 
 const bench = Bench.here()
@@ -290,15 +291,15 @@ describe('whileHeld', () => {
   it('no other client is granted the lease before the transaction ends, even after expiry; renewals go on', async () => {
     const store = bench.store()
     const key = fresh()
-    const token = await granted(store, key, 'a', { ttlMs: 700 })
+    const token = await granted(store, key, 'a')
     const pool = await bench.session()
     await pool.query('begin')
     await fence.whileHeld(pool, grantOf(key, 'a', token))
     for (let i = 0; i < 3; i++) {
-      expect(await store.renew([{ key, claim: 'a', ttlMs: 700 }])).toEqual([{ is: 'renewed', ttlMs: 700 }])
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
       expect(await store.acquire(request(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
-    await pass(1_200)
+    await expire(store, key, 'a')
     const next = store.acquire(request(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
     let done = false
     void next.then(() => {
@@ -318,7 +319,7 @@ describe('whileHeld', () => {
   it.each(['release', 'withdrawal', 'handover'])(
     'a %s does not wait for the transaction, the next acquire does',
     async (how) => {
-      const store = bench.store()
+      const store = bench.store({ clock: lenientClock() })
       const key = fresh()
       const token = await granted(store, key, 'a')
       const pool = await bench.session()
@@ -383,16 +384,19 @@ describe('whileHeld', () => {
   it.each(['repeatable read', 'serializable'])(
     'at %s it works if the lease was renewed since the transaction began, and rejects if another client has it',
     async (level) => {
-      const store = bench.store()
+      const store = bench.store({ clock: lenientClock() })
       const key = fresh()
-      const token = await granted(store, key, 'a', { ttlMs: 500 })
+      const token = await granted(store, key, 'a')
+      const setExpiry = (us: string) =>
+        bench.server.sql(`update holdfast_lease set expires_us = ${us} where key = $1`, [key])
+      await setExpiry('granted_us') // the transactions see a ttl that is over
       const [early, late] = [await bench.session(), await bench.session()]
       for (const session of [early, late]) {
         await session.query(`begin isolation level ${level}`)
         await session.query('select from holdfast_lease')
       }
+      await setExpiry('granted_us + 60000000')
       expect(await store.renew([{ key, claim: 'a', ttlMs: 3_600_000 }])).toMatchObject([{ is: 'renewed' }])
-      await pass(600) // the ttl that the transactions see is over
       await fence.whileHeld(early, grantOf(key, 'a', token))
       await store.release(grantOf(key, 'a'))
       expect(await errorOf(store.acquire(request(key, 'b'), { timeoutMs: 1_000 }))).toMatchObject({ outcome: 'none' })

@@ -9,7 +9,8 @@ import { sameAsProtocol } from '../../../idempotency/histories.js'
 import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
-import { PgBouncer, PostgresServer, pass } from '../../../servers/postgres.js'
+import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
+import { lenientClock } from '../../shared/sql/timing.js'
 import { type Connected, clientKind, pgPool } from '../clients.js'
 
 vi.setConfig({ maxConcurrency: 40 })
@@ -52,7 +53,7 @@ function withCases(name: string, connect: () => Connected): void {
 
 withCases('pg', () => clientKind('pg').open(server.url))
 withCases('postgres.js', () => clientKind('postgres.js').open(server.url))
-withCases('pg behind PgBouncer', () => clientKind('pg').open(bouncer.url))
+if (process.env.HOLDFAST_SOAK === '1') withCases('pg behind PgBouncer', () => clientKind('pg').open(bouncer.url))
 
 runTransactionCases('postgres', async () => {
   const table = `account ${Math.random()}`
@@ -92,6 +93,18 @@ describe('postgres records', () => {
       await pool.query(age, [keys, ms * 1_000])
     }
     await sameAsProtocol(records, passes, 100)
+  })
+
+  it('behind PgBouncer, concurrent calls run each key once', async () => {
+    const through = pgPool(bouncer.url)
+    const records = postgresRecords(through, { table: 'bounced' })
+    const work = vi.fn(({ key }: { key: string }) => key)
+    const keys = Array.from({ length: 60 }, (_, i) => `key ${i % 20}`)
+    const results = keys.map((key) => once(records, { key, fingerprint: 'f', waitMs: 30_000 }, work))
+    expect(await Promise.all(results)).toEqual(keys)
+    expect(work).toHaveBeenCalledTimes(20)
+    await records.close()
+    await through.end()
   })
 
   it('read what version 1 wrote (golden)', async () => {
@@ -150,9 +163,9 @@ describe('postgres records', () => {
     const seoul = pgPool(server.url, { options: '-c timezone=Asia/Seoul' })
     const york = pgPool(server.url, { options: '-c timezone=America/New_York' })
     const [one, two] = [seoul, york].map((zone) => postgresRecords(zone, { table: 'zones' }))
-    await ran(one as never, asks({ ttlMs: 1_000 }))
+    await ran(one as never, asks({ ttlMs: 60_000 }))
     expect(await two?.begin(asks())).toMatchObject({ is: 'running' })
-    await pass(1_100)
+    await server.sql('update zones set term_us = term_us - 60000000')
     expect(await two?.begin(asks())).toMatchObject({ is: 'unknown' })
     await Promise.all([seoul.end(), york.end()])
   })
@@ -160,7 +173,7 @@ describe('postgres records', () => {
   it('a row that another transaction has locked delays its own run only, and a grant after the wait has its whole ttl', async () => {
     const records = postgresRecords(pool, { table: 'locked' })
     // The record expires only after the pruning pass of its first write, which would delete it.
-    const earlier = postgresRecords(pool, { table: 'locked' })
+    const earlier = postgresRecords(pool, { table: 'locked', clock: lenientClock() })
     await ran(earlier, asks({ key: 'a' }))
     await earlier.close()
     await server.sql('update locked set term_us = 0, keep_us = 0')
@@ -170,10 +183,12 @@ describe('postgres records', () => {
     const waiting = records.begin(asks({ key: 'a', ttlMs: 700 }))
     await ran(records, asks({ key: 'b' }))
     await pass(800)
+    const { rows } = await locker.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
     await locker.query('commit')
     locker.release()
     expect(await waiting).toMatchObject({ is: 'run' })
-    expect(await records.begin(asks({ key: 'a' }))).toMatchObject({ is: 'running' })
+    const [record] = await server.sql(`select term_us from locked where key = 'a'`)
+    expect(Number(record?.term_us) - Number(rows[0].us)).toBeGreaterThanOrEqual(700_000)
   })
 
   it('forget what is old while they are used', async () => {
@@ -188,7 +203,10 @@ describe('postgres records', () => {
     const used = Array.from({ length: 1_000 }, (_, i) => records.begin(asks({ key: `new-${i}` })))
     await Promise.all(used)
     const left = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
-    await vi.waitUntil(async () => (await left()) === 0, { timeout: 20_000 })
+    await waitUntil('the pruning', async () => {
+      await records.begin(asks({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
+      return (await left()) === 0
+    })
   })
 
   it('refuse names and clients that are invalid', () => {

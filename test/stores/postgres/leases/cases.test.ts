@@ -5,6 +5,7 @@ import { InvalidArgumentError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
 import { freePort, waitUntil } from '../../../servers/postgres.js'
+import { expire } from '../../shared/sql/timing.js'
 import { Bench, errorOf, fresh, granted, grantOf, request } from '../harness.js'
 import { NaiveRowLock, NaiveSessionLock } from './naive.js'
 
@@ -79,12 +80,10 @@ describe('claims', () => {
   it('two acquisitions with the same holder name are two claims, and the late write of the first is refused', async () => {
     const store = bench.store()
     const [key, holder] = [fresh(), 'host:1']
-    const first = await granted(store, key, 'first', { holder, ttlMs: 2_000 })
+    const first = await granted(store, key, 'first', { holder })
     expect(await store.acquire(request(key, 'second', { holder }))).toMatchObject({ because: 'held' })
-    const second = await waitUntil('the expiry', async () => {
-      const answer = await store.acquire(request(key, 'second', { holder }))
-      return answer.is === 'granted' ? answer.token : undefined
-    })
+    await expire(store, key, 'first')
+    const second = await granted(store, key, 'second', { holder })
     const fence = postgresFence()
     const session = await bench.session()
     await fence.install(session)

@@ -1,6 +1,7 @@
 // The Postgres store under the whole suite behind PgBouncer, which gives each transaction another connection:
 // statements go through it, and only the one connection that listens goes to the server itself.
 
+import { describe } from 'vitest'
 import { PgBouncer, PostgresServer } from '../../../servers/postgres.js'
 import { clientKind, pgPool } from '../clients.js'
 import { postgresConformance } from '../conformance.js'
@@ -31,4 +32,7 @@ const connect = ({ server, bouncer }: Servers) => {
   }
 }
 
-postgresConformance('postgres behind PgBouncer', servers, connect)
+// Outside the soak, topologies.test.ts tests leases behind PgBouncer.
+describe.runIf(process.env.HOLDFAST_SOAK === '1')('in the soak', () => {
+  postgresConformance('postgres behind PgBouncer', servers, connect)
+})

@@ -6,8 +6,9 @@ import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { pass, waitUntil } from '../../../servers/postgres.js'
+import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
 import { clientKinds, pgPool } from '../clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
 
 /** Closes a client that may still hold leases. */
 const shut = (client: { close(options: { drainMs: number }): Promise<void> }) =>
@@ -94,12 +95,14 @@ describe('a lost reply', () => {
     const near = bench.store({ listen: false }, pool)
     const key = fresh()
     await granted(near, fresh(), 'warm')
-    await waitUntil('idle connections', () => pool.waitingCount === 0 && pool.idleCount === pool.totalCount)
+    await untilIdle(pool)
     proxy.swallowReplies()
     const naive = await near.acquire(request(key, 'a'), { timeoutMs: 500 }).catch(() => ({ is: 'held' }))
     expect(naive.is).toBe('held')
+    const far = bench.store()
+    await waitUntil('the grant', () => far.inspect(key))
     proxy.heal()
-    expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
+    expect(await far.acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
   })
 
   it.concurrent('a connection that hangs is replaced, and the pool can be used again', async () => {
@@ -121,7 +124,7 @@ describe('a lost reply', () => {
   it.concurrent('when the server hangs, the lease signal aborts before the ttl is over (G5)', async () => {
     const proxy = await bench.proxy()
     const client = createLeases({ store: bench.store({}, bench.pool({}, bench.by(proxy))), closeStore: false })
-    const lease = await client.acquire(fresh(), { ttlMs: 1_500, marginMs: 300 })
+    const lease = await client.acquire(fresh(), { ttlMs: 1_500, marginMs: 300, waitMs: 30_000 })
     proxy.hang()
     await waitUntil('the loss', () => lease.signal.aborted, 10_000)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
@@ -223,7 +226,7 @@ describe('a server that crashes', () => {
     const pool = pgPool(bench.server.url)
     const client = createLeases({ store: postgresStore(pool) })
     const key = fresh()
-    const lease = await client.acquire(key, { ttlMs: 20_000, renewEveryMs: 300, callTimeoutMs: 2_000 })
+    const lease = await client.acquire(key, { ttlMs: 120_000, renewEveryMs: 300 })
     await bench.server.kill()
     await bench.server.start()
     await waitUntil('a renewal', () =>
@@ -281,20 +284,17 @@ describe('terminated sessions', () => {
   })
 
   it('during a statement: the call rejects with outcome unknown, and the process goes on', async () => {
-    const store = bench.store({}, bench.pool({ application_name: 'ended' }))
-    const key = fresh()
-    await granted(store, key, 'a', { ttlMs: 1 })
-    const blocker = bench.pool({ max: 1 })
-    await blocker.query('begin')
-    await blocker.query('select from holdfast_lease where key = $1 for update', [key])
-    const asked = errorOf(store.acquire(request(key, 'b'), { timeoutMs: 5_000 }))
-    await waitUntil(
-      'the wait',
-      async () => (await endAll("application_name = 'ended' and state = 'active'")).length > 0,
-    )
+    const store = bench.store({ table: 'slow' })
+    await store.install()
+    // A wait for a lock would be too short: the store ends it after 250 ms.
+    await bench.server.sql(`create function sleeps() returns trigger language plpgsql as
+      'begin perform pg_sleep(60); return null; end';
+      create trigger sleeps before insert on slow execute function sleeps()`)
+    const asked = errorOf(store.acquire(request('k', 'a'), { timeoutMs: HOUR_MS }))
+    await waitUntil('the statement', async () => (await endAll("wait_event = 'PgSleep'")).length > 0)
     expect(await asked).toMatchObject({ outcome: 'unknown' })
-    await blocker.query('rollback')
-    await granted(store, key, 'b')
+    await bench.server.sql('drop trigger sleeps on slow')
+    await granted(store, 'k', 'a')
   })
 
   it('by idle_session_timeout: the lease is renewed all the same', async ({ skip }) => {
@@ -303,10 +303,11 @@ describe('terminated sessions', () => {
     const pool = bench.pool({ options: '-c idle_session_timeout=300', idleTimeoutMillis: 0 })
     const client = createLeases({ store: bench.store({}, pool), closeStore: false })
     const key = fresh()
-    const lease = await client.acquire(key, { ttlMs: 4_000, renewEveryMs: 1_000 })
-    await pass(3_000)
+    const lease = await client.acquire(key, { ttlMs: 60_000, renewEveryMs: 1_000, waitMs: 30_000 })
+    const store = bench.store()
+    await waitUntil('two renewals', async () => (await renewedAfterMs(store, key)) > 1_500)
     expect(lease.held).toBe(true)
-    expect((await bench.store().inspect(key))?.state).toBe('held')
+    expect((await store.inspect(key))?.state).toBe('held')
     await shut(client)
   })
 })
@@ -325,9 +326,10 @@ describe('rows that another transaction has locked', () => {
   it.concurrent('a long transaction on one row costs a process no other lease', async () => {
     const client = createLeases({ store: bench.store(), closeStore: false })
     const keys = Array.from({ length: 50 }, () => fresh())
-    const leases = await Promise.all(keys.map((key) => client.acquire(key, { ttlMs: 2_000, renewEveryMs: 500 })))
+    const times = { ttlMs: 6_000, renewEveryMs: 500, waitMs: 30_000 }
+    const leases = await Promise.all(keys.map((key) => client.acquire(key, times)))
     const lock = await lockRow(keys[7] ?? '')
-    await waitUntil('its loss', () => leases[7]?.signal.aborted, 10_000)
+    await waitUntil('its loss', () => leases[7]?.signal.aborted)
     await pass(1_500)
     expect(leases.map(({ held }) => held)).toEqual(leases.map((_, i) => i !== 7))
     expect(leases[7]?.signal.reason).toBeInstanceOf(LeaseLostError)
@@ -342,7 +344,7 @@ describe('rows that another transaction has locked', () => {
   ])(
     'a transaction that %s a row: the acquire of that key rejects, and others in its batch are granted',
     async (what, text) => {
-      const store = bench.store()
+      const store = bench.store({ clock: lenientClock() })
       const [key, ...others] = Array.from({ length: 8 }, () => fresh()) as [string, ...string[]]
       if (what !== 'inserts') await granted(store, key, 'a', { ttlMs: 1 })
       await Promise.all(others.slice(0, 3).map((other) => granted(store, other, 'a', { ttlMs: 1 })))
@@ -361,9 +363,9 @@ describe('rows that another transaction has locked', () => {
         const askedMs = performance.now()
         const [locked, other] = [key, fresh()].map((one) => store.acquire(request(one, 'd'), { timeoutMs: 300 }))
         const refusal = errorOf(locked as Promise<unknown>)
-        await other
+        const failure = await errorOf(other as Promise<unknown>)
         const tookMs = performance.now() - askedMs
-        return (await refusal) !== undefined && tookMs < 50
+        return (await refusal) !== undefined && failure === undefined && tookMs < 50
       }
       if (what !== 'inserts') await waitUntil('a grant at once', atOnce)
       await lock.end()
@@ -443,9 +445,11 @@ describe('rows that another transaction has locked', () => {
     const acquired = store.acquire(request(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
     const renewed = store.renew([{ key: dying, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 20_000 })
     await pass(2_000)
+    const [unlocked] = await bench.server.sql('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
     for (const one of locks) await one.end()
     expect(await acquired).toMatchObject({ is: 'granted' })
-    expect((await store.inspect(key))?.remainingMs).toBeGreaterThan(1_500)
+    const [lease] = await bench.server.sql('select expires_us from holdfast_lease where key = $1', [key])
+    expect(Number(lease?.expires_us) - Number(unlocked?.us)).toBeGreaterThanOrEqual(3_000_000)
     expect(await renewed).toEqual([{ is: 'lost', reason: 'expired' }])
   })
 
@@ -457,7 +461,9 @@ describe('rows that another transaction has locked', () => {
     await lock.query('begin')
     await lock.query('select from naive_wait for update')
     const naive = pool.query("update naive_wait set expires = now() + interval '1 s' returning expires")
-    await pass(1_500)
+    const waiting = "select from pg_stat_activity where query like 'update naive_wait%' and wait_event_type = 'Lock'"
+    await waitUntil('the wait', async () => (await bench.server.sql(waiting)).length > 0)
+    await pass(1_100)
     await lock.query('rollback')
     await naive
     expect((await pool.query('select expires > clock_timestamp() as live from naive_wait')).rows).toEqual([
@@ -467,22 +473,24 @@ describe('rows that another transaction has locked', () => {
 
   it.concurrent('the timeout of a call counts from its start, not from when the row was found locked', async () => {
     const pool = bench.pool({ max: 1 })
-    const store = bench.store({ listen: false }, pool)
+    const clock = lenientClock()
+    const store = bench.store({ listen: false, clock }, pool)
     const key = fresh()
     await granted(store, key, 'a')
     const lock = await lockRow(key)
     const busy = await pool.connect()
     const askedMs = performance.now()
-    const refused = errorOf(store.release(grantOf(key, 'a'), { timeoutMs: 1_500 }))
-    await pass(1_000)
+    const refused = errorOf(store.release(grantOf(key, 'a'), { timeoutMs: HOUR_MS }))
+    await waitUntil('the wait for a connection', () => pool.waitingCount > 0)
+    clock.skip(HOUR_MS - 500)
     busy.release()
     expect(await refused).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
-    expect(performance.now() - askedMs).toBeLessThan(2_000)
+    expect(performance.now() - askedMs).toBeLessThan(20_000)
     await lock.end()
   })
 
   it.concurrent('every operation rejects in time with outcome none, and the error names pg_locks', async () => {
-    const store = bench.store()
+    const store = bench.store({ clock: lenientClock() })
     const key = fresh()
     await granted(store, key, 'a')
     const lock = await lockRow(key)
@@ -536,14 +544,14 @@ describe('pools', () => {
   it.concurrent('with one connection, in use by a long transaction, a renewal fails and the lease survives', async () => {
     const pool = bench.pool({ max: 1 })
     const client = createLeases({ store: bench.store({}, pool), closeStore: false })
-    const lease = await client.acquire(fresh(), { ttlMs: 10_000, callTimeoutMs: 300 })
+    const lease = await client.acquire(fresh(), { ttlMs: 60_000, callTimeoutMs: 300, waitMs: 30_000 })
     const tx = await pool.connect()
     await tx.query('begin')
     expect(await errorOf(lease.renew())).toBeDefined()
     expect(lease.held).toBe(true)
     await tx.query('rollback')
     tx.release()
-    await lease.renew()
+    await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
     await shut(client)
   })
 
@@ -552,6 +560,7 @@ describe('pools', () => {
     const pool = new pg.Pool({ connectionString: bench.server.url, application_name: 'idle' })
     const store = postgresStore(pool)
     await granted(store, fresh(), 'a')
+    await untilIdle(pool)
     await bench.server.sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'idle'")
     await waitUntil('its end', () => pool.totalCount === 0)
     await granted(store, fresh(), 'b')

@@ -31,7 +31,10 @@ async function survives(tool: Tool, schema: string, settings = {}): Promise<bool
   return (await pool.query(`select from ${schema}.holdfast_lease where key = 'report'`)).rowCount === 1
 }
 
-it.each(TOOLS)(
+/** Each start of a tool takes seconds. Another command of the same ORM has the same test, and does more. */
+const ONLY_IN_SOAK: Tool[] = ['prisma db push', 'synchronize of TypeORM']
+
+it.each(TOOLS.filter((tool) => process.env.HOLDFAST_SOAK === '1' || !ONLY_IN_SOAK.includes(tool)))(
   '%s leaves the tables alone in a schema of their own',
   async (tool) => expect(await survives(tool, 'holdfast')).toBe(true),
   180_000,

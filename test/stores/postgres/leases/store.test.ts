@@ -13,8 +13,9 @@ import {
 } from '../../../../src/stores/postgres/index.js'
 import { freePort, waitUntil } from '../../../servers/postgres.js'
 import { lateClock } from '../../../servers/waiting.js'
+import { lenientClock } from '../../shared/sql/timing.js'
 import { pgPool } from '../clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
 
 const bench = Bench.here()
 
@@ -189,7 +190,7 @@ describe('defaults of the session', () => {
   })
 
   it('a statement_timeout of the session ends a call with outcome none', async () => {
-    const store = bench.store({}, bench.pool({ options: '-c statement_timeout=1' }))
+    const store = bench.store({ clock: lenientClock() }, bench.pool({ options: '-c statement_timeout=1' }))
     const key = fresh()
     const blocker = bench.pool({ max: 1 })
     await granted(bench.store(), key, 'x', { ttlMs: 1 })
@@ -389,12 +390,14 @@ describe('tokens', () => {
 
   it('keys that are used once are pruned as acquires go on', async () => {
     const table = fresh('many')
-    const store = bench.store({ table, retentionMs: 0 })
+    const pool = bench.pool()
+    const store = bench.store({ table, retentionMs: 0 }, pool)
     for (let n = 0; n < 20; n++) {
       const keys = Array.from({ length: 500 }, (_, i) => `name ${n} ${i}`)
       await Promise.all(keys.map((key) => granted(store, key, 'a')))
       await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
     }
+    await untilIdle(pool)
     const [row] = await bench.server.sql<{ n: number }>(`select count(*)::int as n from ${table}`)
     expect(row?.n).toBeLessThan(9_000) // of 10,000
     await store.prune({ olderThanMs: 0 })

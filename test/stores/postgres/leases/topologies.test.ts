@@ -98,8 +98,9 @@ describe('a standby', () => {
       const watch = store.watch?.('k', { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
       const wakeUp = watch?.next()
       await pass(2_000) // at least five attempts
-      const here = await standby.sql("select from pg_stat_activity where application_name = 'waits'")
-      expect(here.length).toBeLessThanOrEqual(2) // one of the pool, one for the attempt
+      const here = () => standby.sql("select from pg_stat_activity where application_name = 'waits'")
+      // One of the pool, one for the attempt. The backend of an earlier attempt may still be exiting.
+      await waitUntil('two connections at most', async () => (await here()).length <= 2)
       await primary.kill()
       await standby.promote()
       expect(await wakeUp).toMatchObject({ done: false })
@@ -240,16 +241,17 @@ describe('a server whose clock is changed', () => {
     const store = bench.store({}, berlin)
     const one = async (sql: string) => Object.values((await berlin.query<object>(sql)).rows[0] ?? {})[0] as unknown
     const naiveHours: unknown[] = []
-    // Two seconds before the clocks change in Berlin, in March and in October.
-    for (const at of ['2027-03-28T00:59:58Z', '2027-10-31T00:59:58Z']) {
+    // The clocks change in Berlin at these times, in March and in October.
+    for (const at of ['2027-03-28T01:00:00Z', '2027-10-31T01:00:00Z']) {
       const key = fresh()
-      bench.server.setClock(Math.round((Date.parse(at) - Date.now()) / 1_000))
-      await granted(store, key, 'a', { ttlMs: 8_000 })
-      const until = await one("select (localtimestamp + interval '8 s')::text")
-      await waitUntil('the hour', async () => (await one('select extract(second from now())::int')) === 0)
+      const changeInSeconds = Math.round((Date.parse(at) - Date.now()) / 1_000)
+      bench.server.setClock(changeInSeconds - 60)
+      await granted(store, key, 'a', { ttlMs: 600_000 })
+      const until = await one("select (localtimestamp + interval '600 s')::text")
+      bench.server.setClock(changeInSeconds + 1)
       expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
-      expect(await store.renew([{ key, claim: 'a', ttlMs: 8_000 }])).toMatchObject([{ is: 'renewed' }])
-      expect((await store.inspect(key))?.remainingMs).toBeLessThanOrEqual(8_000)
+      expect(await store.renew([{ key, claim: 'a', ttlMs: 600_000 }])).toMatchObject([{ is: 'renewed' }])
+      expect((await store.inspect(key))?.remainingMs).toBeLessThanOrEqual(600_000)
       naiveHours.push(await one(`select round(extract(epoch from timestamp '${until}' - localtimestamp) / 3600)::int`))
     }
     expect(naiveHours).toEqual([-1, 1]) // by local time one would expire an hour early, the other an hour late

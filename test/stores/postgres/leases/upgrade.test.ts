@@ -6,7 +6,7 @@ import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/
 import { waitUntil } from '../../../servers/postgres.js'
 import { limitCases } from '../../shared/sql/limit-cases.js'
 import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
-import { Bench, errorOf, fresh, granted } from '../harness.js'
+import { Bench, errorOf, fresh, granted, untilIdle } from '../harness.js'
 
 const bench = Bench.here()
 /** Keeps the free key of the stored sample from being pruned. */
@@ -76,6 +76,7 @@ it('tables of version 1, and the table that the upgrade adds, are closed to the 
   // Each new store tries once, and gives up if the tables are in use.
   await waitUntil('the table is closed', async () => {
     await granted(bench.store({}, pool), fresh(), 'a')
+    await untilIdle(pool)
     return errorOf(anon.query('select from holdfast_lease'))
   })
   await granted(bench.store({}, pool), 'k', 'a', { limit: 2 })

@@ -12,12 +12,8 @@ process.on('message', async () => {
     await Promise.all(
       Array.from({ length: 10 }, async (_, i) => {
         const key = `key ${i}`
-        const { is } = await store.acquire({
-          key,
-          claim: `${process.pid} ${i}`,
-          holder: `${process.pid}`,
-          ttlMs: 600_000,
-        })
+        const asked = { key, claim: `${process.pid} ${i}`, holder: `${process.pid}`, ttlMs: 600_000 }
+        const { is } = await store.acquire(asked, { timeoutMs: 60_000 }) // its installation waits for all others
         if (is === 'granted') granted.push(key)
       }),
     )
