@@ -74,7 +74,7 @@ class HandedOverLease extends LeaseHandle {
   constructor(context: Context, queue: LeaseQueue, previous: LeaseHandle, settings: LeaseSettings, nowMs: number) {
     super(context, queue, previous.key, settings, {
       is: 'granted',
-      claim: new Claim(context.newClaim()),
+      claim: new Claim(context.newClaim() + context.taskKinds.markOf(previous.key)),
       holder: context.holder,
       token: previous.token + 1,
       sentMs: nowMs,

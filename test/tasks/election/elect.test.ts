@@ -1,6 +1,8 @@
 // `leases.elect` in virtual time.
 import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'
+import { isLeaderClaim } from '../../../src/client/task-kinds.js'
 import { ClosedError, DrainTimeoutError, noRetry, StoreError } from '../../../src/index.js'
+import { memoryStore } from '../../../src/stores/memory/index.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -184,4 +186,19 @@ it('a hung leader that has lost its lease does not keep a closed process alive u
   await cluster.advance(60_000)
   await cluster.finish(leases.close())
   expect(process.keepsAlive).toBe(false)
+})
+
+it('a leader that gets its lease from another candidate of its client is marked as a leader too', async () => {
+  cluster.store = memoryStore({ clock: cluster.clock, localHandover: true })
+  const node = cluster.start()
+  const claims: string[] = []
+  const candidates = [1, 2, 3].map(() =>
+    node.leases.elect('mailer', async (lease) => {
+      claims.push(lease.grant.claim)
+      await node.process.wait(10)
+    }),
+  )
+  await cluster.until(() => claims.length >= 6)
+  expect(claims.filter((claim) => !isLeaderClaim(claim))).toEqual([])
+  await cluster.finish(Promise.all(candidates.map((task) => task.stop())))
 })
