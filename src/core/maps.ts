@@ -1,14 +1,25 @@
 // Fills a Map or WeakMap on demand.
 
+interface AnyMap<Key, Value> {
+  get(key: Key): Value | undefined
+  set(key: Key, value: Value): unknown
+}
+
 /** Returns the value of `key`. If the map has none, stores and returns the result of `make`. */
-export function getOrInsert<Key, Value extends object>(
-  map: { get(key: Key): Value | undefined; set(key: Key, value: Value): unknown },
+export function getOrInsert<Key, Value extends object | string>(
+  map: AnyMap<Key, Value>,
   key: Key,
-  make: () => NoInfer<Value>,
+  make: (key: Key) => NoInfer<Value>,
 ): Value {
   const known = map.get(key)
   if (known !== undefined) return known
-  const made = make()
+  const made = make(key)
   map.set(key, made)
   return made
 }
+
+/** Calls `make` once for each key, unless it throws. Pass a WeakMap to forget a result together with its key. */
+export const memoize =
+  <Key, Value extends object | string>(make: (key: Key) => Value, results: AnyMap<Key, Value> = new Map()) =>
+  (key: Key): Value =>
+    getOrInsert(results, key, make)

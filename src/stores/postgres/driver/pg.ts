@@ -2,7 +2,7 @@
 // failed statement had been sent. A connection that does not answer in time is destroyed, and the pool opens a new one.
 
 import type { Clock } from '../../../core/clock.js'
-import { memoize } from '../../../core/memoize.js'
+import { memoize } from '../../../core/maps.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { type Adapter, cellsOf, type Row, type RunOptions } from './adapter.js'
 import { failure, keepsSession, timedOut } from './failure.js'

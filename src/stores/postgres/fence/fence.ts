@@ -3,7 +3,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { LeaseLostError, StoreError } from '../../../core/errors.js'
-import { memoize } from '../../../core/memoize.js'
+import { memoize } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'

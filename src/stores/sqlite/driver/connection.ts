@@ -3,7 +3,7 @@
 
 import { statSync } from 'node:fs'
 import type { Clock } from '../../../core/clock.js'
-import { memoize } from '../../../core/memoize.js'
+import { memoize } from '../../../core/maps.js'
 import { warn } from '../../../core/warnings.js'
 import type { KeyState, Step } from '../../../protocol/protocol.js'
 import { repairTrouble } from '../../shared/sql/schema.js'

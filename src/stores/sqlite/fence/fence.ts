@@ -4,7 +4,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
-import { memoize } from '../../../core/memoize.js'
+import { memoize } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, admits, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
