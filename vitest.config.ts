@@ -25,8 +25,11 @@ if (process.platform === 'darwin') process.env.TMPDIR = '/private/tmp'
 const files = filesByProject()
 
 function project(name: Project, settings: TestProjectInlineConfiguration['test'] = {}): TestProjectInlineConfiguration {
-  const common = { testTimeout: 60_000, hookTimeout: 60_000, runner: './test/runner/skipping.ts' }
-  return { resolve, test: { name, include: files[name], ...common, ...settings } }
+  const timeouts = { testTimeout: 60_000, hookTimeout: 60_000, expect: { poll: { timeout: 30_000 } } }
+  return {
+    resolve,
+    test: { name, include: files[name], runner: './test/runner/skipping.ts', ...timeouts, ...settings },
+  }
 }
 
 /** The MySQL suites run on MariaDB in `stores`, and again on MySQL. If mysqld is missing, they are skipped. */

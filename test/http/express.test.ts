@@ -12,7 +12,7 @@ import { type ExpressRequest, expressIdempotent, type IdempotentOptions } from '
 import type { Records } from '../../src/idempotency/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { listen, PATIENTLY } from './servers.js'
+import { listen } from './servers.js'
 
 const scope = () => 'a'
 const JSON_TYPE = 'application/json; charset=utf-8'
@@ -123,7 +123,7 @@ describe.each([
       expect([response.status, response.headers.get('idempotency-replayed')]).toEqual([201, replayed])
       expect(await response.json()).toBe('paid'.repeat(50_000))
       // Afterwards the connection ends, as Express wants.
-      if (replayed === null) await expect.poll(() => open, PATIENTLY).toBe(0)
+      if (replayed === null) await expect.poll(() => open).toBe(0)
     }
     await close()
   })
@@ -167,9 +167,9 @@ describe.each([
       },
       async (send) => {
         await expect(send()).rejects.toThrow()
-        await expect.poll(() => clock.pending, PATIENTLY).toBeGreaterThan(1)
+        await expect.poll(() => clock.pending).toBeGreaterThan(1)
         await clock.advance(61_000)
-        await expect.poll(async () => (await send()).status, PATIENTLY).toBe(500)
+        await expect.poll(async () => (await send()).status).toBe(500)
         expect(await (await send()).json()).toMatchObject({ code: 'UNKNOWN_OUTCOME' })
       },
       { clock },
@@ -190,13 +190,13 @@ describe.each([
       async (send) => {
         const controller = new AbortController()
         const gone = send({ signal: controller.signal }).catch(() => 'gone')
-        await expect.poll(() => answer, PATIENTLY).toBeDefined()
+        await expect.poll(() => answer).toBeDefined()
         const { pending } = clock
         controller.abort()
         expect(await gone).toBe('gone')
-        await expect.poll(() => clock.pending, PATIENTLY).toBe(pending + 1) // the server has seen the disconnect
+        await expect.poll(() => clock.pending).toBe(pending + 1) // the server has seen the disconnect
         await clock.advance(61_000)
-        await expect.poll(async () => (await send()).status, PATIENTLY).toBe(500)
+        await expect.poll(async () => (await send()).status).toBe(500)
         answer?.()
         expect(errors).toEqual([])
       },

@@ -4,7 +4,7 @@ import fastify, { type FastifyInstance, type FastifyReply } from 'fastify'
 import { afterEach, expect, it } from 'vitest'
 import { fastifyIdempotent, type IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
-import { listen, PATIENTLY } from './servers.js'
+import { listen } from './servers.js'
 
 let app: FastifyInstance
 afterEach(() => app.close())
@@ -94,7 +94,7 @@ it('a client that goes away in the middle of a long answer ends the stream that 
   await body?.getReader().read()
   source.on('error', () => {}) // the abort arrives as an error
   controller.abort()
-  await expect.poll(() => source.destroyed, PATIENTLY).toBe(true)
+  await expect.poll(() => source.destroyed).toBe(true)
 })
 
 it('a handler reads a buffered body as a web stream, and another body with the same key is refused', async () => {

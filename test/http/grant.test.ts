@@ -10,7 +10,6 @@ import { fenced, fencedFetch, formatGrant, idempotent, parseGrant } from '../../
 import { createLeases, type Grant, LeaseLostError, type Leases, StaleTokenError } from '../../src/index.js'
 import { memoryRecords, memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { PATIENTLY } from './servers.js'
 
 const grant: Grant = { key: 'invoice:42', token: 1_764_543_210_123_456, claim: 'secret-claim', holder: 'web-1' }
 
@@ -163,7 +162,7 @@ describe('fencedFetch', () => {
     const send = fencedFetch(lease)
     const controller = new AbortController()
     const [mine, lost] = [send(`${here.url}/mine`, { signal: controller.signal }), send(`${here.url}/lost`)]
-    await expect.poll(() => here.seen.length, PATIENTLY).toBe(2)
+    await expect.poll(() => here.seen.length).toBe(2)
     controller.abort(new Error('enough'))
     await expect(mine).rejects.toThrow('enough')
     const lostError = lost.catch((error) => error)

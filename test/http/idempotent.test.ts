@@ -8,7 +8,7 @@ import { keptByDefault, responseCodec } from '../../src/http/stored-response.js'
 import type { Records } from '../../src/idempotency/contract.js'
 import { StoreError } from '../../src/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
-import { frameworks, OUTER_HEADER, PATIENTLY, type Running } from './servers.js'
+import { frameworks, OUTER_HEADER, type Running } from './servers.js'
 
 const JSON_BODY = '{"amount":100,"to":"shop"}'
 
@@ -219,7 +219,7 @@ describe.each(frameworks)('$name', ({ start }) => {
         open = resolve
       })
       const first = post(shop)
-      await expect.poll(() => shop.shop.effects, PATIENTLY).toBe(1)
+      await expect.poll(() => shop.shop.effects).toBe(1)
       const second = await post(shop)
       expect(second.status).toBe(409)
       expect(Number(second.headers.get('retry-after'))).toBeGreaterThanOrEqual(1)
@@ -303,7 +303,7 @@ describe.each(frameworks)('$name', ({ start }) => {
           answered = true
           return response
         })
-        await expect.poll(() => shop.shop.effects, PATIENTLY).toBe(1)
+        await expect.poll(() => shop.shop.effects).toBe(1)
         expect((await post(shop)).status).toBe(409)
         expect(answered).toBe(false)
         record()
@@ -376,11 +376,11 @@ describe.each(frameworks)('$name', ({ start }) => {
           headers: { 'idempotency-key': '"key-1"', 'content-type': 'application/json', 'x-tenant': 'a' },
         })
         .catch(() => 'gone')
-      await expect.poll(() => shop.shop.effects, PATIENTLY).toBe(1)
+      await expect.poll(() => shop.shop.effects).toBe(1)
       controller.abort()
       expect(await gone).toBe('gone')
       open()
-      await expect.poll(async () => (await post(shop)).status, PATIENTLY).toBe(201)
+      await expect.poll(async () => (await post(shop)).status).toBe(201)
       expect(shop.shop.effects).toBe(1)
     }))
 })

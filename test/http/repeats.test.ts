@@ -5,7 +5,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { type Framework, frameworks, PATIENTLY, type Running } from './servers.js'
+import { type Framework, frameworks, type Running } from './servers.js'
 
 /** Status, whether it is a replay, and the code of a refusal or the text. */
 type Reply = readonly [status: number, replayed: boolean, text: string]
@@ -72,7 +72,7 @@ describe.each(frameworks)('$name', (framework) => {
         open = resolve
       })
       const first = ask('plain')
-      await expect.poll(() => shop.effects, PATIENTLY).toBe(1)
+      await expect.poll(() => shop.effects).toBe(1)
       expect(await ask('plain')).toEqual([409, false, 'IN_PROGRESS'])
       expect(await ask('plain', { body: '{"amount":1}' })).toEqual([422, false, 'KEY_REUSED'])
       open()
@@ -101,15 +101,15 @@ describe.each(frameworks)('$name', (framework) => {
       async (shop, ask, state) => {
         const controller = new AbortController()
         const first = ask('never', { signal: controller.signal }).catch(() => 'gone')
-        await expect.poll(() => shop.effects, PATIENTLY).toBe(1)
+        await expect.poll(() => shop.effects).toBe(1)
         const { pending } = clock
         controller.abort()
         expect(await first).toBe('gone')
-        await expect.poll(() => clock.pending, PATIENTLY).toBe(pending + 1) // the server has seen the disconnect
+        await expect.poll(() => clock.pending).toBe(pending + 1) // the server has seen the disconnect
         await clock.advance(59_000)
         expect(await ask('never')).toEqual([409, false, 'IN_PROGRESS'])
         await clock.advance(2_000)
-        await expect.poll(state, PATIENTLY).toBe('unknown')
+        await expect.poll(state).toBe('unknown')
         expect(await ask('never')).toEqual([500, false, 'UNKNOWN_OUTCOME'])
         expect(await ask('never', { body: '{}' })).toEqual([422, false, 'KEY_REUSED'])
         expect(shop.effects).toBe(1)
@@ -138,7 +138,7 @@ describe.each(frameworks)('$name', (framework) => {
         await expect(ask('never', { signal: client.signal })).rejects.toThrow()
         await vi.waitUntil(() => shop.effects === 1, 20_000)
         await clock.advance(61_000)
-        await expect.poll(state, PATIENTLY).toBe('unknown')
+        await expect.poll(state).toBe('unknown')
       },
       options,
     )

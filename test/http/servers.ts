@@ -44,9 +44,6 @@ export interface Framework {
 /** A header that an earlier middleware sets, as CORS does. */
 export const OUTER_HEADER = 'access-control-allow-origin'
 
-/** The options of `expect.poll`, whose default of one second is too short for a busy machine. */
-export const PATIENTLY = { timeout: 30_000 }
-
 const newShop = (): Shop => ({ effects: 0, runs: [], gate: Promise.resolve() })
 
 /** The work of every handler. `how` comes from the query. */

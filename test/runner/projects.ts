@@ -10,8 +10,11 @@ export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 const FOLDERS = ['test', 'bench/test', 'spec']
 /** The modules of test/servers, except those that start no server. */
 const SERVER = /^test\/servers\/(?!(programs|ps|freezing|waiting|ports)\.ts$)/
-/** These start dozens of busy processes, which would starve the tests of other workers until their leases expire. */
-const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts']
+/**
+ * These start dozens of processes. They would starve the tests of other workers until their leases expire, and other
+ * workers would disturb the times that they measure.
+ */
+const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts', 'bench/test/torture.test.ts']
 const SIMULATION = /model|simulation|mutations/
 /** Code that starts processes or threads, or loads a package of test/clients. */
 const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/

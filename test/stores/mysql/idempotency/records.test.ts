@@ -34,7 +34,7 @@ runRecordCases(
     const own = server.pool({ connectionLimit: 4 })
     const open = () => mysqlRecords(own, { table })
     await open().install() // not within the times that a case measures
-    return { records: open(), other: open(), unitMs: isMysql ? 4_000 : 1_500, passMs: pass, close: () => own.end() }
+    return { records: open(), other: open(), unitMs: isMysql ? 4_000 : 2_500, passMs: pass, close: () => own.end() }
   },
   { concurrent: true },
 )

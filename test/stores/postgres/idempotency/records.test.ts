@@ -44,7 +44,7 @@ function withCases(name: string, connect: () => Connected): void {
         const table = `${name} case ${cases++}`
         const open = () => postgresRecords(connected.client, { table })
         await open().install() // not within the times that a case measures
-        return { records: open(), other: open(), unitMs: 1_500, passMs: pass, close: async () => {} }
+        return { records: open(), other: open(), unitMs: 2_500, passMs: pass, close: async () => {} }
       },
       { concurrent: true },
     )

@@ -37,7 +37,7 @@ function withCases(
         return {
           records: open(),
           other: open(),
-          unitMs: 1_500,
+          unitMs: 2_500,
           prunesItself: true,
           passMs: pass,
           close: async () => {},
