@@ -31,7 +31,7 @@ import { NotYet, type Versioned, type VersionedRecords, type WriteKind } from '.
 import { Heartbeats } from './heartbeats.js'
 import { inParallel } from './parallel.js'
 import { recordOf, stateOf } from './state.js'
-import { Watch } from './watch.js'
+import { wakeUps } from './watch.js'
 
 /** The arguments of `observedStore`. */
 export interface ObservedStoreParts<Read extends Versioned> {
@@ -305,8 +305,9 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       : {
           watch: (key, { claim, signal }) =>
             closing.until(signal, (ended) =>
-              new Watch({
+              wakeUps({
                 clock,
+                claim,
                 signal: ended,
                 records: (ending) => records.watch?.(key, ending) ?? [],
                 read: () => records.read(key),
@@ -315,7 +316,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
                   const nowMs = clock.monoMs()
                   return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), leftMs: state.expiresMs - nowMs }
                 },
-              }).wakeUps(),
+              }),
             ),
         }),
 
