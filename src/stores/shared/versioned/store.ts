@@ -104,8 +104,8 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
   async function step<Answer>(
     key: string,
     call: CallOptions | undefined,
-    kindOf: (answer: Answer, before: protocol.KeyState, after: protocol.KeyState) => WriteKind,
     run: Transition<Answer>,
+    kindOf: (answer: Answer, before: protocol.KeyState, after: protocol.KeyState) => WriteKind = () => 'other',
     tooEarly?: (leftMs: number, state: protocol.KeyState) => Answer,
   ): Promise<Done<Answer>> {
     checkOpen()
@@ -204,11 +204,11 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     const { answer } = await step<RenewOutcome>(
       key,
       call,
-      () => (last ? 'last renewal' : 'renewal'),
       (state, nowMs) => {
         const renewed = protocol.renew(state, { claim, ttlMs: roundedMs, last }, nowMs)
         return renewed.answer.is === 'lost' ? { ...renewed, state } : renewed
       },
+      () => (last ? 'last renewal' : 'renewal'),
     )
     return answer
   }
@@ -223,9 +223,9 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       const { answer, token, unchanged } = await step<Granted | Refused>(
         request.key,
         call,
-        kindOf,
         // A record has room for one holder, so these stores lack the capability `limit`.
         (state, nowMs) => protocol.acquire(state, { ...request, ttlMs, limit: 1 }, nowMs, RULES),
+        kindOf,
         (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
       )
       if (answer.is === 'granted') return { ...answer, token }
@@ -246,23 +246,11 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     },
 
     async release({ key, claim }, call) {
-      return (
-        await step(
-          key,
-          call,
-          () => 'other',
-          (state, nowMs) => protocol.release(state, claim, nowMs),
-        )
-      ).answer
+      return (await step(key, call, (state, nowMs) => protocol.release(state, claim, nowMs))).answer
     },
 
     async withdraw(key, claim, call) {
-      await step(
-        key,
-        call,
-        () => 'other',
-        (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES),
-      )
+      await step(key, call, (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES))
     },
 
     async inspect(key, call) {
@@ -283,20 +271,15 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
 
     async revoke(key, { force = false } = {}, call) {
       let revoked: LeaseRecord | null = null
-      const { answer } = await step<LeaseRecord | null>(
-        key,
-        call,
-        () => 'other',
-        (state, nowMs) => {
-          const before = protocol.record(key, state, nowMs)
-          const next = protocol.revoke(state, force, nowMs, RULES)
-          // If the response to a forced revocation was lost, the retry finds the claim among the revoked claims.
-          const isDone = state.ended.some((entry) => entry.revoked && entry.claim === revoked?.claim)
-          if (next.answer) revoked = before
-          else if (!isDone) revoked = null
-          return { ...next, answer: revoked }
-        },
-      )
+      const { answer } = await step<LeaseRecord | null>(key, call, (state, nowMs) => {
+        const before = protocol.record(key, state, nowMs)
+        const next = protocol.revoke(state, force, nowMs, RULES)
+        // If the response to a forced revocation was lost, the retry finds the claim among the revoked claims.
+        const isDone = state.ended.some((entry) => entry.revoked && entry.claim === revoked?.claim)
+        if (next.answer) revoked = before
+        else if (!isDone) revoked = null
+        return { ...next, answer: revoked }
+      })
       return answer
     },
 
