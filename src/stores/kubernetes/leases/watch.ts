@@ -1,6 +1,7 @@
 // Shares one watch of the namespace among all waiters of a store. The connection may be half-open, so the watch has a
 // deadline. An ended watch is reopened, and every waiter reads its Lease again.
 import type { Clock, Timer } from '../../../core/clock.js'
+import { SetMap } from '../../shared/set-map.js'
 import type { KubernetesLease, KubernetesWatch } from '../driver/client.js'
 import { toStoreError } from '../driver/failure.js'
 
@@ -22,7 +23,7 @@ export class WatchHub {
   readonly #watch: KubernetesWatch
   readonly #namespace: string
   readonly #clock: Clock
-  readonly #listeners = new Map<string, Set<Listener>>()
+  readonly #listeners = new SetMap<Listener>()
   #running: { abort(): void } | undefined
   #generation = 0
   #open = false
@@ -50,8 +51,7 @@ export class WatchHub {
       },
     }
     const stop = () => wake?.()
-    const listeners = this.#listeners.get(name) ?? new Set()
-    this.#listeners.set(name, listeners.add(listener))
+    this.#listeners.add(name, listener)
     signal.addEventListener('abort', stop)
     if (this.#open) pending.push(undefined)
     else if (this.#running === undefined) this.#begin()
@@ -68,8 +68,7 @@ export class WatchHub {
       }
     } finally {
       signal.removeEventListener('abort', stop)
-      listeners.delete(listener)
-      if (listeners.size === 0 && this.#listeners.get(name) === listeners) this.#listeners.delete(name)
+      this.#listeners.remove(name, listener)
       if (this.#listeners.size === 0) this.close()
     }
   }

@@ -1,4 +1,5 @@
 // The unfinished acquires of this process, by claim, so that a release or withdrawal can cancel them.
+import { SetMap } from '../../shared/set-map.js'
 
 /** One unfinished acquire. */
 interface Attempt {
@@ -9,17 +10,15 @@ interface Attempt {
 
 /** The unfinished attempts, by claim. */
 export class Attempts {
-  readonly #running = new Map<string, Set<Attempt>>()
+  readonly #running = new SetMap<Attempt>()
   #last = 0
 
   add(id: string, attempt: Attempt): void {
-    this.#running.set(id, (this.#running.get(id) ?? new Set()).add(attempt))
+    this.#running.add(id, attempt)
   }
 
   delete(id: string, attempt: Attempt): void {
-    const running = this.#running.get(id)
-    running?.delete(attempt)
-    if (running?.size === 0) this.#running.delete(id)
+    this.#running.remove(id, attempt)
   }
 
   has(id: string): boolean {

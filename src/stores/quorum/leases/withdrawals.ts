@@ -5,6 +5,7 @@ import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { Grant } from '../../../protocol/contract.js'
+import { SetMap } from '../../shared/set-map.js'
 import { BACKGROUND_MAX, type Node } from '../driver/node.js'
 import { idOf } from './claims.js'
 
@@ -30,7 +31,7 @@ export class Withdrawals {
   readonly #timeoutMs: number
   readonly #jobs: readonly JobQueue[]
   /** For each claim, the nodes that have yet to confirm the withdrawal. */
-  readonly #open = new Map<string, Set<number>>()
+  readonly #open = new SetMap<number>()
   #closed = false
 
   constructor(nodes: readonly Node[], clock: Clock, random: Random, timeoutMs: number) {
@@ -64,17 +65,14 @@ export class Withdrawals {
 
   /** Marks a withdrawal as pending. Returns false if it was pending already. */
   begin(id: string, index: number): boolean {
-    const open = this.#open.get(id) ?? new Set()
-    if (open.has(index)) return false
-    this.#open.set(id, open.add(index))
+    if (this.#open.get(id)?.has(index) === true) return false
+    this.#open.add(id, index)
     return true
   }
 
   /** Marks a withdrawal as finished: the node has confirmed it, or the retries have run out. */
   done(id: string, index: number): void {
-    const open = this.#open.get(id)
-    open?.delete(index)
-    if (open?.size === 0) this.#open.delete(id)
+    this.#open.remove(id, index)
   }
 
   close(): void {

@@ -1,4 +1,5 @@
 // The open watches of a store, by key and by claim.
+import { SetMap } from '../set-map.js'
 import { Watcher } from './watcher.js'
 
 export class KeyWatcher extends Watcher {
@@ -10,12 +11,10 @@ export class KeyWatcher extends Watcher {
   }
 }
 
-type Index = Map<string, Set<KeyWatcher>>
-
 export class KeyWatchers {
   readonly all = new Set<KeyWatcher>()
-  readonly #byKey: Index = new Map()
-  readonly #byClaim: Index = new Map()
+  readonly #byKey = new SetMap<KeyWatcher>()
+  readonly #byClaim = new SetMap<KeyWatcher>()
   readonly #onEnd: (watcher: KeyWatcher) => void
   #isClosed = false
 
@@ -27,15 +26,15 @@ export class KeyWatchers {
   add(key: string, claim: string, signal: AbortSignal): KeyWatcher {
     const watcher: KeyWatcher = new KeyWatcher(key, claim, signal, () => {
       this.all.delete(watcher)
-      removeFrom(this.#byKey, key, watcher)
-      removeFrom(this.#byClaim, claim, watcher)
+      this.#byKey.remove(key, watcher)
+      this.#byClaim.remove(claim, watcher)
       this.#onEnd(watcher)
     })
     if (this.#isClosed) watcher.end()
     else if (!signal.aborted) {
       this.all.add(watcher)
-      this.#byKey.set(key, (this.#byKey.get(key) ?? new Set()).add(watcher))
-      this.#byClaim.set(claim, (this.#byClaim.get(claim) ?? new Set()).add(watcher))
+      this.#byKey.add(key, watcher)
+      this.#byClaim.add(claim, watcher)
     }
     return watcher
   }
@@ -57,10 +56,4 @@ export class KeyWatchers {
     this.#isClosed = true
     for (const watcher of this.all) watcher.end()
   }
-}
-
-function removeFrom(index: Index, name: string, watcher: KeyWatcher): void {
-  const watchers = index.get(name)
-  watchers?.delete(watcher)
-  if (watchers?.size === 0) index.delete(name)
 }
