@@ -4,6 +4,7 @@
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import { giveUpMsOf } from '../../../core/store-call.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 import { dateHeaderMs } from '../../shared/date-header.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
@@ -44,7 +45,9 @@ export function kubernetesRecords(
     const untilMs = clock.monoMs() + Math.min(giveUpMsOf(call) ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
     for (;;) {
       try {
-        const answer = await withTimeout(send, untilMs - clock.monoMs())
+        const leftMs = untilMs - clock.monoMs()
+        const timedOut = () => new Error(`no answer within ${Math.round(leftMs)} ms`)
+        const answer = await withTimeLimit(clock, { ms: Math.max(0, leftMs), timedOut }, send)
         refusals.record(request)
         return answer
       } catch (error) {
@@ -56,53 +59,23 @@ export function kubernetesRecords(
     }
   }
 
-  function withTimeout<T>(send: (signal: AbortSignal) => Promise<T>, leftMs: number): Promise<T> {
-    const ending = new AbortController()
-    return new Promise<T>((resolve, reject) => {
-      const timer = clock.setTimer(Math.max(0, leftMs), () => {
-        reject(new Error(`no answer within ${Math.round(leftMs)} ms`))
-        ending.abort()
-      })
-      send(ending.signal)
-        .then(resolve, reject)
-        .finally(() => timer.cancel())
-    })
-  }
-
-  async function read(key: string, call?: CallOptions): Promise<LeaseRead | null> {
+  /**
+   * Sends a request about the Lease of a key. Returns undefined if `isExpected` accepts the error. A read expects a
+   * missing Lease. A write expects a conflict: another client has created, written or deleted the Lease.
+   */
+  async function askForLease(
+    verb: ApiRequest['verb'],
+    key: string,
+    call: CallOptions | undefined,
+    isExpected: (error: unknown) => boolean,
+    send: (name: string, signal: AbortSignal) => Promise<KubernetesLease>,
+  ): Promise<LeaseRead | undefined> {
     const name = toLeaseName(key)
-    const request: ApiRequest = { verb: 'get', namespace, name }
+    const request: ApiRequest = { verb, namespace, name }
     try {
-      return readLease(key, await ask(request, call, (signal) => api.readNamespacedLease({ name, namespace, signal })))
+      return readLease(key, await ask(request, call, (signal) => send(name, signal)))
     } catch (error) {
-      if (isNotFound(error)) return null
-      throw refusals.toStoreError(error, request)
-    }
-  }
-
-  async function create(key: string, body: KubernetesLease, call?: CallOptions): Promise<LeaseRead | undefined> {
-    const request: ApiRequest = { verb: 'create', namespace, name: toLeaseName(key) }
-    try {
-      return readLease(
-        key,
-        await ask(request, call, (signal) => api.createNamespacedLease({ namespace, body, signal })),
-      )
-    } catch (error) {
-      if (isConflict(error)) return undefined // Another client has created it.
-      throw refusals.toStoreError(error, request)
-    }
-  }
-
-  async function replace(key: string, body: KubernetesLease, call?: CallOptions): Promise<LeaseRead | undefined> {
-    const name = toLeaseName(key)
-    const request: ApiRequest = { verb: 'update', namespace, name }
-    try {
-      return readLease(
-        key,
-        await ask(request, call, (signal) => api.replaceNamespacedLease({ name, namespace, body, signal })),
-      )
-    } catch (error) {
-      if (isConflict(error)) return undefined // Another client has written or deleted it.
+      if (isExpected(error)) return undefined
       throw refusals.toStoreError(error, request)
     }
   }
@@ -124,7 +97,10 @@ export function kubernetesRecords(
   }
 
   return {
-    read,
+    async read(key, call) {
+      const get = (name: string, signal: AbortSignal) => api.readNamespacedLease({ name, namespace, signal })
+      return (await askForLease('get', key, call, isNotFound, get)) ?? null
+    },
 
     serverTimeMs: async () => api.serverTimeMs,
 
@@ -145,14 +121,19 @@ export function kubernetesRecords(
       let base = over
       if (base === null) {
         const isGrant = kind === 'grant'
-        const first = leaseOf(key, namespace, isGrant ? EMPTY_RECORD : record, null, 'other', clock.wallMs())
-        const created = await create(key, first, call)
+        const body = leaseOf(key, namespace, isGrant ? EMPTY_RECORD : record, null, 'other', clock.wallMs())
+        const created = await askForLease('create', key, call, isConflict, (_, signal) =>
+          api.createNamespacedLease({ namespace, body, signal }),
+        )
         if (created === undefined || !isGrant) return created
         base = created
       }
       const leftMs = kind === 'grant' && base.transitions === 0 ? await waitOutCreation(base, untilMs) : 0
       if (leftMs > 0) return new NotYet(base, leftMs)
-      const written = await replace(key, leaseOf(key, namespace, record, base, kind, clock.wallMs()), call)
+      const body = leaseOf(key, namespace, record, base, kind, clock.wallMs())
+      const written = await askForLease('update', key, call, isConflict, (name, signal) =>
+        api.replaceNamespacedLease({ name, namespace, body, signal }),
+      )
       if (written !== undefined) ungrantedSinceMs.delete(written.lease.metadata?.uid ?? '')
       return written
     },
@@ -161,20 +142,10 @@ export function kubernetesRecords(
       const request: ApiRequest = { verb: 'list', namespace }
       let next: string | undefined
       do {
-        const from = next
-        let page: Awaited<ReturnType<KubernetesLeases['listNamespacedLease']>>
-        try {
-          page = await ask(request, undefined, (signal) =>
-            api.listNamespacedLease({
-              namespace,
-              limit: PAGE_SIZE,
-              signal,
-              ...(from === undefined ? {} : { _continue: from }),
-            }),
-          )
-        } catch (error) {
-          throw refusals.toStoreError(error, request)
-        }
+        const query = { namespace, limit: PAGE_SIZE, ...(next === undefined ? {} : { _continue: next }) }
+        const page = await ask(request, undefined, (signal) => api.listNamespacedLease({ ...query, signal })).catch(
+          (error: unknown) => Promise.reject(refusals.toStoreError(error, request)),
+        )
         for (const lease of page.items) {
           const key = keyOf(lease)
           if (key?.startsWith(prefix)) yield { key, read: readLease(key, lease) }
