@@ -7,8 +7,9 @@ import { join } from 'node:path'
 import { type Clock, systemClock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
+import { linesOf } from '../shared/lines.js'
 import type { KubernetesLease, KubernetesLeaseList, KubernetesLeases, KubernetesWatch } from './driver/client.js'
-import { ApiError, type Body, readLines, readText } from './driver/http.js'
+import { ApiError, type Body, readText } from './driver/http.js'
 
 /** Options of `inClusterLeases`. In a pod, none is needed. */
 export interface InClusterOptions {
@@ -187,10 +188,11 @@ class InCluster implements InClusterLeases {
     }
     const url = `${path}${queryOf({ ...query, watch: true })}`
     void this.#send('GET', url, { signal: ending.signal }, async (body) => {
-      await readLines(body, (line) => {
+      for await (const line of linesOf(body)) {
+        if (line.trim() === '') continue
         const { type, object } = JSON.parse(line) as { type: string; object: KubernetesLease }
         callback(type, object)
-      })
+      }
     }).then(() => end(null), end)
     return ending
   }

@@ -7,6 +7,7 @@ import { giveUpMsOf } from '../../../core/store-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { closedError } from '../../shared/common.js'
 import { dateHeaderMs } from '../../shared/date-header.js'
+import { linesOf } from '../../shared/lines.js'
 import { type Connection, checkConnection, type EtcdConnection } from './client.js'
 import type { Deadline } from './deadline.js'
 import { asNotApplied, connectionError, EtcdError, refused, SetupError } from './failure.js'
@@ -172,14 +173,8 @@ export class Gateway {
       const init = { method: 'POST', headers, body, signal: ending.signal } as const
       const response = await this.#connection.fetch(endpoint + path, init)
       if (response.status !== 200) throw refused(await response.text(), response.status, what, endpoint)
-      const decoder = new TextDecoder()
-      let rest = ''
-      for await (const chunk of (response.body ?? []) as AsyncIterable<Uint8Array>) {
-        rest += decoder.decode(chunk, { stream: true })
-        const lines = rest.split('\n')
-        rest = lines.pop() ?? ''
-        for (const line of lines) if (line !== '') yield JSON.parse(line)
-      }
+      for await (const line of linesOf((response.body ?? []) as AsyncIterable<Uint8Array>))
+        if (line !== '') yield JSON.parse(line)
     } catch (error) {
       if (ending.signal.aborted) return
       this.#failOver(endpoint)
