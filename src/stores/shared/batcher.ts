@@ -4,7 +4,7 @@
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
-import { spareMsOf, statementMsOf } from './call-options.js'
+import { ownSignalOf, spareMsOf, statementMsOf } from './call-options.js'
 
 const BATCH_MAX = 500
 
@@ -135,7 +135,7 @@ export class Batcher<Op, Answer> {
   }
 
   #rejectIfGivenUp({ giveUpMonoMs, call, reject }: Pending<Op, Answer>, nowMonoMs: number): boolean {
-    if (giveUpMonoMs > nowMonoMs && !hasAborted(call)) return false
+    if (giveUpMonoMs > nowMonoMs && ownSignalOf(call)?.aborted !== true) return false
     reject(
       new StoreError('not sent: the call timed out or was aborted while others were being sent', { outcome: 'none' }),
     )
@@ -222,10 +222,3 @@ function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, ans
     reject(error)
   }
 }
-
-/**
- * The client creates a call's signal lazily in a getter. To avoid the cost of creating it, the signal is read only if
- * it is an own property of `call`.
- */
-const hasAborted = (call: CallOptions | undefined) =>
-  call !== undefined && Object.hasOwn(call, 'signal') && call.signal?.aborted === true

@@ -22,6 +22,13 @@ export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | u
   spareMs: spareMsOf(call),
 })
 
+/**
+ * The signal of a call, if it is an own property. Holdfast's own callers provide `signal` through an inherited getter,
+ * which creates it on first use. This function avoids that cost.
+ */
+export const ownSignalOf = (call: CallOptions | undefined): AbortSignal | undefined =>
+  call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
+
 interface Prunable {
   prune?(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
 }

@@ -12,6 +12,13 @@ export const closedError = (storeName: string): StoreError =>
 export const recordsClosedError = (): StoreError =>
   new StoreError('these records are closed', { outcome: 'none', cause: new ClosedError('these records are closed') })
 
+/** The error for a stored value of another application. */
+export const foreignValueError = (key: string, where: string, remedy: string): StoreError =>
+  new StoreError(
+    `"${key}" has a value in ${where} that Holdfast did not write, and leaves alone: ${remedy}, or remove it`,
+    { outcome: 'none', permanent: true },
+  )
+
 /**
  * Renews leases concurrently. With several leases, an error becomes the outcome `unknown` of its lease, so that the
  * other outcomes are kept. With one lease, the call rejects.

@@ -5,6 +5,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { giveUpMsOf } from '../../../core/store-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
+import { ownSignalOf } from '../../shared/call-options.js'
 import { closedError } from '../../shared/common.js'
 import { dateHeaderMs } from '../../shared/date-header.js'
 import { linesOf } from '../../shared/lines.js'
@@ -48,9 +49,7 @@ export class Gateway {
   }
 
   deadline(call: CallOptions | undefined): Deadline {
-    // Holdfast's own callers provide `signal` through an inherited getter, which creates it on first use. To avoid that
-    // cost, `signal` is read only if it is an own property.
-    const signal = call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
+    const signal = ownSignalOf(call)
     // With `lateMs`, the caller repeats the call at its timeout while the first request is still running. The repeat
     // should go to another endpoint, so the endpoint is switched after half the timeout.
     const overdueMs = call?.lateMs && call.timeoutMs !== undefined ? call.timeoutMs / 2 : undefined

@@ -3,6 +3,7 @@
 // store the real token.
 
 import { StoreError } from '../../../core/errors.js'
+import { foreignValueError } from '../../shared/common.js'
 import type { ObservedRecord, Versioned, VersionedRecords } from '../../shared/versioned/entries.js'
 import { EMPTY_RECORD } from '../../shared/versioned/entries.js'
 import type { BucketCheck } from '../driver/bucket.js'
@@ -103,11 +104,7 @@ function readEntry(entry: NatsEntry, key: string): Versioned {
   } catch {
     stored = null
   }
-  if (stored?.holdfast !== FORMAT)
-    throw new StoreError(
-      `"${key}" has a value in the bucket that Holdfast did not write, and leaves alone: give the store a bucket of its own, or remove it`,
-      { outcome: 'none', permanent: true },
-    )
+  if (stored?.holdfast !== FORMAT) throw foreignValueError(key, 'the bucket', 'give the store a bucket of its own')
   return { ...versioned(stored as Stored, entry.revision), writtenAtMs: entry.created?.getTime() }
 }
 

@@ -2,7 +2,7 @@
 import { StoreFullError } from '../../../cache/backend/contract.js'
 import { messageOf } from '../../../core/causes.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
-import { codeOf, failure } from '../driver/failure.js'
+import { codeOf, failure, serverErrorOf } from '../driver/failure.js'
 
 export const WHAT = 'a command of the cache'
 
@@ -11,7 +11,7 @@ const RIGHTS =
   '+info +publish +subscribe +cluster|info +cluster|slots'
 
 export function cacheFailure(error: unknown): HoldfastError {
-  const cause = error instanceof StoreError ? error.cause : error
+  const cause = serverErrorOf(error)
   const code = codeOf(cause)
   const refused = (advice: string) => `Redis refused ${WHAT}: ${advice} (${messageOf(cause)})`
   if (code === 'OOM') return new StoreFullError(refused('the server has reached maxmemory'), { outcome: 'none', cause })

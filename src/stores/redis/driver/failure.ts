@@ -73,7 +73,7 @@ export function redirectionOf(error: unknown): { readonly asks: boolean; readonl
 }
 
 /** Unwraps the server's error from a StoreError. */
-const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
+export const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
 /** Whether the command's keys are in several slots. This error proves that the server is a Cluster. */
 export const isCrossSlot = (error: unknown): boolean => codeOf(serverErrorOf(error)) === 'CROSSSLOT'

@@ -4,12 +4,13 @@
 // at which the dataset began (the birth mark), and refuses older tokens.
 
 import { checkBoolean, checkInteger } from '../../../core/checks.js'
-import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
+import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { chunks } from '../../../core/lists.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.js'
 import type { Grant } from '../../../protocol/contract.js'
+import { foreignValueError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
 import { Server } from '../driver/server.js'
@@ -224,7 +225,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
       .finally(() => endCall(calls, call))
     const [admitted, answer] = reply as [unknown, unknown]
     if (answer instanceof Error) throw failure(answer, 'a fenced write', 2)
-    if (Number(admitted) === FOREIGN) throw foreign(answer)
+    if (Number(admitted) === FOREIGN) throw foreignValueError(String(answer), 'Redis', 'give redisFence another prefix')
     if (Number(admitted) === OLDER) throw olderThanDataset(resource, token, Number(answer))
     if (Number(admitted) !== 1) throw new StaleTokenError(resource, token, Number(answer))
     return answer ?? null
@@ -286,12 +287,6 @@ function olderThanDataset(resource: string, token: number, born: number): StaleT
     error.message = `token ${token} is a counter, and the birth mark that an older version of Holdfast stored in this Redis refuses counters: give redisFence the option birthMark: false`
   return error
 }
-
-const foreign = (key: unknown) =>
-  new StoreError(
-    `"${String(key)}" has a value in Redis that Holdfast did not write, and leaves alone: give redisFence another prefix, or remove it`,
-    { outcome: 'none', permanent: true },
-  )
 
 function checkList(option: string, list: unknown): asserts list is readonly unknown[] {
   if (!Array.isArray(list)) throw new InvalidArgumentError(option, list, 'must be a list')

@@ -1,10 +1,9 @@
 // Reads the clock of the Redis server that stores a given key. `TIME` itself takes no key. So it is called from a
 // script that declares the key, which a Cluster routes to the right server.
-import { createHash } from 'node:crypto'
 import type { Server } from '../driver/server.js'
+import { scriptOf } from './scripts.js'
 
-const TEXT = "return redis.call('TIME')"
-const SCRIPT = { text: TEXT, sha: createHash('sha1').update(TEXT).digest('hex') }
+const SCRIPT = scriptOf("return redis.call('TIME')")
 
 export async function timeMsOf(server: Server, redisKey: string): Promise<number> {
   const [seconds, microseconds] = (await server.run('a reading of the clock', SCRIPT, [redisKey], [])) as unknown[]
