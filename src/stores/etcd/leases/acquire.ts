@@ -68,7 +68,6 @@ class Acquisition {
 
   async ask(): Promise<Granted | Refused> {
     const { claim, replaces } = this.#request
-    let snapshot: Snapshot
     if (replaces !== undefined) {
       const { pool } = this.#context
       const retained = await pool.retain(retentionOf(this.#context, this.#request.ttlMs), this.#deadline)
@@ -80,22 +79,20 @@ class Acquisition {
         if (unused !== undefined) await pool.discard(unused, this.#deadline)
         return await this.#granted(answer)
       }
-      snapshot = await this.#snapshotAfter(answer)
-      const result = await this.#afterHandover(snapshot, replaces)
+      const result = await this.#afterHandover(await this.#snapshotAfter(answer), replaces)
       if (result !== undefined) return result
     }
-    let place = this.#context.places.get(this.#request.key, claim)
     for (let attempt = 1; attempt <= TRIES; attempt++) {
+      const place = this.#context.places.get(this.#request.key, claim)
       const answer = await this.#send(place === undefined ? this.#unqueuedTxn() : this.#queuedTxn(place))
       const inner = place === undefined && answer.succeeded === true ? answer.responses?.[0]?.response_txn : undefined
       if (place === undefined ? inner !== undefined && inner.succeeded !== true : answer.succeeded === true) {
         return await this.#granted(answer)
       }
-      snapshot = await this.#snapshotAfter(inner ?? answer)
+      const snapshot = await this.#snapshotAfter(inner ?? answer)
       this.#context.refused.set(this.#request.key, '', true)
       const result = await this.#resultOf(snapshot)
       if (result !== undefined) return result
-      place = this.#context.places.get(this.#request.key, claim)
     }
     throw new StoreError(`others changed "${this.#request.key}" ${TRIES} times at the same moment: try again later`, {
       outcome: 'none',
@@ -103,9 +100,9 @@ class Acquisition {
   }
 
   /** Returns the state of the key after a failed transaction, from the response or else by a read. */
-  async #snapshotAfter({ responses = [], header }: TxnAnswer): Promise<Snapshot> {
+  async #snapshotAfter({ responses = [] }: TxnAnswer): Promise<Snapshot> {
     const { claim } = this.#request
-    if (responses.length > 0) return snapshotOf(responses, header?.revision ?? '0', claim)
+    if (responses.length > 0) return snapshotOf(responses, claim)
     return await read(this.#context.gateway, this.#names, claim, this.#deadline, 1)
   }
 

@@ -28,8 +28,6 @@ export interface QueueEntry {
 
 /** The state of a key, including the entries of one claim. */
 export interface Snapshot {
-  /** The revision at which the state was read. */
-  readonly revision: string
   readonly held: { readonly claim: string; readonly revoked: boolean; readonly kv: KeyValue } | undefined
   readonly grant: { readonly value: GrantValue; readonly token: number; readonly changes: number } | undefined
   readonly last: string
@@ -58,11 +56,10 @@ export const readWaiterBefore = (names: Names, revision: string | undefined): Op
   })
 
 /** Parses the responses to `snapshotReads`. */
-export function snapshotOf(answers: readonly OpAnswer[], revision: string, claim: string): Snapshot {
+export function snapshotOf(answers: readonly OpAnswer[], claim: string): Snapshot {
   const first = (place: number) => answers[place]?.response_range?.kvs?.[0]
   const own = first(4)
   return {
-    revision,
     held: heldBy(first(0)),
     grant: grantIn(first(1)),
     last: decode(first(2)?.value),
@@ -107,7 +104,7 @@ export async function read(
   waiters = 1_000,
 ): Promise<Snapshot> {
   const answer = await query(gateway, 'a read', snapshotReads(names, claim, waiters), deadline)
-  return snapshotOf(answer.responses ?? [], answer.header?.revision ?? '0', claim)
+  return snapshotOf(answer.responses ?? [], claim)
 }
 
 /** Returns why a claim has lost the key. */

@@ -38,7 +38,6 @@ async function* pages(context: Context, prefix: string): AsyncGenerator<Listed[]
         key: keys[i] ?? '',
         record,
         snapshot: {
-          revision: answer.header?.revision ?? '0',
           held: heldBy(responses[3 * i]?.response_range?.kvs?.[0]),
           grant: grantIn(record),
           last: decode(responses[3 * i + 1]?.response_range?.kvs?.[0]?.value),

@@ -52,7 +52,7 @@ export async function releaseIfHeld(
   if (answer.succeeded === true) return undefined
   const inner = answer.responses?.[0]?.response_txn
   if (inner?.succeeded === true) return undefined
-  return snapshotOf((inner?.responses ?? []).slice(leave.length), answer.header?.revision ?? '0', claim)
+  return snapshotOf((inner?.responses ?? []).slice(leave.length), claim)
 }
 
 /** Ends the claim, even if it holds no lease, and refuses its later acquires (G6). */
