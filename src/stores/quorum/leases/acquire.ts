@@ -119,15 +119,9 @@ export class Attempt {
       return
     }
     const floor = Math.max(this.#state.token ?? this.#state.ballot, tokenFloor)
-    const indexes = nodes.map(({ index }) => index)
-    if (ending === undefined) this.#ask(indexes, floor)
-    else {
-      for (const index of ending) this.#votes[index] = ENDED
-      this.#ask(
-        indexes.filter((index) => !ending.has(index)),
-        floor,
-      )
-    }
+    for (const index of ending ?? []) this.#votes[index] = ENDED
+    const indexes = nodes.map(({ index }) => index).filter((index) => ending?.has(index) !== true)
+    this.#ask(indexes, floor)
   }
 
   /** The answer for a claim that cannot be granted. The caller continues with a new claim. */
@@ -179,7 +173,7 @@ export class Attempt {
 
   /** Records that the request has reached the node, and the token of the reply. */
   #recordReply(index: number, reply: Reply<Answer>): void {
-    if (reply.is === 'answer' || !isUnknown(reply.error)) this.#state.inFlight.arrived(index)
+    this.#state.inFlight.replied(index, reply)
     if (reply.is === 'answer' && reply.answer.is !== 'held') this.#state.queued.delete(index)
     if (reply.is === 'answer' && reply.answer.is !== 'restarted')
       this.#quorum.ballots.saw(this.#request.key, reply.answer.token)

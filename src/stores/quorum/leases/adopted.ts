@@ -13,9 +13,9 @@ export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilM
   const state = claims.adopt(id, untilMs - nowMs, nowMs)
   if (state === undefined) return
   adoptions.add(async () => {
-    const record = await majorityRecord(quorum, key, claim).catch(() => undefined) // the next renewal tries again
+    const record = await majorityRecord(quorum, key, claim).catch(() => null) // the next renewal tries again
     if (claims.get(id) !== state) return
-    if (record === undefined) {
+    if (record === null) {
       claims.end(id)
       return
     }
@@ -26,21 +26,20 @@ export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilM
   })
 }
 
-/** Returns the claim's record, with the greatest token of a majority. Undefined if the claim is revoked or lost. */
-async function majorityRecord(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | undefined> {
+/** Returns the claim's record, with the greatest token of a majority. Null if the claim is revoked or lost. */
+async function majorityRecord(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | null> {
   const { nodes, majority } = quorum
-  const { record } = await round<LeaseRecord | null, { record: LeaseRecord | undefined }>(quorum, undefined, {
+  return await round<LeaseRecord | null, LeaseRecord | null>(quorum, undefined, {
     what: 'an inspection',
     send: (store, options) => store.inspect(key, options),
     judge(replies) {
       const answers = answersOf(replies)
       const mine = answers.filter((one) => one !== null && one.state === 'held' && one.claim === claim) as LeaseRecord[]
-      if (mine.some(({ revoked }) => revoked)) return { record: undefined }
+      if (mine.some(({ revoked }) => revoked)) return null
       const [first] = mine
       if (first !== undefined && mine.length >= majority)
-        return { record: { ...first, token: Math.max(...mine.map(({ token }) => token)) } }
-      return mine.length + nodes.length - answers.length < majority ? { record: undefined } : undefined
+        return { ...first, token: Math.max(...mine.map(({ token }) => token)) }
+      return mine.length + nodes.length - answers.length < majority ? null : undefined
     },
   })
-  return record
 }

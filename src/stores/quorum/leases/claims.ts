@@ -1,6 +1,8 @@
 // The state of this process's claims. The token is kept for repeated acquires (G3) and for copying the lease to nodes
 // that lack it. Acquires in flight are counted, so that a release does not overtake them (G6).
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
+import { BoundedMap } from '../../shared/versioned/bounded-map.js'
+import { isUnknown, type Reply } from '../driver/node.js'
 
 /** One claim, as this process knows it. */
 export interface ClaimState {
@@ -40,8 +42,9 @@ export class InFlight {
     this.#counts[index] = (this.#counts[index] ?? 0) + 1
   }
 
-  /** Records that the node has answered one acquire. */
-  arrived(index: number): void {
+  /** Records the node's reply to one acquire. After an unknown outcome, the acquire may still be on its way. */
+  replied(index: number, reply: Reply<unknown>): void {
+    if (reply.is === 'failed' && isUnknown(reply.error)) return
     this.#counts[index] = (this.#counts[index] ?? 1) - 1
     if (this.has(index)) return
     for (const resolve of this.#waiting[index]?.splice(0) ?? []) resolve()
@@ -142,24 +145,17 @@ const MICROS_PER_MS = 1_000
  * Proposes tokens: the wall clock in µs, but above the key's last known token. Exclusion does not depend on the clock.
  */
 export class Ballots {
-  readonly #last = new Map<string, number>()
+  readonly #last = new BoundedMap<number>(KEYS_MAX)
 
   next(key: string, wallMs: number, unit: number): number {
     const ballot = Math.floor(wallMs) * MICROS_PER_MS + Math.floor(unit * MICROS_PER_MS)
-    return Math.min(Math.max(ballot, (this.#last.get(key) ?? 0) + 1), Number.MAX_SAFE_INTEGER)
+    return Math.min(Math.max(ballot, this.last(key) + 1), Number.MAX_SAFE_INTEGER)
   }
 
   /** Records a token from a node's answer. */
   saw(key: string, token: number): void {
-    const last = this.#last.get(key) ?? 0
-    if (last === token) return
-    this.#last.delete(key)
-    this.#last.set(key, Math.max(last, token))
-    if (this.#last.size <= KEYS_MAX) return
-    for (const oldest of this.#last.keys()) {
-      this.#last.delete(oldest)
-      return
-    }
+    const last = this.last(key)
+    if (last !== token) this.#last.set(key, Math.max(last, token))
   }
 
   last(key: string): number {

@@ -67,15 +67,10 @@ export function withdraw(quorum: Quorum, key: string, claim: string, call?: Call
           // Once a majority refuses the claim, the remaining nodes are too few to grant it.
           if (confirmed === majority) resolve()
           if (confirmed + failed.length < nodes.length) return
-          for (const { index } of failed) withdrawals.done(id, index)
+          const indexes = failed.map(({ index }) => index)
+          for (const index of indexes) withdrawals.done(id, index)
           const errors = failed.map(({ error }) => error)
-          if (confirmed >= majority)
-            withdrawals.add(
-              key,
-              claim,
-              failed.map(({ index }) => index),
-              0,
-            )
+          if (confirmed >= majority) withdrawals.add(key, claim, indexes, 0)
           else reject(noMajority(quorum, 'a withdrawal', errors, undefined, `${confirmed} confirmed`))
         },
       })
@@ -91,23 +86,21 @@ export async function revoke(
 ): Promise<LeaseRecord | null> {
   checkCall(quorum, call, 'a revocation')
   const { nodes, majority, withdrawals } = quorum
-  const { record } = await round<LeaseRecord | null, { record: LeaseRecord | null }>(quorum, call, {
+  return await round<LeaseRecord | null, LeaseRecord | null>(quorum, call, {
     what: 'a revocation',
     send: (store, given) => store.revoke(key, options, given),
     judge(replies) {
       const answers = answersOf(replies)
       const { claim, most } = heldBy(answers)
       const left = nodes.length - answers.length
-      if (claim !== undefined && most >= majority) return { record: merge(key, answers, majority) }
-      return most + left < majority ? { record: null } : undefined
+      if (claim !== undefined && most >= majority) return merge(key, answers, majority)
+      return most + left < majority ? null : undefined
     },
-    end(replies, decision) {
+    end(replies, record) {
       // A forced revocation also has to free the nodes that did not answer.
-      if (options.force === true && decision?.record)
-        withdrawals.add(key, decision.record.claim, failedOf(replies), decision.record.ttlMs)
+      if (options.force === true && record) withdrawals.add(key, record.claim, failedOf(replies), record.ttlMs)
     },
   })
-  return record
 }
 
 const failedOf = (replies: Replies<unknown>): number[] =>

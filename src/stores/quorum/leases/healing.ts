@@ -14,7 +14,7 @@ import type {
   RenewRequest,
 } from '../../../protocol/contract.js'
 import { DAY_MS } from '../../shared/common.js'
-import { BACKGROUND_MAX, isUnknown, type Node, type Reply } from '../driver/node.js'
+import { BACKGROUND_MAX, type Node, type Reply } from '../driver/node.js'
 import { type ClaimState, type Claims, idOf } from './claims.js'
 import type { Withdrawals } from './withdrawals.js'
 
@@ -99,17 +99,14 @@ export class Healing {
     const state = this.#stateOf(index, heal)
     if (state === undefined) return this.withdraw(index, heal)
     const request = { ...this.#request(index, heal, state), ...(replaces === undefined ? {} : { replaces }) }
-    const noteArrival = (reply: Reply<unknown>) => {
-      if (reply.is === 'answer' || !isUnknown(reply.error)) state.inFlight.arrived(index)
-    }
     heal.asked++
     state.inFlight.sent(index)
     const send = (store: LeaseStore, call: CallOptions) => store.acquire(request, call)
     const reply = await node.askInBackground('a healing', this.#quorum.nodeTimeoutMs, send, (late) => {
-      noteArrival(late)
+      state.inFlight.replied(index, late)
       this.#withdrawIfEnded(index, heal, late)
     })
-    noteArrival(reply)
+    state.inFlight.replied(index, reply)
     this.#answered(index, heal, reply)
   }
 

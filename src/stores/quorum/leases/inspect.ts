@@ -51,17 +51,16 @@ export function merge(key: string, records: readonly Known[], needed: number): L
 export async function inspect(quorum: Quorum, key: string, call?: CallOptions): Promise<LeaseRecord | null> {
   checkCall(quorum, call, 'an inspection')
   const { nodes, majority } = quorum
-  const { record } = await round<Known, { record: Known }>(quorum, call, {
+  return await round<Known, Known>(quorum, call, {
     what: 'an inspection',
     send: (store, options) => store.inspect(key, options),
     judge(replies) {
       const answers = answersOf(replies)
       const { most: holders } = heldBy(answers)
-      if (holders >= majority) return { record: merge(key, answers, majority) }
-      return holders + nodes.length - answers.length < majority ? { record: merge(key, answers, majority) } : undefined
+      const isCertain = holders >= majority || holders + nodes.length - answers.length < majority
+      return isCertain ? merge(key, answers, majority) : undefined
     },
   })
-  return record
 }
 
 /** The sorted records of one node, read until the node fails. */

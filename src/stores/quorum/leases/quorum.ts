@@ -5,7 +5,7 @@ import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import type { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
-import { type Extension, type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
+import { type Extension, isUnknown, type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
 import type { Attempts } from './attempts.js'
 import type { Ballots, Claims } from './claims.js'
 import type { Healing } from './healing.js'
@@ -103,9 +103,7 @@ export function noMajority(
   quorum: Quorum,
   what: string,
   errors: readonly HoldfastError[],
-  outcome: 'none' | 'unknown' = errors.some((error) => error instanceof StoreError && error.outcome === 'unknown')
-    ? 'unknown'
-    : 'none',
+  outcome: 'none' | 'unknown' = errors.some(isUnknown) ? 'unknown' : 'none',
   detail = '',
 ): HoldfastError {
   const refused = errors.find((error) => !(error instanceof StoreError))

@@ -1,6 +1,6 @@
 // Leases that are held on a majority of independent stores, so that a minority may hang or fail. With Redis servers as
 // the stores, this is Redlock with fencing tokens.
-import { checkDuration } from '../../../core/checks.js'
+import { checkBoolean, checkDuration, hasMethods } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -78,8 +78,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
   if (nodeTimeoutMs === 0) throw new InvalidArgumentError('nodeTimeoutMs', 0, 'must be above 0')
   const waitAfterLossMs = checkDuration('waitAfterLossMs', options.waitAfterLossMs ?? 0)
   if (waitAfterLossMs > 0) checkKeptFor(stores)
-  if (typeof closeStores !== 'boolean')
-    throw new InvalidArgumentError('closeStores', closeStores, 'must be true or false')
+  checkBoolean('closeStores', closeStores)
 
   const servers = new Servers()
   const nodes = stores.map((store, index) => new Node(store, index, clock, servers))
@@ -164,7 +163,7 @@ function checkStores(stores: unknown): asserts stores is readonly LeaseStore[] {
     throw new InvalidArgumentError('stores', stores, 'must be a list of stores, such as [store, store, store]')
   for (const [index, store] of (stores as unknown[]).entries()) {
     const given = store as Partial<LeaseStore> | null
-    if (typeof given !== 'object' || given === null || !METHODS.every((name) => typeof given[name] === 'function'))
+    if (typeof given !== 'object' || given === null || !hasMethods(given, ...METHODS))
       throw new InvalidArgumentError(`stores[${index}]`, store, 'must be a store, such as memoryStore()')
     if (given.capabilities?.tokenFloor !== true)
       throw new InvalidArgumentError(
