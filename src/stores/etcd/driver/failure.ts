@@ -156,16 +156,13 @@ export function connectionError(error: unknown, what: string, endpoint: string):
 export const isLeaseGone = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
 
-/** Sets the outcome `none` for the failure of a preparatory step, such as a login. */
-export function asNotApplied(error: unknown): unknown {
-  if (!(error instanceof StoreError) || error.outcome === 'none') return error
-  return new StoreError(error.message, { outcome: 'none', permanent: error.permanent, cause: error })
-}
-
-/** Sets the outcome `unknown` for a failure after a part of the operation was applied. */
-export function asUnknown(error: unknown): unknown {
-  if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
-  return new StoreError(error.message, { outcome: 'unknown', permanent: error.permanent, cause: error })
+/**
+ * Corrects the outcome of a failed request for its whole operation: `none` after a preparatory step, such as a login,
+ * and `unknown` after a part of the operation was applied.
+ */
+export function withOutcome(error: unknown, outcome: 'none' | 'unknown'): unknown {
+  if (!(error instanceof StoreError) || error.outcome === outcome) return error
+  return new StoreError(error.message, { outcome, permanent: error.permanent, cause: error })
 }
 
 /** Parses an error of the gateway. Its fields differ between etcd 3.4 and 3.6. */

@@ -11,7 +11,7 @@ import { dateHeaderMs } from '../../shared/date-header.js'
 import { linesOf } from '../../shared/lines.js'
 import { type Connection, checkConnection, type EtcdConnection } from './client.js'
 import type { Deadline } from './deadline.js'
-import { asNotApplied, connectionError, EtcdError, refused, SetupError } from './failure.js'
+import { connectionError, EtcdError, refused, SetupError, withOutcome } from './failure.js'
 import { firstToAnswer } from './probe.js'
 import { SharedCall } from './shared-call.js'
 import { type Header, parsed } from './wire.js'
@@ -71,7 +71,7 @@ export class Gateway {
     try {
       return await sharedCall.within(deadline, this.#clock, timeoutError)
     } catch (error) {
-      throw asNotApplied(error)
+      throw withOutcome(error, 'none')
     }
   }
 

@@ -8,7 +8,7 @@
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
-import { asUnknown, isLeaseGone } from '../driver/failure.js'
+import { isLeaseGone, withOutcome } from '../driver/failure.js'
 import {
   type Compare,
   del,
@@ -45,7 +45,7 @@ export async function acquire(
     return await acquisition.ask()
   } catch (error) {
     acquisition.recycleLease()
-    throw acquisition.hasWritten ? asUnknown(error) : error
+    throw acquisition.hasWritten ? withOutcome(error, 'unknown') : error
   }
 }
 

@@ -8,7 +8,7 @@ import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
 import { DAY_MS } from '../../shared/common.js'
 import type { Deadline } from '../driver/deadline.js'
-import { asNotApplied, refused } from '../driver/failure.js'
+import { refused, withOutcome } from '../driver/failure.js'
 import type { Gateway } from '../driver/gateway.js'
 import type { SharedCall } from '../driver/shared-call.js'
 import { type Header, parsed } from '../driver/wire.js'
@@ -129,7 +129,7 @@ export class LeasePool {
         deadline,
       )
       .catch((error) => {
-        throw asNotApplied(error)
+        throw withOutcome(error, 'none')
       })
     const granted = Number(answer.TTL ?? 0)
     if (answer.ID === undefined || !(granted >= seconds)) {
@@ -232,7 +232,7 @@ export class LeasePool {
   /** Keeps an etcd lease alive before the caller attaches a key. Returns false if it has expired. */
   async keepOneAlive(etcdLease: EtcdLease, deadline: Deadline): Promise<boolean> {
     const gone = await this.keep([etcdLease], deadline).catch((error) => {
-      throw asNotApplied(error)
+      throw withOutcome(error, 'none')
     })
     return gone.length === 0
   }
