@@ -1,5 +1,6 @@
 // Buffers a Node response until it is recorded or exceeds the size limit. To handlers it behaves like a response that
 // is being sent: after `end`, nothing can change it.
+import { groupBy } from '../core/lists.js'
 import type { ExpressResponse } from './express-types.js'
 import { headerPairs } from './node-request.js'
 import { concat } from './problem.js'
@@ -110,7 +111,10 @@ export class BufferedResponse {
         ? Array.from({ length: headers.length / 2 }, (_, i) => [headers[2 * i], headers[2 * i + 1]])
         : headers
       : Object.entries(headers ?? {})
-    for (const [name, value] of pairs) this.#res.setHeader(String(name), value as string)
+    for (const same of groupBy(pairs, ([name]) => String(name).toLowerCase()).values()) {
+      const [[name, only]] = same as [[unknown, unknown]]
+      this.#res.setHeader(String(name), (same.length === 1 ? only : same.flatMap(([, value]) => value)) as string)
+    }
     return this.#res
   }
 

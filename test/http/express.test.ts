@@ -59,6 +59,15 @@ describe.each([
     },
   )
 
+  it('a header that writeHead gets twice is sent and replayed with both values', () =>
+    withApp(
+      (app, middleware) =>
+        app.post('/', middleware, (_, res) => res.writeHead(201, ['Link', '</a>', 'link', '</b>']).end()),
+      async (send) => {
+        for (const _ of ['first', 'repeat']) expect((await send()).headers.get('link')).toBe('</a>, </b>')
+      },
+    ))
+
   it('an error of the middleware reaches the error handler', async () => {
     const failing: Partial<IdempotentOptions<ExpressRequest>>[] = [
       { scope: () => Promise.reject(new Error('no user')) },
