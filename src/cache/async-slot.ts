@@ -19,7 +19,10 @@ let runningLoaders = 0
 
 export const isInsideLoader = (): boolean => runningLoaders > 0 && loaderStorage.getStore()?.isRunning === true
 
-/** Makes `isInsideLoader` true for `work`. `loaderStorage` is disabled between loads, so it does not slow down hits. */
+/**
+ * Runs `work`, inside which `isInsideLoader` returns true. An enabled AsyncLocalStorage slows down cache hits, so
+ * `loaderStorage` is disabled whenever no loader is running.
+ */
 export async function runAsLoader<Result>(work: () => Promise<Result>): Promise<Result> {
   const state = { isRunning: true }
   runningLoaders++

@@ -45,9 +45,12 @@ export class Context {
   readonly namespaces = new Set<string>()
   /** The running flights (loads that concurrent misses share), by entry name. */
   readonly flights = new Map<string, SharedLoad>()
-  /** Counts the reads that have begun. A read's number shows whether it began before a given load or command. */
+  /**
+   * Each read takes the next number from this counter. A load notes the counter when it starts. Comparing the two
+   * numbers shows whether the read began before the load.
+   */
   reads = 0
-  /** The functions that stop followers and write-behind. */
+  /** For each background task (a follower of database changes, or write-behind), the function that stops the task. */
   readonly tasks = new Map<unknown, () => Promise<void>>()
   readonly followers = new Set<{ readonly lagMs: number }>()
   /** The `verifyRate` of namespaces that do not set their own. */
@@ -96,7 +99,8 @@ export class Context {
   }
 
   /**
-   * Throws after `close`. A running transaction or change handler is exempt, because its invalidations must be sent.
+   * Throws once `close` has been called. Code inside a running transaction or a handler of `follow` may continue,
+   * because the invalidations that it requests must still reach the store.
    */
   checkOpen(): void {
     if (this.#closing === undefined || this.transactions.isInside || this.transactions.isCollecting) return

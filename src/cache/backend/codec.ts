@@ -1,16 +1,20 @@
 // Encodes values as text and decodes them. A value that would not come back exactly is refused. Plain data is stored as
-// JSON. For each member of a type that JSON lacks, such as a Date, a conversion is stored too: the type and the path of
-// the member. So decoding is one JSON.parse and a few assignments.
+// JSON. Some types, such as Date, do not exist in JSON. For each part of the value that has such a type, the text also
+// lists a conversion, such as ["Date", "user", "createdAt"]: the type, then the path to that part. Decoding takes one
+// JSON.parse, and one assignment for each conversion.
 import { Buffer } from 'node:buffer'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
 import type { CacheCodec, CacheTypes } from '../types.js'
 
 type Path = (string | number)[]
-/** The type is a member of `RESTORE`, or the prefix `CLASS` followed by a name from the option `types`. */
+/** `type` is a key of `RESTORE`. For a class from the option `types`, it is the prefix `CLASS` plus the type's name. */
 type Conversion = [type: string, ...path: Path]
 
-/** Prefixes that mark a text with conversions, and a text from the user's codec. JSON starts with neither. */
+/**
+ * A text with conversions starts with `CONVERTED`. A text from the user's codec starts with `CUSTOM`. Plain JSON never
+ * starts with either character.
+ */
 const CONVERTED = '!'
 const CUSTOM = '~'
 const CLASS = 'class '
@@ -108,7 +112,10 @@ class Encoder {
     return json
   }
 
-  /** An instance of a subclass does not match, because it would come back as its parent class. */
+  /**
+   * Encodes an instance of a class from the option `types`. The class must match exactly, because an instance of a
+   * subclass would be decoded as an instance of the parent class.
+   */
   #ofTypes(value: object): string | undefined {
     for (const name in this.#types) {
       const type = this.#types[name]
@@ -132,7 +139,10 @@ class Encoder {
     return Object.getPrototypeOf(value) === null ? this.#converted('dictionary', json) : json
   }
 
-  /** Compares class names, because `instanceof` accepts subclasses and fails in the sandbox of a test runner. */
+  /**
+   * Recognises built-in classes by name. `instanceof` would also accept subclasses. And a test runner's sandbox has
+   * separate copies of the built-in classes, so `instanceof` would reject objects from outside the sandbox.
+   */
   #instance(value: object): string {
     if (Buffer.isBuffer(value)) return this.#converted('Buffer', `"${value.toString('base64')}"`)
     const type = value.constructor?.name

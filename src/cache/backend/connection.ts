@@ -1,6 +1,7 @@
-// The cache's connection to its store, with a circuit breaker. After a failure the store counts as down: calls fail at
-// once, and invalidations are queued. The store counts as up again only when that queue is delivered. A process
-// therefore never reads a value that it has invalidated itself.
+// The cache's connection to its store, with a circuit breaker. After a call fails, the store is treated as down.
+// Further calls then fail at once, and undelivered invalidations are queued. The store is treated as up again only
+// after the whole queue has been delivered. Otherwise this process could read an old value from the store while its own
+// invalidation of that value is still in the queue.
 import { messageOf } from '../../core/causes.js'
 import type { Timer } from '../../core/clock.js'
 import { isPermanent, StoreError } from '../../core/errors.js'
@@ -66,8 +67,8 @@ export class Connection {
   }
 
   /**
-   * Batches the reads of one tick. A read never joins a command that was already sent, because the answer to that
-   * command could be too old.
+   * Combines the reads of one tick into one command. A read never joins a command that was already sent. The store may
+   * have run that command before the read began, and an invalidation may have completed in between.
    */
   read(names: readonly string[]): Promise<ReadonlyMap<string, string | undefined>> {
     if (this.#nextRead === undefined || this.#nextRead.texts.size >= BATCH_MAX) {
@@ -87,8 +88,8 @@ export class Connection {
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
     this.#history.watch()
     try {
-      // Other processes may still read from the store, so invalidations are sent during an outage too. They are held
-      // back only if the store has stopped answering.
+      // Other processes may still reach the store while this process treats it as down. They would read the old values,
+      // so try to send the invalidations anyway. Skip the attempt only if calls keep timing out.
       if (this.#outage !== undefined && this.#isSilent) throw this.#outage.error
       for (const part of chunks(invalidations, BATCH_MAX)) await this.#watchdog.watch(this.#store.invalidate(part))
     } catch (error) {
@@ -176,14 +177,14 @@ export class Connection {
     for (const part of chunks([...this.#delayed], BATCH_MAX)) {
       this.#history.watch()
       await watchdog.watch(this.#store.invalidate(part.map(([, invalidation]) => invalidation)))
-      // If a name was invalidated again during the call, it stays queued.
+      // If the application invalidated the same name again during the call, the newer invalidation stays queued.
       for (const [id, sent] of part) if (this.#delayed.get(id) === sent) this.#delayed.delete(id)
     }
   }
 
   /**
-   * A client that cannot connect keeps its commands waiting until they time out. The timeout does not say why, so
-   * report the connection error instead.
+   * While a client cannot connect, its commands wait and then fail with a timeout that names no cause. If the client
+   * has reported a connection error, this method returns that error in place of `error`.
    */
   #explain(error: unknown): unknown {
     const cause = this.link.error

@@ -1,6 +1,8 @@
 // The operations that the cache needs from a store. Each operation is atomic for one entry. For each entry the store
-// keeps its text, a ticket (the right to store a loaded value), and a marker for each running strong write. Revoking a
-// ticket or setting a marker also deletes the text, so a plain read only has to check the text.
+// keeps up to three things. The text is the cached value with a header. The ticket is one load's permission to store
+// its value. A marker shows that a strong write (a write in a namespace with the consistency 'strong') is running, so
+// that reads must go to the database. When the store revokes a ticket or sets a marker, it also deletes the text. A
+// plain read therefore only has to check the text.
 import { StoreError } from '../../core/errors.js'
 
 /** The epoch of the whole cache. */
@@ -23,9 +25,11 @@ export interface Backend extends CacheStore {
   /**
    * Reads these epochs. A missing epoch is created with a value that was never used before.
    *
-   * If the store may have lost invalidations, it first replaces the epoch of the whole cache. There are two signs of
-   * such a loss. Either the store's `history` has changed (a restart or a failover) since the epoch began or since the
-   * caller's earlier status, `seen`. Or `seen` has a higher message number than the store.
+   * If the store may have lost invalidations, it first replaces the epoch of the whole cache, which turns all entries
+   * into misses. `seen` is the result of the caller's previous call. The store assumes a loss in each of these cases:
+   * - The store's `history` has changed since the current epoch began.
+   * - The store's `history` differs from `seen.history`.
+   * - The store's last message number is lower than `seen.sequence`.
    */
   status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus>
   /** Requests a ticket for each entry: the right to load its value and store it. */
@@ -35,14 +39,19 @@ export interface Backend extends CacheStore {
   /** Ends the tickets that were requested with this `token`, so that other processes can load at once. */
   abandon(names: readonly string[], token: string): Promise<void>
   /**
-   * Reads tag versions, and keeps the tags for at least `keepMs`.
+   * Reads tag versions, and keeps the tags for at least `keepMs`. All versions come from one global tag counter.
+   * `since` is the value that the counter had before the caller's load.
    *
-   * `since` is the value that the global tag counter had before the caller's load. A missing tag gets `since` as its
-   * version if the store can prove that the tag was not invalidated after that. The proof needs a record of every later
-   * tag invalidation. Otherwise the tag gets the current value of the counter.
+   * A tag that is missing from the store is created. To choose its version, the store checks its list of recent tag
+   * invalidations. If that list reaches back to `since` and shows no later invalidation of this tag, the version is
+   * `since`. Otherwise the tag may have been invalidated during the load, and its version is the counter's current
+   * value.
    */
   tagVersions(names: readonly string[], keepMs: number, since?: number): Promise<TagVersions>
-  /** Sets the marker of a strong write. Returns false if the write needs the lock and another write holds it. */
+  /**
+   * Sets the marker of a strong write. With `write.lock`, it also locks the entry against other writes. Returns false
+   * if that lock is not available.
+   */
   beginWrite(write: Write): Promise<boolean>
   /** Applies invalidations, and afterwards publishes their names in numbered messages. */
   invalidate(invalidations: readonly Invalidation[]): Promise<void>
@@ -51,7 +60,10 @@ export interface Backend extends CacheStore {
    * Cluster these are two steps, and the checkpoint moves last.
    */
   advance(invalidations: readonly Invalidation[], move: CheckpointMove): Promise<void>
-  /** Changes when a Redis Cluster node fails over, which can lose invalidations. Empty for other stores. */
+  /**
+   * Returns a text that changes when a Redis Cluster node fails over. Such a failover can lose invalidations. Other
+   * stores return an empty text.
+   */
   clusterEpoch(): Promise<string>
   /** Receives invalidation messages until the returned function is called. Messages can be lost. */
   subscribe(onMessage: MessageListener): () => void
@@ -97,7 +109,10 @@ export interface StoreStatus extends Position {
 
 export interface Claim {
   readonly name: string
-  /** The start of a stored text that the caller has read and cannot use. Empty if the caller found no text. */
+  /**
+   * If the caller has read a text that it cannot use, such as an expired entry, this is the start of that text. The
+   * store then treats that text as missing. Empty if the caller found no text.
+   */
   readonly unusable: string
 }
 
@@ -108,7 +123,8 @@ export type ClaimAnswer =
   | { readonly is: 'writing' }
 
 /**
- * A ticket includes its grant time. Otherwise a request that reaches the store twice could recreate a revoked ticket.
+ * A request for a ticket can reach the store twice, and an invalidation can revoke the ticket in between. The second
+ * request must not recreate the revoked ticket. So a ticket includes the time at which it was granted.
  */
 export const ticketOf = (token: string, grantedAtMs: number): string => `${token} ${grantedAtMs}`
 
@@ -132,8 +148,8 @@ export const RECENT_TAGS_MAX = 500
 export const SAME_COUNTER_MAX = 1_000_000
 
 /**
- * Whether two values were read from a counter that the store has not lost in between. If the store loses a counter, the
- * new counter starts at a distant value. So values that are close together belong to the same counter.
+ * Whether two values come from the same counter. If the store loses a counter, it starts a new counter at a distant
+ * value. So if two values are close together, the counter was not lost between the two reads.
  */
 export const isSameCounter = (one: number, other: number): boolean => Math.abs(one - other) < SAME_COUNTER_MAX
 
@@ -144,13 +160,18 @@ export interface Write {
   readonly lock: boolean
 }
 
-/** After a writer is refused the lock, it is first in line for this long. Otherwise a busy process could starve it. */
+/**
+ * When a writer finds an entry locked, the store reserves the next turn for that writer. The reservation lasts this
+ * long. Without it, a busy process could take the lock again and again while the writer waits.
+ */
 export const NEXT_WRITER_MS = 100
 
 export type Invalidation =
   /** Deletes an entry and revokes its ticket. */
   | { readonly kind: 'entry'; readonly name: string }
-  /** Like `entry`, and releases a strong write's lock. Also removes the write's marker, unless `keepMarker`. */
+  /**
+   * Does the same as `entry`, and releases a strong write's lock. Removes the write's marker if `keepMarker` is false.
+   */
   | { readonly kind: 'end-write'; readonly name: string; readonly token: string; readonly keepMarker: boolean }
   | Replacement
   /** Gives a tag a new version. */
@@ -159,12 +180,12 @@ export type Invalidation =
   | { readonly kind: 'epoch'; readonly name: string }
 
 /**
- * Revokes the ticket of an entry and compares row versions. An entry with another `shape` or without a version is
- * deleted. Otherwise, if the stored version is higher than `version`, the entry stays. If the two are equal, the entry
- * is deleted.
- *
- * If the stored version is lower, the value is overwritten, and the entry keeps its epoch, tag versions and expiry. But
- * if the entry has other tags or more than `ttlMs` left, it is deleted instead.
+ * Offers a newer value for an entry, and revokes the entry's ticket. The store then applies the first rule that fits:
+ * 1. If the stored entry has a different `shape` or no row version, it is deleted.
+ * 2. If the stored version is higher than `version`, the entry stays unchanged.
+ * 3. If the two versions are equal, the entry is deleted.
+ * 4. If the stored entry has different tags, or stays fresh for longer than `ttlMs`, it is deleted.
+ * 5. Otherwise the value and the version are overwritten. The entry keeps its epoch, tag versions and expiry.
  */
 export interface Replacement {
   readonly kind: 'replace'

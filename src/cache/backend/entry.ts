@@ -1,13 +1,13 @@
-// The stored form of an entry: a header line, then the encoded value. The header begins with the number of the format,
-// and a text in any other format counts as a miss. The Redis script that replaces an entry reads the header too.
+// The stored form of an entry: a header line, then the encoded value. The header begins with the number of its format,
+// 1 or 2. Any other text is treated as a miss. The Redis script that replaces an entry reads the header too.
 //
-// Format 2 is format 1 plus the field `shape`. Older versions of Holdfast do not know that field. The separate number
-// keeps them from reading or replacing such an entry. The ttl is written after the versions of the tags, because older
-// versions ignore an extra number there.
+// Older versions of Holdfast may use the same store. They do not know the field `shape`, so they must not read or
+// replace an entry that has a shape. Such an entry is written in format 2, which they treat as a miss. They do not know
+// the ttl field either. The ttl is appended to the list of tag versions, where they ignore an extra number.
 import { formatOf } from './contract.js'
 
 export interface Entry {
-  /** Stands for the `shapeVersion` and the codec of the namespace. Empty if the namespace has neither. */
+  /** Identifies the `shapeVersion` and the codec of the namespace. Empty if the namespace has neither. */
   readonly shape: string
   /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string

@@ -1,7 +1,11 @@
-// Remembers the store's position (the identity of its data and its last message number), and sends it with each status
-// request. The store can then tell that this process has moved to another primary. During a failover, two primaries may
-// accept writes, and invalidations sent to the old primary are lost. Only the processes that sent them can reveal that
-// loss. So after an invalidation, a process keeps asking for the status for a while, even if it reads nothing.
+// Helps the store detect invalidations that were lost in a failover. For a short time, both the old and the new primary
+// may accept writes. Invalidations that a process sends to the old primary are then lost, and the new primary does not
+// know of them.
+//
+// So each process remembers the store's position (the identity of its data and its last message number), and sends that
+// position with its next status request. If the position came from another primary, the store clears the cache. This
+// works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
+// status for a while, even if the application reads nothing.
 import { isPermanent } from '../../core/errors.js'
 import { Loop } from '../loop.js'
 import { REFRESH_MS, type Time } from '../time.js'
@@ -36,7 +40,7 @@ export class History {
     return status
   }
 
-  /** Call it before an invalidation is sent. */
+  /** Starts or extends the period of status checks. Call this method before sending an invalidation. */
   watch(): void {
     this.#checksLeft = CHECKS
     if (this.#loop !== undefined || this.#closed) return

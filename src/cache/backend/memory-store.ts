@@ -39,10 +39,10 @@ export class MemoryCacheStore implements Backend {
   /** Identifies the store's data. In Redis a restart or a failover changes it. Here only a simulation changes it. */
   protected history = 'memory'
   protected historyOfEpoch = this.history
-  /** Entries and tags. Only these are evicted. */
+  /** The texts of entries and tags. When memory runs short, only items of this map are evicted. */
   protected readonly texts = new Map<string, Expiring & Item>()
   protected readonly tickets = new Map<string, Expiring>()
-  /** By the name of the entry, then by the token of the write. */
+  /** The markers of running writes with the consistency 'strong', by entry name and then by the write's token. */
   protected readonly markers = new Map<string, Map<string, Marker>>()
   protected readonly epochs = new Map<string, string>()
   protected lastEpoch = 0
@@ -159,7 +159,10 @@ export class MemoryCacheStore implements Backend {
     this.#set(name, String(number), this.#get(name)?.expiresAtMs ?? 0)
   }
 
-  /** Returns undefined if the store has forgotten one of these invalidations. */
+  /**
+   * Returns the tags that were invalidated after the tag counter had the value `since`. Returns undefined if
+   * `#recentTags` does not reach back that far.
+   */
   #tagsInvalidatedAfter(since: number): Set<string> | undefined {
     if (since > this.tagCounter) return undefined
     const names = new Set<string>()

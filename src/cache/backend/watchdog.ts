@@ -1,5 +1,6 @@
-// Times out calls that the store does not answer. One timer serves all calls, and timeouts are counted in its ticks. A
-// blocked event loop counts as a single tick, so it is not mistaken for an outage of the store.
+// Fails calls that the store does not answer in time. One repeating timer serves all calls. A call's waiting time is
+// measured by counting the timer's ticks, not by reading a clock. However long the event loop is blocked, only one tick
+// passes. So a blocked event loop is not mistaken for an outage of the store.
 import type { Clock, Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import { Fifo, type Place } from '../../core/fifo.js'

@@ -19,7 +19,7 @@ const TICKS_PER_SECOND: Readonly<Record<string, bigint>> = {
   NanoTimestamp: 1_000_000_000n,
 }
 
-/** Returns the old row and the new row, or undefined for a row that the message lacks. */
+/** Returns the old row and the new row, in this order. A row that the message lacks is undefined. */
 export function debeziumRows(message: ChangedRow, schema: Field | undefined): (ChangedRow | undefined)[] {
   const rowOf = (side: string, old?: ChangedRow): ChangedRow | undefined => {
     const row: unknown = message[side]

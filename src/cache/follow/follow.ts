@@ -7,7 +7,10 @@ import { StreamFollower } from './stream-follower.js'
 import { reportFailure } from './trouble.js'
 import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
 
-/** After its iterable has ended, a follower runs for this long to repeat invalidations and detect lost ones. */
+/**
+ * When a follower's iterable ends, the follower stays open for this long. It still has to send its last invalidations a
+ * second time, and to check that the store has not lost them.
+ */
 const AFTER_END_MS = 60_000
 
 export async function follow(context: Context, source: unknown, byTable: ChangeHandlers): Promise<Follower> {
@@ -29,8 +32,9 @@ export async function follow(context: Context, source: unknown, byTable: ChangeH
   if (context.tasks.has(name)) {
     throw new InvalidArgumentError('handlers', byTable, 'name tables that this cache follows already: merge the calls')
   }
-  // Each version of the application has its own log position. With a shared position, a version whose handlers
-  // invalidate fewer keys could consume a change, and the other version's entries would stay stale.
+  // During a deployment, two versions of the application can run with different handlers. If they shared one log
+  // position, the old version could process a change and move the position past it. Keys that only the new version's
+  // handlers invalidate would then stay stale. So each version has its own position.
   const running = new LogFollower(context, log, handlers, `${name}:${handlers.release}`)
   const follower = register(context, name, running)
   await running.start()

@@ -9,7 +9,8 @@ const CANAL_CLEARS = ['TRUNCATE', 'ERASE', 'RENAME', 'ALTER']
 const decoder = new TextDecoder()
 
 /**
- * Each row is returned under `table` and under `database.table`, because a handler can be registered under either name.
+ * Returns the changed rows in a message. A handler can be registered as `users` or as `shop.users`. So each row from
+ * Canal or Debezium is returned twice, once under each form of the table's name.
  */
 export function changesIn(message: unknown, schema?: Field): RowChange[] {
   if (message === null) return [] // Debezium sends this tombstone after each delete
@@ -51,7 +52,10 @@ function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange
   )
 }
 
-/** Without the old row, the keys under which it was cached are unknown. So the whole cache is cleared. */
+/**
+ * Handles a message that lacks the old row. A cache key may depend on a column's old value, such as the previous email
+ * address. That key is unknown, so the whole cache is cleared.
+ */
 function withoutOldRow(database: string, table: string, advice: string): RowChange[] {
   const lost = new Error(`a message for ${table} lacks the old row: ${advice}`)
   return named(database, table, [null]).map((change) => ({ ...change, lost }))

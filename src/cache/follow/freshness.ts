@@ -1,6 +1,8 @@
-// A cache without a shared store learns of the writes of other processes only from its followers (readers of database
-// changes). So while a follower is too far behind, reads bypass such a cache. Each read checks the time itself, because
-// a timer would fire too late in a process that was frozen.
+// Makes reads bypass the cache while a follower (a reader of database changes) is too far behind. This applies only to
+// a cache without a shared store. Such a cache depends on its followers to learn what other processes have written.
+//
+// Each read checks the lag against the clock. A timer would not be enough: when a frozen process resumes, reads could
+// run before the timer fires.
 import type { Events } from '../../core/events.js'
 import type { Time } from '../time.js'
 import type { CacheEvent } from '../types.js'
@@ -10,7 +12,10 @@ const BEHIND_MAX_MS = 5_000
 
 export class Freshness {
   readonly #context: { readonly time: Time; readonly events: Events<CacheEvent> }
-  /** For each follower, keyed by its tables: the cache has applied all changes committed before this time. */
+  /**
+   * A time for each follower. The follower has applied all changes that were committed before that time. The map's key
+   * is the follower's list of tables.
+   */
   readonly #completeAtMs = new Map<readonly string[], number>()
   #servesUntilMs: number | undefined
   #hasReported = false

@@ -9,7 +9,7 @@ import { digest } from './digest.js'
 import { reportLost } from './trouble.js'
 import type { ChangeHandlers, RowChange } from './types.js'
 
-/** The interval of the check for a hung handler. A handler counts as hung after one to two intervals. */
+/** If no handler call returns during one whole interval of this length, the running handler is treated as hung. */
 const HUNG_MS = 10_000
 
 export const CLEAR_ALL: Change = { invalidation: { kind: 'epoch', name: CACHE_EPOCH }, namespace: '' }
@@ -39,8 +39,9 @@ export class Handlers {
   }
 
   /**
-   * If a handler throws or hangs, the cache is cleared. Skipping the row instead would leave a stale value, and
-   * retrying could stall the follower.
+   * Calls the handlers, and returns the invalidations that they request. If a handler throws or hangs, returns an
+   * invalidation of the whole cache. Skipping the row would leave a stale value. Retrying the row could stall the
+   * follower forever.
    */
   async invalidationsFor(rows: () => readonly RowChange[]): Promise<Change[]> {
     const { transactions, events, time } = this.#context

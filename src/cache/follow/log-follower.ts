@@ -1,7 +1,10 @@
-// Follows the change log of a database. The log position is kept in the cache's store, and is updated atomically with
-// the invalidations. If the store is restored from a backup, the position goes back too, and the lost invalidations are
-// repeated. The process that last wrote the position keeps reading. If the position stalls, the other processes start
-// to read, and the first to move it takes over. Two concurrent readers only repeat work, so no lock is needed.
+// Reads the change log of a database and sends the resulting invalidations. The position in the log is kept in the
+// cache's store, and is updated atomically with the invalidations. If the store is restored from a backup, the position
+// goes back too. The follower then reads those changes again, and repeats the lost invalidations.
+//
+// Many processes can follow the same log, but normally only one reads it: the process that last wrote the position. If
+// that process stops writing, the others start to read, and the first to write the position takes over. No lock is
+// needed, because two concurrent readers only send the same invalidations twice.
 
 import { chunks } from '../../core/lists.js'
 import { BATCH_MAX } from '../backend/connection.js'
@@ -16,7 +19,10 @@ const POLL_MS = 200
 const RETRY_MS = 1_000
 const TAKEOVER_MS = 2_000
 const MAINTAIN_MS = 30_000
-/** While the database does not record changes, the follower tries a repair and clears the cache this often. */
+/**
+ * While the database records no changes (a trigger is missing, for example), the follower attempts a repair and clears
+ * the cache at this interval.
+ */
 const BLIND_MS = 5_000
 /** A failure that lasts less than this is emitted as an event, but prints no warning. */
 const QUIET_MS = 5_000
@@ -144,8 +150,9 @@ export class LogFollower {
     const changes = await this.#handlers.invalidationsFor(() => batch.changes)
     const parts = chunks(changes, BATCH_MAX)
     const last = parts.pop() ?? []
-    // Each write changes the checkpoint's text, and expects the text of the write before it. So if the store loses a
-    // part, the last write does not move the position, and the batch is read again.
+    // A large batch takes several writes. Each write updates the checkpoint only if the store still has the checkpoint
+    // from the previous write. If the store loses one write, all later updates of the checkpoint therefore fail. The
+    // position stays where it was, and the follower reads the batch again.
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
     this.#completeAt(askedMs - batch.ageMs)

@@ -5,10 +5,16 @@ import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
 
 const PATIENCE_MS = 10_000
-/** The pause between attempts. The last attempt blocked the application's statements, and the pause lets them run. */
+/**
+ * While an attempt waits for the table's lock, the application's statements queue behind it. This pause between
+ * attempts lets those statements run.
+ */
 const PAUSE_MS = 500
 
-/** Repeats `change` while the table is locked. Each attempt waits only briefly, because writes queue behind it. */
+/**
+ * Retries `change` while it fails because the table is locked. `change` must wait only briefly for the lock, because
+ * the application's writes are blocked during that wait.
+ */
 export async function whileLocked(
   clock: Clock,
   isLocked: (error: unknown) => boolean,

@@ -1,8 +1,10 @@
-// A change log in two tables of Postgres or MySQL: the inbox and the log. Triggers write records to the inbox. The
-// inbox's ids are not in commit order, so a reader that remembered the highest id would skip a transaction that commits
-// late. Instead, a reader that has reached the end of the log moves the committed records from the inbox into the log,
-// as the next numbered batch. No step holds a lock between statements. A reader that dies between two steps only causes
-// duplicates.
+// A change log in two tables of Postgres or MySQL: the inbox and the log. Triggers write a record of each change to the
+// inbox. The inbox's ids are not in commit order: record 7 can become visible after record 8. A reader that only
+// remembered the highest id would skip record 7.
+//
+// So readers follow the log, which consists of numbered batches. When a reader reaches the end of the log, it copies
+// the committed records from the inbox into the next batch. Then it deletes them from the inbox. No lock is held
+// between these statements. If the reader dies before the delete, the records are copied again, which is harmless.
 import { parseExactly } from './exact-json.js'
 import type { ChangeBatch, ChangeDatabase, ChangedRow, ChangeLog, Inspection, RowChange } from './types.js'
 
@@ -14,15 +16,18 @@ const RETENTION_US = 3_600_000_000
 export const LOSS_RECORD = '[""]'
 
 export interface ChangeTables {
-  /** Columns: `id`, `at_us`, and `record`, which is JSON: the table's name, followed by its changed rows or by null. */
+  /**
+   * The name of the inbox table, with the columns `id`, `at_us` and `record`. A record is a JSON array: the name of the
+   * changed table, then the changed rows. Null in place of a row means that any row may have changed.
+   */
   readonly inbox: string
   /** Columns: `number`, `at_us`, and `records`. Batch 0 is never deleted, and its time identifies the log. */
   readonly log: string
   /** SQL for the time in microseconds. */
   readonly nowUs: string
   /**
-   * Compares the tables and triggers with those that are wanted, and corrects them. A failure for one table does
-   * not keep the others from being repaired.
+   * Creates or corrects the tables and triggers that record changes. If the repair of one table fails, the other tables
+   * are still repaired.
    */
   repair(when: 'start' | 'later'): Promise<void>
   /** The name that a followed table has in the records, as of the last repair. */
@@ -30,8 +35,8 @@ export interface ChangeTables {
   inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
   /**
-   * Whether this batch is the last one and the inbox is empty. It makes idle polls cheaper with a driver that needs two
-   * statements to get rows.
+   * Whether the given batch is the last in the log, and the inbox is empty. Some drivers need two statements to fetch
+   * rows. This check takes one statement, so it makes idle polls cheaper for those drivers.
    */
   isIdleAt?(number: number, atUs: number): Promise<boolean>
   /** Returns false if the log has this number already. */
@@ -40,11 +45,11 @@ export interface ChangeTables {
   readonly feed?: Feed | undefined
 }
 
-/** Fills the inbox in place of triggers. */
+/** An alternative to triggers that copies changes into the inbox, such as logical replication in Postgres. */
 export interface Feed {
-  /** An SQL expression that each poll evaluates for `observe` and `refill`. */
+  /** An SQL expression. Each poll evaluates it, and passes the result to `observe` and `refill` as `state`. */
   readonly stateSql: string
-  /** Returns how far the feed is behind, in ms. All older changes were in the inbox before this poll began. */
+  /** Returns the feed's lag in ms. Every change older than the lag had reached the inbox before this poll began. */
   observe(state: string): number
   /** Returns whether it has added records. */
   refill(state: string): Promise<boolean>
@@ -88,8 +93,8 @@ class SqlLog implements ChangeLog {
     const readLast = async () => (await query(`select number, at_us from ${log} order by number desc limit 1`))[0]
     // The log is empty only if something has emptied it. The repair restores batch 0.
     const last = (await readLast()) ?? (await this.#database.repair('later').then(readLast)) ?? []
-    // Creating a trigger leaves a record in the inbox that clears the cache. The caller clears the cache anyway, so the
-    // returned position is after that record.
+    // When a trigger is created, a record that clears the cache is put into the inbox. The caller of `end` is about to
+    // clear the cache anyway. To avoid clearing twice, move the inbox into a batch and return the position after it.
     return (await this.#collect(Number(last[0]) + 1))?.position ?? last.join('@')
   }
 
@@ -140,8 +145,8 @@ class SqlLog implements ChangeLog {
 
   async #prune(): Promise<void> {
     const { log, nowUs, query } = this.#database
-    // Of the batches that are older than `RETENTION_US`, the newest stays. A reader that is up to date may have it as
-    // its position.
+    // Delete the batches that are older than `RETENTION_US`, except the newest of them. After a long time without
+    // changes, that batch is still the position of a reader that is up to date.
     const [recent] = await query(
       `select coalesce(
         (select number from ${log} where number > 0 and at_us > ${nowUs} - ${RETENTION_US} order by number limit 1) - 1,
@@ -162,8 +167,9 @@ class SqlLog implements ChangeLog {
     const [atUs, ageUs = ''] = [rows.at(-1)?.[1], rows[0]?.[2]]
     const records = `[${rows.map((row) => row[3]).join()}]`
     if (atUs === undefined || !(await append(number, atUs, records))) return undefined
-    // If this reader has stalled, it may have reused the number of a pruned batch. The other readers are past that
-    // number and would never see the batch, so the records must stay in the inbox.
+    // This reader may have stalled for so long that other readers appended a batch with this number, moved on, and
+    // pruned that batch. The append above then succeeds, but the other readers will never see the new batch. So delete
+    // the records from the inbox only if the new batch is the last in the log.
     const [latest] = await query(`select max(number) from ${log}`)
     if (Number(latest) !== number) return undefined
     await deleteFromInbox(rows.map(([id = '']) => id))

@@ -1,7 +1,10 @@
-// Follows an async iterable of change messages. The next message is requested only after the store has applied the
-// invalidations of the current message, so a generator can acknowledge a message after its `yield`. If the store loses
-// invalidations, an iterable cannot replay them. So the follower keeps a count in the store, and raises it with each
-// batch of invalidations. If that count drops, the store has lost data, and the follower clears the cache.
+// Follows an async iterable of change messages. The follower requests the next message only after the store has applied
+// the invalidations of the current message. A generator can therefore acknowledge a message as soon as its `yield`
+// returns.
+//
+// An iterable cannot replay old messages, so invalidations that the store loses cannot be sent again. To detect a loss,
+// the follower keeps a counter in the store and increments it with each batch of invalidations. If the stored counter
+// is lower than the value that the follower last wrote, the follower clears the cache.
 
 import { chunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
@@ -15,8 +18,9 @@ import { reportLost } from './trouble.js'
 
 const RETRY_MS = 200
 /**
- * A database logs a commit before queries can see it, so a load just after the invalidation may still read the old row.
- * Each invalidation is therefore repeated, at least this much later.
+ * A database writes a commit to its log before queries can see the commit. A change message can therefore arrive so
+ * early that a load after the invalidation still reads and caches the old row. To remove that row, the follower sends
+ * each invalidation a second time, after at least this delay.
  */
 const REPEAT_MS = 1_000
 
@@ -55,7 +59,7 @@ export class StreamFollower {
     const { time } = this.#context
     this.#loop.startAfter(REPEAT_MS)
     for (let count = 1; !this.#loop.isStopped; count++) {
-      // An iterable that never waits would keep timers from running.
+      // If the iterable always has a message ready, this loop could block the event loop. Pause to let timers run.
       if (count % BATCH_MAX === 0) await sleep(time.clock, 0)
       if (this.#loop.isStopped) return
       const { done, value } = await this.#messages.next()

@@ -19,7 +19,10 @@ export type ChangeMessage = object | string | null
 
 /** A running `cache.follow`. `cache.close()` closes it too. */
 export interface Follower {
-  /** How far the cache is behind the database. For an iterable: how long the current message has been waiting, or the time since it threw. */
+  /**
+   * How far the cache is behind the database. For an iterable, this is how long the current message has been waiting.
+   * If the iterable has thrown, it is the time since the error.
+   */
   readonly lagMs: number
   /** Resolves when the follower is closed or its iterable has ended. Rejects if the iterable throws. */
   readonly done: Promise<void>
@@ -29,7 +32,7 @@ export interface Follower {
 }
 
 export interface RowChange {
-  /** The name of the handler. */
+  /** The table's name, in the form under which a handler is looked up. */
   readonly table: string
   /** Null if any row may have changed, as after TRUNCATE. */
   readonly row: ChangedRow | null
@@ -57,7 +60,10 @@ export interface ChangeLog {
   release(): Promise<void>
 }
 
-/** Signs in the database's catalog that changes may be missing from the log. The strings contain no spaces. */
+/**
+ * The state of the followed tables, read from the database's catalog. The follower compares successive inspections to
+ * find out whether changes may be missing from the log. The strings contain no spaces.
+ */
 export interface Inspection {
   /** This text changes when columns or triggers are altered, or when a write could not be recorded. */
   readonly structure: string
@@ -71,6 +77,6 @@ export interface ChangeBatch {
   readonly changes: readonly RowChange[]
   /** The position after these changes. At the end of the log, it equals the requested position. */
   readonly position: string
-  /** All changes that are older than this are in the batch, or in earlier ones. */
+  /** The reader's lag. Every change that is more than `ageMs` old is in this batch or in an earlier batch. */
   readonly ageMs: number
 }

@@ -1,14 +1,18 @@
-// Indexes the in-memory copies of entries by the entry and tag names that invalidate them. The index also remembers
-// recent invalidations, so that a value that was invalidated during its read is not kept as a copy.
+// An index of the copies of entries that this process keeps in memory. An invalidation names an entry or a tag, and the
+// index finds the copies to drop. An invalidation can also arrive while a value is still being fetched. That value must
+// not become a copy, so the index remembers recent invalidations too.
 import type { Item, MemoryBudget } from './memory-budget.js'
 
-/** When this many recent invalidations are remembered, all are forgotten. Reads that are running then keep no copy. */
+/**
+ * The index remembers at most this many invalidated names, and then forgets them all. A read that is running at that
+ * moment cannot be checked against them, so its value does not become a copy.
+ */
 const RECENT_MAX = 10_000
 /** The memory that one name takes in the index, apart from its characters. */
 const INDEX_BYTES = 250
 
 export class Copies {
-  /** Counts invalidations. A read records this value before it asks the store. */
+  /** Counts invalidations. A read notes this number before it fetches a value, and passes it to `add` as `since`. */
   generation = 0
   readonly #budget: MemoryBudget
   readonly #byName = new Map<string, Set<Item>>()

@@ -1,11 +1,15 @@
-// Applies the invalidation messages of all processes to the in-memory copies of this process. Messages can be lost, so
-// they are numbered, and the process regularly asks the store for the last number. If no message is missing, the copies
-// are trusted for `TRUST_MS`, counted from that request.
+// Receives the invalidation messages of all processes, and drops the affected copies of entries from this process's
+// memory. Messages can be lost, so the store numbers them. The process regularly asks the store for the number of the
+// last message. Once all messages up to that number have arrived, the copies may be used until `TRUST_MS` after the
+// time at which the process asked.
 import { type Backend, isSameCounter } from '../backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
-/** If this many checks find messages missing, and no message arrives in between, the subscription is replaced. */
+/**
+ * If this many checks report missing messages while no message arrives at all, the subscription is probably broken. It
+ * is then replaced.
+ */
 const SILENT_GAPS_MAX = 3
 
 /** The number of the last message, and when the store was asked for it. */
@@ -21,7 +25,10 @@ export class InvalidationSubscriber {
   received = Number.NEGATIVE_INFINITY
   readonly #store: Backend
   readonly #copies: Copies
-  /** A message number that the store has reported. The message itself may arrive later, over another connection. */
+  /**
+   * The store has reported this message number, and the subscriber is waiting for the message. Messages use a separate
+   * connection, so the message can arrive after the report.
+   */
   #awaited: LastMessage | undefined
   #unsubscribe: (() => void) | undefined
   #silentGaps = 0

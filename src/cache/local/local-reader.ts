@@ -14,7 +14,9 @@ interface Copy<Value> {
   readonly item: Item
   readonly epoch: string
   readonly expiresAtMs: number
-  /** The frozen value that all callers share. If the value cannot be frozen: its text, which each caller decodes. */
+  /**
+   * The frozen value that all callers share. A value that cannot be frozen is kept as text, and decoded for each read.
+   */
   readonly content: Promise<Value> | string
 }
 
@@ -24,8 +26,8 @@ export class LocalReader<Key extends CacheKey, Value> {
   readonly #reader: Reader<Key, Value>
   readonly #epoch: Epoch
   /**
-   * A key that is not an object indexes this map directly, because building an entry name takes longer than the rest of
-   * a hit.
+   * The copies for primitive keys, such as strings and numbers. This map uses the key itself, because building the
+   * entry name would take longer than the rest of a hit. Copies for object keys are in `#byName`.
    */
   readonly #byKey = new Map<CacheKey, Copy<Value>>()
   readonly #byName = new Map<CacheKey, Copy<Value>>()
@@ -40,8 +42,8 @@ export class LocalReader<Key extends CacheKey, Value> {
   /** The value of a valid copy, if there is one. */
   get(key: Key): Promise<Value> | undefined {
     const copy = typeof key === 'object' ? this.#byName.get(this.#source.nameOf(key)) : this.#byKey.get(key)
-    // A loader must not read copies. Its result is stored for all processes, so data from an outdated copy would stay
-    // cached for a whole ttl.
+    // A copy may be slightly out of date. If a loader computed its result from such a copy, the outdated result would
+    // be cached for all processes and for a whole ttl. So reads inside a loader ignore the copies.
     if (copy === undefined || isInsideLoader()) return undefined
     const nowMs = this.#context.time.roughNow()
     if (copy.epoch !== this.#epoch.known(nowMs)?.epoch) return undefined
@@ -57,8 +59,8 @@ export class LocalReader<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { copies, subscriber, time } = this.#context
-    // After an idle period, the copies may have missed invalidations and are not used. Asking the store for its status
-    // (the epoch and the last message number) shows whether they are still valid.
+    // An idle process stops checking for lost invalidation messages, so `get` soon refuses its copies. Fetch the
+    // store's status (the epoch and the last message number) first. If nothing was lost, the copies are usable again.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const local = targets.map(({ key }) => this.get(key))

@@ -1,5 +1,6 @@
-// Bounds the memory of the entries that a cache keeps in its process. Eviction follows the CLOCK algorithm: a read only
-// sets a flag, and the oldest item without that flag is evicted.
+// Limits the memory of the entries that a cache keeps in its process. Eviction follows the CLOCK algorithm. Items wait
+// in a queue, and a read only sets the item's flag `wasRead`. To make room, the item at the front is evicted. If that
+// item has the flag, it loses the flag and moves to the back instead.
 import { Fifo, type Place } from '../../core/fifo.js'
 
 export interface Item {
@@ -9,12 +10,12 @@ export interface Item {
   onRemoved(): void
 }
 
-/** An estimate: two bytes for each character, and the objects around them. */
+/** Estimates an item's memory: two bytes for each character, plus a fixed amount for the objects that hold the item. */
 export const bytesFor = (name: string, text: string): number => 2 * (name.length + text.length) + 400
 
 /**
- * Estimates the memory of the objects, lists and members that a text decodes to. A date counts extra, because freezing
- * gives it its own overrides of the setters.
+ * Estimates the memory of the objects, arrays and properties that decoding `text` creates. A Date needs extra memory,
+ * because `deepFreeze` overrides every setter on each Date instance.
  */
 export function objectBytesFor(text: string): number {
   const count = (part: string): number => {

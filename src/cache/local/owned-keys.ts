@@ -1,7 +1,9 @@
-// The reads and writes of a namespace with `owners`. The owner of a key answers from a copy in its memory, and other
-// processes read the database. A copy is valid only while the process still holds the partition's lease that it held
-// before the load. A later lease does not count, because another process may have written the row between the two
-// leases.
+// The reads and writes of a namespace with the option `owners`. Each key belongs to a partition, and the process that
+// holds the partition's lease owns the key. The owner answers reads from a copy in its memory. Other processes read the
+// database.
+//
+// A copy is valid only under the lease that the process held before it loaded the value. If the process loses that
+// lease and acquires the partition again, the copy stays invalid. Another owner may have written the row in between.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
@@ -16,8 +18,8 @@ import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
 /**
- * How long an entry stays uncached after a failed write. The write's commit may still arrive late. That is possible
- * until the database ends the transaction, through the idle timeout that `fence.transaction` sets.
+ * After a write fails, its entries are not cached for this long, because the database may still commit the write. That
+ * risk lasts until the database ends the transaction. `fence.transaction` sets an idle timeout for that purpose.
  */
 const FAILED_WRITE_MS = 30_000
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
@@ -58,8 +60,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { subscriber, time } = this.#context
-    // The store has no values of this namespace, but it is still needed to deliver the invalidations of other
-    // processes.
+    // Values of this namespace are never put into the cache's store. The store is needed only for the epoch, and to
+    // deliver the invalidations of other processes.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const payloads = new Map<string, Payload | undefined>(
@@ -88,8 +90,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Rejects with NotOwnerError unless this process owns all keys. The keys' partitions are not handed to another
-   * process before `end` is called. Otherwise the next owner could cache the old row before the commit.
+   * Rejects with NotOwnerError if this process does not own every key. Otherwise it delays any handover of the keys'
+   * partitions until the caller calls `end`. If a partition moved during the write, its next owner could cache the old
+   * row just before the write commits.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
     let end = (): void => {}
@@ -111,8 +114,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Stops caching these entries until the caller's transaction ends. Other processes see the commit at once, so a copy
-   * in this process could be older than the row that they read.
+   * Stops caching these entries until the caller's transaction ends. Other processes read the database, so they see the
+   * new row as soon as it is committed. This process learns of the commit slightly later. If it kept a copy, it could
+   * return the old row after another process has returned the new row.
    */
   suspend(names: readonly string[]): void {
     const { copies, time, transactions } = this.#context
@@ -139,8 +143,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Waits for loads that began before this read, but uses their values only if they became valid copies. A load that
-   * began after this read is shared directly.
+   * Returns the values of the missed keys, and shares loads with other reads. A load that is already running began
+   * before this read, so its value may be outdated. This read waits for that load, and uses the value only if the value
+   * was kept as a valid copy. Otherwise this read joins a load that began during the wait, or starts a new load.
    */
   async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
     if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
@@ -159,8 +164,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Lets other reads share the load. The load is registered in `copies`, so an invalidation removes it and later reads
-   * do not wait for it.
+   * Lets other reads share the load. The load is registered in `copies` as if it were a copy. An invalidation of the
+   * entry then removes the load from `#loads`, so that later reads do not wait for an outdated value.
    */
   #share(name: string, payload: Promise<Payload>): Promise<Payload> {
     const { copies } = this.#context
