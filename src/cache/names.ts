@@ -1,5 +1,6 @@
 // Turns keys, tags and namespaces into names in the store. Different keys get different names, whatever characters they
-// contain. The braces are hash tags: they put all names that one script uses into the same slot of a Redis Cluster.
+// contain. Redis Cluster picks the slot of a name from the part in braces. The braces are placed so that all names that
+// one Lua script uses land in the same slot.
 import { Buffer } from 'node:buffer'
 import { createHash } from 'node:crypto'
 import { isDate, isUint8Array } from 'node:util/types'
@@ -51,8 +52,8 @@ export function copyOfKey<Key>(key: Key): Key {
 }
 
 /**
- * Returns the text that identifies a `shapeVersion` and a codec in an entry. If there is no `shapeVersion`, the codec
- * is identified by a hash of its source code.
+ * Returns the "shape" text that is stored in each entry. The text records which `shapeVersion` and codec wrote the
+ * entry. If there is no `shapeVersion`, a hash of the codec's source code identifies the codec.
  */
 export function shapeOf(version: number | string | undefined, codec: CacheCodec | undefined): string {
   if (version !== undefined) return (codec === undefined ? 'v' : 'c') + escaped('shapeVersion', String(version))
@@ -70,8 +71,9 @@ function membersText(option: string, members: object, depth: number): string {
 }
 
 /**
- * In an escaped string, a hex digit follows each `%`. Values other than strings and numbers begin with `%` and a
- * character that is not a hex digit, so they cannot collide with a string.
+ * The boolean `true` and the string 'true' must get different texts. So every value other than a string or a number
+ * gets a prefix such as `%:` or `%x`. No string can produce these prefixes: in an escaped string, the character after a
+ * `%` is always a hex digit.
  */
 function partText(option: string, part: unknown, depth: number): string {
   if (typeof part === 'string') return escaped(option, part)

@@ -83,8 +83,9 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     await transactions.submit(changes)
     if (!this.#isStrong || !transactions.isInside) return
     await invalidator.markCached(changes)
-    // Marks the keys, so that their reads go to the database, but does not lock them. Waiting for a lock could
-    // deadlock: its holder may be waiting for a row that this transaction has changed.
+    // Until the transaction ends, reads of these keys must go to the database. A marker in the store ensures that. The
+    // keys are not locked, because another writer may hold the lock while it waits for a row that this transaction has
+    // changed. Waiting for that writer would deadlock.
     await this.#hold(changes, { lock: false })
   }
 

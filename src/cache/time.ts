@@ -3,8 +3,9 @@ import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
 /**
- * How long a process relies on the store's status (its epochs and last message number) without asking again. The time
- * counts from the request and not from the answer, because the process may have paused in between.
+ * A process asks the store for the current epochs and for the number of the last invalidation message. It then relies
+ * on the answer for this long. The time starts when the request is sent, because the process may pause before it reads
+ * the answer.
  */
 export const TRUST_MS = 800
 export const REFRESH_MS = TRUST_MS / 2
@@ -28,7 +29,10 @@ export class Time {
     return this.#lastMs
   }
 
-  /** Up to 1 ms ahead of `now`. Usually reads one clock instead of two, which speeds up hits in memory. */
+  /**
+   * A faster `now` for hits in memory: it usually reads only the wall clock, and not the monotonic clock too. The
+   * result can be up to 1 ms later than the result of `now`.
+   */
   roughNow(): number {
     return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastMs : this.now()) + 1
   }

@@ -1,4 +1,4 @@
-// The warnings of the cache. An event that means trouble is printed if it has no listener.
+// The warnings of the cache. If the user passed no `onEvent`, events that report a problem are printed as warnings.
 import { messageOf } from '../core/causes.js'
 import { describeDuration } from '../core/durations.js'
 import type { Events } from '../core/events.js'
@@ -12,7 +12,7 @@ export function report(events: Events<CacheEvent>, event: CacheEvent): void {
   else events.report(event, { ...trouble, cause: 'cause' in event ? event.cause : undefined })
 }
 
-/** A mistake in the options or the loader of a namespace that does not stop a read. */
+/** Builds the warning for a mistake in a namespace's options or loader. Reads still work despite such a mistake. */
 export const mistake = (namespace: string, summary: string, nextStep: string): Trouble => ({
   code: 'HOLDFAST_CACHE_MISTAKE',
   key: namespace,

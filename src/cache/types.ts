@@ -24,7 +24,10 @@ export interface CacheOptions {
   readonly maxFallbackLoads?: number
   /** Memory for entries kept in this process, as an estimate. Default 64 MiB. */
   readonly maxMemoryBytes?: number
-  /** The classes whose instances can be cached, at any depth of a value. Their names are stored. Default: none. */
+  /**
+   * The classes whose instances can be cached, at any depth of a value. Entries refer to a class by the name that it
+   * has in this object. Default: none.
+   */
   readonly types?: CacheTypes
   /** The `verifyRate` of all namespaces that have a loader. Default 0. */
   readonly verifyRate?: number
@@ -70,7 +73,7 @@ export interface Cache {
 // biome-ignore lint/suspicious/noExplicitAny: only an index signature of `any` accepts an interface
 export type CacheKey = string | number | bigint | boolean | null | { readonly [part: string]: any }
 
-/** If a namespace has no type for its values, `get` has the type of its loader. */
+/** If a namespace's `Value` type is `unknown`, `get` takes its result type from the loader that is passed to it. */
 type TypedByLoader<Key, Value> = 0 extends 1 & Value
   ? unknown
   : unknown extends Value
@@ -102,7 +105,10 @@ export interface NamespaceOptions<Key, Value> {
   readonly staleIfErrorMs?: number
   /** How fresh reads are. Default 'read-after-write'. */
   readonly consistency?: 'eventual' | 'read-after-write' | 'strong'
-  /** The tags of an entry. For null and undefined it gets an empty object, so that tags from the key apply. */
+  /**
+   * Returns the tags of an entry. If the value is null or undefined, the function gets an empty object instead, so that
+   * it can still return the tags that it computes from the key.
+   */
   readonly tags?: (value: NonNullable<Value>, key: Key) => readonly string[]
   /** Writes a value to the database for `set`. Return the stored row if you use `version`. */
   // biome-ignore lint/suspicious/noConfusingVoidType: a function without a return statement has to fit
@@ -118,7 +124,10 @@ export interface NamespaceOptions<Key, Value> {
   readonly owners?: Partitions
   /** How values become text. Default: JSON that also keeps Date, BigInt, Map, Set, buffers and undefined. */
   readonly codec?: CacheCodec
-  /** Change it with the shape of the values. Entries of another version are misses, and invalidations remove both. */
+  /**
+   * Change it when the shape of the values changes. An entry of another version is a miss. An invalidation removes the
+   * entry whatever its version.
+   */
   readonly shapeVersion?: number | string
   /** Serves hits inside `transaction` and `update`, unless the transaction has invalidated them. Default false. */
   readonly hitsInTransactions?: boolean
@@ -191,7 +200,10 @@ export type CacheEvent =
   | { readonly type: 'store-full'; readonly cause: unknown }
   /** The store works again, and has received all delayed invalidations. */
   | { readonly type: 'store-up'; readonly downMs: number }
-  /** An invalidation is sent later. For tags, `namespace` is empty and `keys` has the tags. `clear` has no keys. */
+  /**
+   * An invalidation could not be delivered and will be sent later. For `invalidateTag`, `namespace` is empty and `keys`
+   * lists the tags. For `clear`, `keys` is empty.
+   */
   | {
       readonly type: 'invalidation-delayed'
       readonly namespace: string
@@ -200,16 +212,19 @@ export type CacheEvent =
     }
   /** The cache was closed while the store was down. Old values can stay until their ttl is over. */
   | { readonly type: 'invalidations-lost'; readonly count: number; readonly cause: unknown }
-  /** A load failed in the background, or an expired value was returned instead of its error. */
+  /** A load failed, and no caller got the error: the load ran in the background, or an expired value was returned. */
   | { readonly type: 'load-failed'; readonly namespace: string; readonly key: CacheKey; readonly cause: unknown }
-  /** Write-behind will retry this key; its later values wait. If `key` is undefined, the journal was unreadable. */
+  /**
+   * Write-behind could not save a value and will retry. Newer values of the same key wait until then. If `key` is
+   * undefined, the journal could not be read.
+   */
   | {
       readonly type: 'save-failed'
       readonly namespace: string
       readonly key: CacheKey | undefined
       readonly cause: unknown
     }
-  /** A follower could not read or apply changes. It tries again, unless its iterable has thrown. */
+  /** A follower could not read or apply changes. It tries again, except when the iterable passed to `follow` threw. */
   | { readonly type: 'follow-failed'; readonly cause: unknown }
   /** A follower clears the cache, because changes are missing or a handler has thrown. */
   | { readonly type: 'changes-lost'; readonly cause: unknown }

@@ -1,9 +1,10 @@
 // Tracks the epoch of a namespace: a version that `clear` changes. An entry is valid only in the epoch in which its
-// load began. A process trusts the epoch for `TRUST_MS`, and `clear` waits longer than that, so most reads need no
-// command for the epoch. Only reads trigger a refresh: an idle cache sends nothing.
+// load began. A process fetches the epoch and then uses it for `TRUST_MS` without asking again, so most reads need no
+// command for the epoch. This is safe because `clear` waits longer than `TRUST_MS` before it returns. Only reads
+// trigger a refresh: an idle cache sends nothing.
 //
-// The store also begins a new epoch when it may have lost invalidations. A restarted server can answer within
-// `TRUST_MS`, so a broken connection ends the trust at once.
+// The store also begins a new epoch when it may have lost invalidations, for example in a restart. A restart can take
+// less than `TRUST_MS`. So after a broken connection, the process always fetches the epoch again.
 
 import type { Connection } from '../backend/connection.js'
 import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
@@ -52,7 +53,7 @@ export class Epoch {
     return status
   }
 
-  /** Returns a trusted status. Entries that have just arrived from the store are checked against it. */
+  /** Returns the last status if it is still trusted. Otherwise fetches the status from the store. */
   async current(): Promise<Status> {
     return this.known(this.#context.time.now()) ?? this.ask()
   }

@@ -1,7 +1,10 @@
-// Stores loaded values, unless they were invalidated during their load. If a key was invalidated, the store refuses the
-// load's ticket. Tags need another check, because they come from the value and are unknown before the load. The store
-// has one counter from which all tags get their versions, and that counter is read before the load. A tag whose version
-// was issued after that read may have been invalidated during the load.
+// Stores loaded values, except those that were invalidated during their load. If a key was invalidated, the store
+// refuses the load's ticket.
+//
+// Tags need another check. They are computed from the value, so their versions cannot be read before the load. But the
+// store numbers all tag versions with one global counter, and the caller reads that counter before the load. If a tag's
+// version was issued after that read, the tag may have been invalidated during the load. Values with such a tag are not
+// stored.
 
 import { isSameCounter } from '../backend/contract.js'
 import { type Entry, formatEntry } from '../backend/entry.js'
@@ -14,8 +17,9 @@ import type { Prepared, Source } from './source.js'
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
 const JITTER = 0.1
 /**
- * The store keeps a tag this much longer than its entries. So a reload still finds the version of the tag, and can tell
- * that the tag is unchanged even if other tags have changed.
+ * The store keeps a tag this much longer than the entries that have the tag. When an expired entry is loaded again, the
+ * tag's version still exists and proves that the tag is unchanged. Without the version, invalidations of unrelated tags
+ * during the load could force the new value to be discarded.
  */
 const TAG_EXTRA_MS = 600_000
 
@@ -44,7 +48,8 @@ export async function storeLoaded<Key extends CacheKey, Value>(
       .filter(({ tags }) => tags.every((tag) => versions.has(tag)))
       .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload: content }) => {
         const payload = typeof content === 'string' ? content : ''
-        // The ttl counts from before the load, so a slow or paused process cannot make a value older than its ttl.
+        // The ttl starts when the ticket was granted, before the load. If the load is slow or the process pauses, the
+        // value therefore does not expire any later.
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
         const entry: Entry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
@@ -75,8 +80,8 @@ async function unchangedTags(
   const names = tags.map(tagName)
   const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
   if (counter < before || !isSameCounter(counter, before)) return new Map()
-  // A version above `counter` was issued by an earlier counter, which the store lost before the load. So such a tag is
-  // unchanged too.
+  // The store can lose its counter and start a new counter at a lower value. A version above `counter` comes from such
+  // a lost counter. The check above shows that the loss happened before the load, so that tag is unchanged too.
   const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)
   return new Map(pairs.filter(([, version]) => version <= before || version > counter))
 }

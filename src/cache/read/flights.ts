@@ -2,8 +2,10 @@
 // one attempt to get its value, called a flight. The flight asks the store for a ticket, and either loads the value or
 // waits for the process that has the ticket.
 //
-// A read that joins a flight may have begun after a write that the flight's value lacks. So an outcome is valid only
-// for reads that began before the load, or before the store confirmed the value. The same holds for an error.
+// Suppose that a flight loads a row, then a write changes the row, and then a new read joins the flight. The new read
+// must not get the old row. So a read may use a flight's value only if the read began before the load, or before the
+// store confirmed that the value is current. Likewise, a load's error is valid only for reads that began before the
+// load.
 
 import { sleep } from '../../core/sleep.js'
 import { type ClaimAnswer, ticketOf } from '../backend/contract.js'
@@ -20,12 +22,12 @@ import type { Loader, Source, Target } from './source.js'
 const EARLY_MS = 200
 const EARLY_POLL_MS = 5
 const POLL_MS = 20
-/** After this many loads of other processes have left no usable value, a flight loads without a ticket. */
+/** A flight waits for at most this many loads of other processes. Then it loads the value itself, without a ticket. */
 const OTHER_LOADS_MAX = 2
 const UNSTORABLE_MAX = 10_000
 
 export interface Miss<Key> extends Target<Key> {
-  /** If the store has a text for this key that could not be used, the first characters of that text. */
+  /** The first characters of the stored entry, if this read found an entry and could not use it. Otherwise empty. */
   unusable: string
 }
 
@@ -107,8 +109,8 @@ export class Flights<Key extends CacheKey, Value> {
       try {
         waiting = await this.#claim(waiting, group)
       } catch {
-        // The store may still grant the tickets although the call failed. Give them up, because other processes would
-        // otherwise wait for loads that store nothing.
+        // The store may still grant the tickets although the call failed. Other processes would then wait for this
+        // process, which is not going to store a value. So release the tickets.
         connection.abandon(namesOf(waiting), group.token)
         break
       }
@@ -159,8 +161,8 @@ export class Flights<Key extends CacheKey, Value> {
     const { connection, loadLimit, time } = this.#context
     const source = this.#source
     const { loader, token } = group
-    // If `loadLimit` refuses the load, the database was not read. That error cannot be out of date, so it is valid for
-    // all reads.
+    // If `loadLimit` refuses the load, `load` never runs and this number stays infinite. All waiting reads then get the
+    // error. A refusal says nothing about the database, so no write can make the refusal outdated.
     let loadedAfter = Number.POSITIVE_INFINITY
     let startMs = 0
     const load = () => {
@@ -171,8 +173,9 @@ export class Flights<Key extends CacheKey, Value> {
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
-      // If a read's second or later flight times out, all waiting reads get the error, even those that began after the
-      // load. Otherwise a loader that reads its own key would start loads for ever.
+      // A read that began after the load normally ignores the load's error and starts another flight. If a loader reads
+      // its own key, each load waits for itself, times out and leaves such a read behind, so the loads would never end.
+      // To end them, all waiting reads get the timeout if the flight was already a retry.
       const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
       const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
       for (const flight of failed) flight.resolve(failure)
@@ -218,10 +221,13 @@ export class Flights<Key extends CacheKey, Value> {
 
 const namesOf = (items: readonly { readonly name: string }[]): string[] => items.map(({ name }) => name)
 
-/** Whether the flight has waited for another process that stored no value. The database may then be overloaded. */
+/**
+ * Whether the flight has waited for another process's load. If the flight still has to load after that, the other load
+ * stored no value, which can be a sign of an overloaded database.
+ */
 const hasWaited = (flight: Flight<unknown>): boolean => flight.otherTickets.size > 0
 
-/** Records an answer without a usable value. Returns true if the flight should poll again, false if it must load. */
+/** Handles an answer that brought no usable value. Returns true if the flight should poll again, false to load. */
 function mustWait(flight: Flight<unknown>, answer: ClaimAnswer): boolean {
   switch (answer.is) {
     case 'granted':

@@ -1,5 +1,6 @@
 // Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once. Each
-// running load occupies a slot. If a loader itself reads from the cache, those reads use the slot of its load.
+// running load occupies a slot. A loader may itself read from the cache and cause a nested load. The nested load needs
+// no additional slot.
 
 import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
 import { Fifo } from '../../core/fifo.js'
@@ -10,13 +11,13 @@ const WAITING_MAX = 1_000
 /** The length of the warm-up: the time after an outage or a loss of all entries, when nearly every read is a miss. */
 const WARM_UP_MS = 10_000
 
-/** What ends the wait for a slot, other than a free slot. */
+/** A load stops waiting for a slot when `timeoutMs` is over or when `hurried` resolves. */
 export interface WaitLimit {
   readonly timeoutMs: number
   timeoutError(): Error
   /**
-   * Resolves when a running load needs the result of the waiting load. The waiting load then starts at once. Otherwise
-   * the running load could wait for the slot that it occupies itself.
+   * Resolves when a running load needs the result of this waiting load. This load then starts at once, even above the
+   * limit. Otherwise the two could deadlock: this load waits for a slot, and the load in the slot waits for this load.
    */
   readonly hurried?: Promise<void>
 }
@@ -34,7 +35,9 @@ export class LoadLimit {
     this.#time = time
   }
 
-  /** Whether the caller runs inside a limited load. Waiting for another load could then deadlock on the limit. */
+  /**
+   * Whether the caller is part of a load that occupies a slot. Such a caller could deadlock if it waited for a slot.
+   */
   get isInsideLoad(): boolean {
     return this.#running > 0 && this.#current.get()?.running === true
   }
@@ -48,8 +51,8 @@ export class LoadLimit {
   }
 
   /**
-   * Runs a load once a slot is free. `failure` is set during an outage of the store. A load can be refused without
-   * waiting only during an outage.
+   * Runs a load once a slot is free. `failure` is set during an outage of the store. During an outage, the call rejects
+   * at once if the limit is 0 or the queue is full.
    */
   async run<Result>(
     name: string,
@@ -74,7 +77,7 @@ export class LoadLimit {
     }
   }
 
-  /** Resolves when the caller counts as running. */
+  /** Waits in the queue. When the promise resolves, `#running` already includes the caller's load. */
   #wait({ timeoutMs, timeoutError, hurried }: WaitLimit): Promise<void> {
     return new Promise((resolve, reject) => {
       const admit = (): void => {

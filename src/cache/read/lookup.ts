@@ -1,6 +1,6 @@
-// Reads entries from the store and validates them. An entry is valid if it has the current epoch, if the versions of
-// its tags are unchanged, and if it fits the options of this process. The options are checked because another version
-// of the application may have written the entry.
+// Reads entries from the store and validates them. A valid entry has the current epoch and the current versions of its
+// tags. Its shape (`shapeVersion` and codec), tags and ttl must also agree with the namespace's options in this
+// process. They can disagree if another version of the application wrote the entry.
 
 import { type Entry, parseEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
@@ -9,7 +9,7 @@ import type { CacheKey } from '../types.js'
 import type { Epoch, Status } from './epoch.js'
 import type { Source, Target } from './source.js'
 
-/** Bound the number of entries and of tag names in `#knownTags`. The first bound also applies to `#judged`. */
+/** Size limits. `#knownTags` and `#judged` are each limited in entries, and `#knownTags` also in tag names. */
 const KNOWN_ENTRIES_MAX = 10_000
 const KNOWN_TAGS_MAX = 50_000
 
@@ -67,8 +67,9 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Decodes the entries, and first fetches the epoch again if the known one is too old or the connection has broken.
-   * The store may have restarted during the reads, which begins a new epoch.
+   * Checks the entries against the epoch and the tag versions, and decodes them. The store may have restarted while the
+   * entries were read, and a restart begins a new epoch. So the epoch is fetched again first if the connection has
+   * broken or the known epoch is too old.
    */
   #withStatus(
     targets: readonly Target<Key>[],
@@ -102,14 +103,17 @@ export class Lookup<Key extends CacheKey, Value> {
       const entry = excessMs === 0 ? stored : { ...stored, freshUntilMs: stored.freshUntilMs - excessMs }
       return { value, entry, expiredMs: storeNowMs - entry.freshUntilMs }
     } catch {
-      return undefined // the user's functions do not know this value, and the next load replaces it
+      return undefined // the codec, `tags` or `ttlMs` threw: treat the entry as a miss, so that a load replaces it
     }
   }
 
   /**
-   * Returns by how much the entry's ttl has to be shortened, or NaN if the entry is a miss. An entry is a miss if it
-   * lacks a tag, or if its ttl is longer than the options of this process allow. But if `ttlMs` is a function, a longer
-   * ttl is only shortened, because the function's result may be random or depend on the time.
+   * Compares an entry with the options of this process. Returns the ms to subtract from the entry's ttl, or NaN if the
+   * entry counts as a miss.
+   *
+   * An entry is a miss if it lacks a tag that the `tags` option returns, or if its ttl is longer than a fixed `ttlMs`.
+   * A `ttlMs` function may return a different result on each call. So an entry that exceeds the function's result stays
+   * a hit, with a shorter ttl.
    */
   #judge({ key }: Target<Key>, entry: Entry, value: Value): number {
     const source = this.#source
@@ -146,7 +150,8 @@ export class Lookup<Key extends CacheKey, Value> {
       this.#knownTagCount = 0
     }
     this.#knownTagCount += tags.length - (this.#knownTags.get(name)?.length ?? 0)
-    // The tags are cloned, because V8 would keep the entry's whole text alive for a substring.
+    // Each tag is cut from the entry's text, and V8 keeps a whole string in memory while a substring of it is in use.
+    // Cloning the tags lets V8 free the text.
     this.#knownTags.set(name, structuredClone(tags))
   }
 }

@@ -1,5 +1,6 @@
-// The result of a flight: a load that concurrent reads of one key share. Reads are numbered in the order in which they
-// begin. The result carries the number of the last read that may use its value or its error (see flights.ts).
+// The result of a flight. A flight is a load that concurrent reads of one key share. A read that begins too late must
+// not use the result, because the row may have changed in the meantime. So reads are numbered in the order in which
+// they begin, and the result carries the number of the last read that may use it (see flights.ts).
 import type { Entry } from '../backend/entry.js'
 
 /** An encoded value, or the loaded value itself if it cannot be encoded. */
@@ -27,6 +28,6 @@ export type Outcome = Success | Failure
 export interface SharedLoad {
   /** Never rejects. */
   readonly outcome: Promise<Outcome>
-  /** Lets the load start without waiting for a free slot under `maxFallbackLoads`. */
+  /** Lets the load start at once, even if `maxFallbackLoads` loads are already running. */
   hurry(): void
 }

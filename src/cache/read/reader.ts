@@ -15,7 +15,7 @@ import type { Cached } from './verifier.js'
 
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
-/** With `staleIfErrorMs`, a failure marks the loader as failing. The mark lasts this long plus `loadTimeoutMs`. */
+/** With `staleIfErrorMs`, the loader counts as failing for this long plus `loadTimeoutMs` after a failed load. */
 const FAILING_MS = 10_000
 /** While the loader is failing, expired values are reloaded at most once in this interval. */
 const RETRY_MS = 1_000
@@ -43,8 +43,8 @@ export class Reader<Key extends CacheKey, Value> {
   readonly #lookup: Lookup<Key, Value>
   readonly #flights: Flights<Key, Value>
   /**
-   * Set when a load fails, and cleared when a load succeeds or at `untilMs`. While it is set, reads get the expired
-   * values that `staleIfErrorMs` allows, without waiting for a load.
+   * Set while the loader counts as failing: from a failed load until a load succeeds or `untilMs` is reached. In that
+   * time, a read does not wait for a load if `staleIfErrorMs` allows it to return the expired value.
    */
   #failing: { readonly untilMs: number; retryAtMs: number } | undefined
 
@@ -106,7 +106,7 @@ export class Reader<Key extends CacheKey, Value> {
     source.stats.misses += misses.length
     for (const part of chunks(misses, loader.takesMany ? misses.length : 1)) {
       const values = await source.load(part, loader)
-      // The values pass through the codec, as cached values do.
+      // Each value is encoded and decoded, so that the caller gets the same result as from a cache hit.
       for (const [i, { key, index }] of part.entries()) {
         answers[index] = this.#answerOf(source.prepareLoaded(key, values[i] as Value).payload)
       }
@@ -149,8 +149,8 @@ export class Reader<Key extends CacheKey, Value> {
   }
 
   async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<void> {
-    // A flight that began before this read may return an outdated value. The read then joins the next flight. That
-    // flight begins after the read, so the loop ends.
+    // If a flight began before this read, its value may be outdated, and the read tries again with the next flight. The
+    // next flight begins after the read began, so its value is recent enough and the loop ends.
     read.isRetry = false
     for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
       const outcomes = this.#flights.join(left, read)
@@ -196,7 +196,10 @@ export class Reader<Key extends CacheKey, Value> {
     })
   }
 
-  /** Returns undefined if the outcome may be older than a write that ended before this read began. */
+  /**
+   * Turns a flight's value into the read's answer. Returns undefined if the value may be outdated: a write may have
+   * ended after the value was loaded and before this read began.
+   */
   async #accept({ payload, loadedAfter, stored }: Success, read: Read<Key, Value>): Promise<Answer<Value> | undefined> {
     this.#failing = undefined
     const entry = stored !== undefined && read.number <= stored.confirmedAfter ? stored.entry : undefined
@@ -258,9 +261,11 @@ export class Reader<Key extends CacheKey, Value> {
 const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name === 'AbortError'
 
 /**
- * Whether a read gets the error of a load that another read has started. If the other read passed a different loader,
- * the error may concern only that caller. So this read tries once more. It tries only once, because many waiting
- * callers would otherwise load one after the other.
+ * Another read started a load, this read joined it, and the load failed. Returns true if this read gets the error too,
+ * and false if this read should try again.
+ *
+ * If the two reads passed different loaders, the error may concern only the other caller, so this read tries again. On
+ * a retry, the loaders are not compared. Otherwise many waiting callers would run their failing loads in turn.
  */
 function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean {
   if (read.number > failure.loadedAfter || isAbort(failure.error)) return false

@@ -53,7 +53,7 @@ export class Source<Key extends CacheKey, Value> {
   readonly shape: string
   /** Whether the ttl or the tags of an entry come from a function of the user. */
   readonly hasFunctions: boolean
-  /** The longest ttl that an entry can get, as far as the options show. */
+  /** The longest ttl that an entry can get. Infinite if `ttlMs` is a function. */
   readonly longestTtlMs: number
   /** How long an entry is kept after its ttl. */
   readonly staleMs: number
@@ -124,7 +124,7 @@ export class Source<Key extends CacheKey, Value> {
     return new LoadTimeoutError(this.namespace, first === undefined ? '' : first.key, this.loadTimeoutMs, where)
   }
 
-  /** A load waits for its turn for at most `loadTimeoutMs`. */
+  /** Limits how long a load may wait in the queue of `maxFallbackLoads`: at most `loadTimeoutMs`. */
   waitLimit(targets: readonly Target<Key>[]): WaitLimit {
     return { timeoutMs: this.loadTimeoutMs, timeoutError: () => this.timeoutError(targets, 'queue') }
   }
@@ -192,8 +192,8 @@ export class Source<Key extends CacheKey, Value> {
     if (tags === undefined) return []
     if (isFound(value)) return tagTexts(tags(value, key))
     try {
-      // No row was found, but `tags` expects one. With an empty object, it can still return the tags that depend only
-      // on the key.
+      // No row was found, but the user's `tags` function expects a row. An empty object is passed instead, so that the
+      // function can still return the tags that it computes from the key.
       return tagTexts(tags({} as NonNullable<Value>, key).filter((tag) => typeof tag === 'string' && tag !== ''))
     } catch {
       return []

@@ -1,5 +1,6 @@
-// `verifyRate`: loads a share of the hits again, to find entries whose invalidation was forgotten. A single difference
-// proves nothing, because a correct writer invalidates just after its commit. So the entry is checked again later.
+// Implements `verifyRate`, which finds entries that the application forgot to invalidate. For a random sample of the
+// hits, the verifier loads the value again and compares it with the entry. One mismatch proves nothing: a correct
+// writer may have just committed and be about to invalidate. So a mismatched entry is checked a second time later.
 import { AsyncResource } from 'node:async_hooks'
 import { isDeepStrictEqual } from 'node:util'
 import { encode } from '../backend/codec.js'
@@ -10,8 +11,8 @@ import type { Loader, Source, Target } from './source.js'
 
 const RECHECK_MS = 10_000
 /**
- * Checks pause while a follower (a reader of database changes) lags by more than this. Its invalidation could otherwise
- * arrive after the second check.
+ * A follower reads the database's changes and invalidates the changed rows. If a follower lags, its invalidation can
+ * arrive after the second check, and the entry would be reported wrongly. So checks pause above this lag.
  */
 const LAG_MS_MAX = RECHECK_MS / 2
 /** Hits are not sampled while this many keys wait for a check. */
@@ -24,12 +25,13 @@ const BATCH_MAX = 100
  */
 const detached = new AsyncResource('HoldfastVerifier')
 
-/** A valid entry. Two loads of one key differ in `version`. */
+/** A valid entry. Its `version` changes when the key is loaded again, even if the value stays the same. */
 export interface Cached {
   readonly version: unknown
   readonly payload: string
   /**
-   * The entry's age. It can be too high by a tenth of the ttl, because it is computed from a randomly shortened expiry.
+   * The entry's age, computed from its expiry time and ttl. Each expiry time is randomly moved earlier by up to a tenth
+   * of the ttl, so the age can be too high by that much.
    */
   readonly ageMs: number
 }
@@ -142,8 +144,8 @@ export class Verifier<Key extends CacheKey, Value> {
   }
 
   /**
-   * True while a correct invalidation may be on its way. That includes the time after an outage, when other processes
-   * are still delivering their queued invalidations.
+   * Checks pause while an invalidation may be delayed, because a mismatch would then not be the application's fault.
+   * That includes the warm-up after an outage, when other processes are still delivering their queued invalidations.
    */
   get #isPaused(): boolean {
     const { isClosing, connection, loadLimit, invalidator, followers } = this.#context

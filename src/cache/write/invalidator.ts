@@ -12,7 +12,10 @@ import { CLEAR_MS, type Time } from '../time.js'
 import { report } from '../trouble.js'
 import type { CacheEvent, CacheKey } from '../types.js'
 
-/** A commit can still be applied after its connection broke. So a failed write invalidates again after this delay. */
+/**
+ * If the connection breaks during a commit, the write fails for the caller, but the database may still apply the commit
+ * later. So the invalidations of a failed write are sent again after this delay.
+ */
 const REPEAT_MS = 10_000
 
 /** An invalidation, with the namespace and key that the user named. */
@@ -23,7 +26,8 @@ export interface Change {
   /** The key or the tag. */
   readonly key?: CacheKey
   /**
-   * Reloads keys, and never rejects. All changes of a namespace share this function, so it also serves to group them.
+   * Reloads keys, and never rejects. All changes of a namespace carry the same function object, so `Invalidator.reload`
+   * groups the changes by this field.
    */
   readonly reload?: ((keys: readonly CacheKey[]) => Promise<void>) | undefined
   wasCached?: boolean
@@ -69,7 +73,10 @@ export class Invalidator {
     this.#applyLocally(invalidations)
   }
 
-  /** Sets `wasCached` on the changes that ask for a reload. Call it before their entries are deleted. */
+  /**
+   * Only keys that were cached are reloaded. For each change that asks for a reload, this method records in `wasCached`
+   * whether the entry exists. Call it before the entries are deleted.
+   */
   async markCached(changes: readonly Change[]): Promise<void> {
     const unknown = changes.filter(({ reload, wasCached }) => reload !== undefined && !wasCached)
     for (const part of chunks(unknown, BATCH_MAX)) {
@@ -90,7 +97,9 @@ export class Invalidator {
     this.#repeats.set(timer, changes)
   }
 
-  /** Whether an invalidation that may affect this namespace is scheduled to be repeated after a failed write. */
+  /**
+   * Whether `repeatLater` has scheduled an invalidation for this namespace, or for a tag (which any entry may have).
+   */
   willRepeat(namespace: string): boolean {
     for (const changes of this.#repeats.values())
       if (changes.some((change) => change.namespace === namespace || change.namespace === '')) return true

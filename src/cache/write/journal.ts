@@ -1,6 +1,6 @@
 // The operations that write-behind needs from a journal: a durable list of the values that are not saved yet.
 
-/** The journal of a `writeBehind` namespace. `postgresJournal` makes one. Its other operations are not public. */
+/** The journal of a `writeBehind` namespace, made by `postgresJournal`. Only these two members are public. */
 export interface Journal<Key, Value> {
   readonly kind: 'journal'
   readonly save: (tx: never, entries: readonly (readonly [Key, Value])[]) => unknown
@@ -37,7 +37,7 @@ export interface JournalScope {
 export interface JournalEntry {
   /** The name of the cache entry, which includes the namespace. */
   readonly name: string
-  /** A JSON array of the encoded key and the encoded value. A journal may store further elements behind them. */
+  /** A JSON array that starts with the encoded key and the encoded value. A journal may append further elements. */
   readonly text: string
 }
 

@@ -13,7 +13,7 @@ import type { CacheEvent, CacheKey } from '../types.js'
 import type { Backlog, JournalBackend, JournalEntry, JournalScope } from './journal.js'
 import type { Transactions } from './transactions.js'
 
-/** An entry that `save` rejected is retried after this many intervals of `everyMs`. */
+/** If `save` fails for an entry, the retry waits for this many times `everyMs`. */
 const RETRY_ROUNDS = 10
 /**
  * After a failed save, the pause is at least this many times as long as the attempt took. Other keys wait during each
@@ -24,7 +24,10 @@ const FAILURES_PER_ROUND = 100
 /** Shorter lock conflicts are normal on a busy database, and are not reported. */
 const LOCKED_MS = 2_000
 const LOCKED_RETRY_MS = 100
-/** If another cache's journal entries are this old, they were probably left behind when a prefix or schema changed. */
+/**
+ * Several caches can share one journal. If another cache's entries stay unsaved for this long, a warning is printed.
+ * Probably a key prefix or a schema was changed, and no process saves the entries under the old name.
+ */
 const STRANDED_MS = 600_000
 
 interface SaverContext {
@@ -58,12 +61,12 @@ export class Saver<Key extends CacheKey, Value> {
   readonly #closed = new AbortController()
   readonly #failures = new Map<string, Failure<Key>>()
   #limit: number
-  /** How many entries are still to be saved one at a time, to find the entry that made a batch time out. */
+  /** After a batch timed out, its entries are saved one at a time to find the slow entry. Counts the entries left. */
   #singles = 0
   /**
-   * Whether the next batch may retry failed entries. Failed entries are the oldest and are taken first, so retrying
-   * them in every batch would starve the other entries. So a retry waits until a batch was allowed the full
-   * `maxEntries`, or has left no more entries to take.
+   * Whether the next batch may retry failed entries. A batch takes the oldest entries first, and failed entries are the
+   * oldest. If every batch retried them, newer entries would never be saved. So a retry is allowed only after a
+   * successful batch that either had the full limit of `maxEntries` or left no entries to take.
    */
   #mayRetry = true
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
@@ -139,7 +142,8 @@ export class Saver<Key extends CacheKey, Value> {
         hadLock = true
         taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.keyOf(entry) }))
         await this.#save(tx, entries)
-        // The saved row can differ from the cached value, for example if the application has deleted the row.
+        // After the save, the row can still differ from the cached value. For example, `save` may have updated nothing
+        // because the application had deleted the row. So the keys are invalidated.
         await this.#invalidate(taken)
       })
     try {
@@ -158,8 +162,8 @@ export class Saver<Key extends CacheKey, Value> {
       if (first === undefined || this.#closed.signal.aborted) throw cause
       const tookMs = time.now() - startMs
       this.#limit = Math.ceil(taken.length / 2)
-      // After a slow failure, save the entries one at a time. Halving the batch instead would wait for the timeout
-      // again at each step.
+      // A failed batch is normally halved to find the failing entry. If the failure was slow, each halving could take
+      // another timeout. In that case the entries are saved one at a time.
       this.#singles = taken.length > 1 && tookMs >= saveTimeoutMs / 2 ? taken.length : 0
       if (taken.length > 1) return 'more'
       this.#setAside(first, cause, tookMs)
@@ -174,10 +178,11 @@ export class Saver<Key extends CacheKey, Value> {
     const due = failures.filter(({ retryAtMs }) => this.#mayRetry && retryAtMs !== undefined && retryAtMs <= nowMs)
     this.#mayRetry = false
     for (const failure of due) failure.retryAtMs = undefined
-    // Failed entries are the oldest, so they are taken first. Limit the next batch to one entry, so that another
-    // failure does not affect other keys.
+    // The next batch will start with a failed entry, because failed entries are the oldest. Limit that batch to one
+    // entry. If the entry fails again, no other key is rolled back with it.
     if (due.length > 0) this.#singles = Math.max(this.#singles, 1)
-    // An operator may have deleted a failed entry from the journal, and its value must not stay cached.
+    // An operator may have deleted a failed entry from the journal. Its value would then never be saved, but would
+    // still be in the cache. So each key is invalidated before its retry.
     await this.#invalidate(due)
     return failures.filter(({ retryAtMs }) => retryAtMs !== undefined).map(({ name }) => name)
   }
