@@ -30,10 +30,10 @@ type Found<Name extends keyof Packages> = {
   [Each in Name]: { readonly name: Each; readonly module: Packages[Each]; readonly place: string }
 }[Name]
 
-/** The scripts from whose locations packages are resolved. */
+/** File URLs of scripts. A package is found if one of these scripts could import it. */
 const beside = [import.meta.url]
 
-/** Adds a script, given as a file URL, to the locations from which packages are resolved. */
+/** Makes the search include the packages that `script` can import. `script` is a file URL. */
 export function lookBeside(script: string): void {
   beside.push(script)
 }
@@ -50,8 +50,8 @@ function places(): readonly string[] {
 }
 
 /**
- * Imports the first installed package of `names`. If there is none, throws `CliError` 69 with the install command.
- * `purpose` begins that message, as in "a redis: URL".
+ * Imports the first package of `names` that is installed. If none is installed, throws a `CliError` whose message gives
+ * the install command. `purpose` is the start of that message, such as "a redis: URL".
  */
 export async function importClient<Name extends keyof Packages>(
   purpose: string,
@@ -66,7 +66,7 @@ export async function importClient<Name extends keyof Packages>(
       try {
         return { name, module: await import(file), place } as Found<Name>
       } catch (error) {
-        failure ??= { name, error } // it may have been compiled for another version of Node
+        failure ??= { name, error } // for example, a native addon that was built for another version of Node
       }
     }
   }
@@ -88,14 +88,15 @@ export async function importClient<Name extends keyof Packages>(
 /** Version 2 of the Kubernetes client cannot be loaded on Node 20. */
 const toInstall = (name = ''): string => (name === '@kubernetes/client-node' ? `${name}@1.4` : name)
 
-/** The URL of the file that an import of this package from this place would load. */
+/** Returns the URL of the file that a script at `place` would load if it imported the package `name`. */
 function locate(name: string, place: string): string | undefined {
   if (isBuiltin(name)) return name
   const require = createRequire(place)
   try {
     return pathToFileURL(require.resolve(name)).href
   } catch (error) {
-    // `require.resolve` fails for ESM-only packages, and `import.meta.resolve` resolves only from this file.
+    // `require.resolve` fails for an ESM-only package. `import.meta.resolve` is no alternative, because it cannot
+    // search from `place`. So `locateForImport` reads the package's `exports` itself.
     const isForImport = (error as { code?: unknown }).code === 'ERR_PACKAGE_PATH_NOT_EXPORTED'
     return isForImport ? locateForImport(name, require.resolve.paths(name) ?? []) : undefined
   }

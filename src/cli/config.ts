@@ -14,8 +14,8 @@ export function configFiles(): string[] {
 }
 
 /**
- * Reads the first file that exists. An unusable file throws `CliError` 64: falling back to another store would let
- * this machine run a job at the same time as the others.
+ * Reads the first file that exists. If that file is unusable, throws a usage error instead of trying the next file. The
+ * next file could name another store, and this machine would then run a job at the same time as the other machines.
  */
 export function readConfig(files: readonly string[]): { url: string; file: string } | undefined {
   const file = files.find(exists)
@@ -32,7 +32,10 @@ export function readConfig(files: readonly string[]): { url: string; file: strin
   return { url, file }
 }
 
-/** Unlike `existsSync`, this counts a broken link, such as one to a secret that is not mounted. */
+/**
+ * Unlike `existsSync`, returns true for a broken symbolic link. A link to a secret that is not mounted must cause an
+ * error, and must not be skipped.
+ */
 function exists(file: string): boolean {
   try {
     lstatSync(file)

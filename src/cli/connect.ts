@@ -33,7 +33,10 @@ export function chooseStore(
   return { url: sqliteUrl(defaultPath(env)), isDefault: true }
 }
 
-/** An empty variable usually means a missing secret, and the fallback may not be the store of the other machines. */
+/**
+ * An empty HOLDFAST_STORE usually means that a secret is missing. The command then falls back to another store, which
+ * the other machines may not be using.
+ */
 function warnOfEmptyVariable(file: string | undefined): void {
   const fallback = file === undefined ? 'a local SQLite file, which other machines do not see' : `the store in ${file}`
   warn(systemClock, {
@@ -43,7 +46,7 @@ function warnOfEmptyVariable(file: string | undefined): void {
   })
 }
 
-/** Opens a store. Throws `CliError`: 64 for an invalid URL, 69 for an unreachable store. */
+/** Opens a store. Throws a `CliError` with exit code 64 for an invalid URL, or 69 for an unreachable store. */
 export async function connect(
   { url, isDefault, file }: StoreChoice,
   { reads = false, forDoctor = false }: OpenOptions & { forDoctor?: boolean } = {},

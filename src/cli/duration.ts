@@ -15,7 +15,7 @@ const UNITS: readonly (readonly [names: RegExp, ms: number])[] = [
 const ISO = /^P(?:[\d.]+W)?(?:[\d.]+D)?(?:T(?:[\d.]+H)?(?:[\d.]+M)?(?:[\d.]+S)?)?$/i
 const PART = /(\d+(?:\.\d+)?) *([a-z]+) */gy
 
-/** Returns milliseconds. Throws `CliError` 64, also for a number without a unit, unless it is 0. */
+/** Returns milliseconds. Throws a usage error for invalid text. Every number except 0 needs a unit. */
 export function parseDuration(option: string, text: string): number {
   const given = text.trim()
   if (/^\d+(\.\d+)?$/.test(given)) {

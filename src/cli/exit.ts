@@ -24,7 +24,7 @@ export const EXIT = {
   notExecutable: 126,
   /** `run`: the command was not found. Shells use the same code. */
   notFound: 127,
-  /** The number of the signal is added to this. */
+  /** After a signal, the exit code is this value plus the signal's number, such as 130 for SIGINT. */
   signalled: 128,
 } as const
 

@@ -39,7 +39,7 @@ function program(): Command {
       subcommandTerm: (command) => `${command.name()} ${command.usage().replace(/^\[options\] ?/, '')}`,
     })
     .configureOutput({
-      // Commander puts its suggestion on a second line.
+      // Commander puts "Did you mean …?" on a second line. Join the lines, so that every failure prints one line.
       outputError: (text) =>
         log(
           text
@@ -68,8 +68,8 @@ function program(): Command {
 }
 
 /**
- * Runs the command line of this process, then exits. `clientsBeside` is the URL of a script whose dependencies are
- * searched for database clients, after the project's and this package's.
+ * Runs the command line of this process, then exits. Database clients are looked for in the user's project, and then
+ * where holdfast is installed. If `clientsBeside` is the URL of a script, that script's dependencies are searched last.
  */
 export async function holdfast({ clientsBeside }: { readonly clientsBeside?: string } = {}): Promise<never> {
   if (clientsBeside !== undefined) lookBeside(clientsBeside)

@@ -1,7 +1,10 @@
-// Defers invalidations until the enclosing database transaction has ended. Before the commit they would be useless:
-// another request could read the old row and cache it again. Each call of `transaction`, `update` or `set` opens a
-// scope. An inner scope may be a savepoint or a separate transaction, so its invalidations are sent twice: when it
-// ends, and when the enclosing scope ends.
+// Defers invalidations until the enclosing database transaction has ended. An invalidation before the commit would be
+// useless, because another request could still read the old row and cache it again.
+//
+// Each call of `transaction`, `update` or `set` opens a scope, which gathers the invalidations made during that call.
+// Scopes can be nested. An inner scope may be a separate transaction, which commits by itself. It may also be a
+// savepoint, which commits with the enclosing scope. The cache cannot tell the two apart. So it sends the invalidations
+// of an inner scope twice: when the inner scope ends, and when the enclosing scope ends.
 import { AsyncSlot } from '../async-slot.js'
 import type { Change, Invalidator } from './invalidator.js'
 import type { Hold, WriteLocks } from './write-locks.js'
@@ -9,11 +12,11 @@ import type { Hold, WriteLocks } from './write-locks.js'
 /** The state that an outermost scope shares with all scopes inside it. */
 interface ScopeTree {
   openScopes: number
-  /** Whether a write has failed. Its commit may still be applied later. */
+  /** Whether any scope has thrown. If the cause was a broken connection, the database may still commit later. */
   hasFailed: boolean
   /** The names of the entries, tags and epochs that any of the scopes has invalidated. */
   readonly invalidated: Set<string>
-  /** Locks and markers by entry name. They are held until the last scope has ended. */
+  /** The locks and markers that `hold` has set, by entry name. They are kept until the last scope has ended. */
   readonly locks: Map<string, Promise<Hold[]>>
   readonly markers: Map<string, Promise<Hold[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
@@ -57,7 +60,10 @@ export class Transactions {
     return names.some((name) => invalidated?.has(name))
   }
 
-  /** Collects and returns the invalidations that `work` requests outside of transactions. They are not sent. */
+  /**
+   * Runs `work`, and returns its invalidations instead of sending them. Invalidations that `work` makes inside a scope
+   * are not collected: that scope sends them as usual.
+   */
   async collect(work: () => Promise<void>): Promise<Change[]> {
     const collection: Collection = { changes: new Map(), isOpen: true }
     try {
@@ -89,7 +95,8 @@ export class Transactions {
     tree.openScopes++
     this.#openScopes++
     try {
-      // A query builder runs its query only when it is awaited. So the result of `work` is awaited inside the scope.
+      // `work` may return a query builder, which runs its query only when it is awaited. The inner `await` makes that
+      // query run inside the scope.
       return await this.#current.run(scope, async () => await work())
     } catch (error) {
       tree.hasFailed = true
@@ -110,8 +117,8 @@ export class Transactions {
   }
 
   /**
-   * Marks or locks entries until the outermost scope has ended. Reads of such entries go to the database, and a lock
-   * also excludes other locks. Does nothing outside of a scope.
+   * Sets a marker or a lock on each entry until the outermost scope has ended. Both make reads of the entry go to the
+   * database. A lock also makes other writers wait if they ask for the same lock. Does nothing outside of a scope.
    */
   async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
     const tree = this.#scope()?.tree
@@ -157,7 +164,7 @@ function nearestOpen(scope: Scope | undefined): Scope | undefined {
   return scope === undefined || scope.isOpen ? scope : nearestOpen(scope.parent)
 }
 
-/** For each name, the latest change is kept. But a change that asks for a reload is never replaced. */
+/** A change replaces the earlier change of the same name, unless the earlier change asks for a reload. */
 function addTo(scope: Collection, changes: readonly Change[]): void {
   for (const change of changes) {
     const { name } = change.invalidation

@@ -1,5 +1,6 @@
-// Write-behind: `set` appends to a journal, loads read the journal first, and saver.ts saves the entries in the
-// background.
+// Write-behind: `set` appends the value to a journal, which is a durable list of unsaved values. In the background,
+// saver.ts saves those values to their rows in the database. Until then a row is out of date, so loads read the journal
+// first.
 import { InvalidArgumentError, StoreError } from '../../core/errors.js'
 import { sleep } from '../../core/sleep.js'
 import { withTimeLimit } from '../../core/time-limit.js'
@@ -57,13 +58,17 @@ export class WriteBehind<Key extends CacheKey, Value> {
     })
   }
 
-  /** Calls that arrive during an append are batched into the next append: one commit and one command to the store. */
+  /**
+   * Appends the value to the journal. While one append runs, further calls form a batch. The whole batch then needs
+   * only one commit and one command to the store.
+   */
   set({ key, name }: Target<Key>, value: Value): Promise<void> {
     const deleting = this.#deletes.get(name)
     if (deleting !== undefined) return deleting.then(() => this.set({ key, name }, value))
     const { options } = this.#source
     const entry = { name, text: JSON.stringify([encode(key), this.#source.prepare(key, value).payload]) }
-    // A lock or a transaction belongs to one caller, so such a write cannot be batched.
+    // A strong write takes a lock, and a write in a transaction is part of that transaction. Other callers can share
+    // neither, so these writes are not batched.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {
       return this.#update([key], () => this.#journal.append(this.#scope, [entry]))
     }
@@ -76,8 +81,9 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
-   * Drops the unsaved values of these keys and deletes their rows, in one transaction. The journal gets no entry for a
-   * delete, because a process that runs Holdfast 0.2 would pass that entry to its `save`.
+   * Drops the unsaved values of these keys and deletes their rows, in one transaction. The delete is not queued in the
+   * journal. A process that runs Holdfast 0.2 may share the journal, and would pass such an entry to `save` as if it
+   * were a value.
    */
   delete(targets: readonly Target<Key>[]): Promise<void> {
     const deleteRows = this.#journal.delete
@@ -102,8 +108,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
-   * Makes a loader read the journal first, and then the database. In the other order, an entry that is saved between
-   * the two queries would be missed.
+   * Makes a loader read the journal first, and then the database. If the database came first, a value could move from
+   * the journal to the database between the two queries. Both queries would then miss that value.
    */
   withJournal(loader: Loader<Key, Value>): Loader<Key, Value> {
     const run = async (targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]> => {
@@ -131,8 +137,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
-   * While an attempt to delete runs, no journal entries of the namespace can be saved. So an attempt that finds a row
-   * locked fails at once instead of waiting, and is repeated later.
+   * Runs the transaction of `delete`. That transaction blocks the saving of all journal entries of the namespace, so it
+   * must not wait for a locked row. It fails at once instead, and this method retries it until `saveTimeoutMs` is over.
    */
   async #drop(names: readonly string[], use: (tx: never) => Promise<unknown>): Promise<void> {
     const { time } = this.#context

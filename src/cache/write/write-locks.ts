@@ -1,6 +1,7 @@
-// The markers and locks of strong writes. While a key has a marker, its reads go to the database. A lock is a marker
-// that also excludes other locks. Writers queue for a lock in their own process, and only the first writer in that
-// queue asks the store.
+// Sets and releases the markers and locks that writes use with `consistency: 'strong'`. A marker is a note in the store
+// that a key is being written. While a key has a marker, reads of the key go to the database. A lock is a marker that
+// only one writer can have at a time. The writers of one process queue for a lock in memory, and only the first writer
+// in the queue asks the store.
 import { backoffMs } from '../../core/backoff.js'
 import { StoreError } from '../../core/errors.js'
 import type { Random } from '../../core/random.js'
@@ -20,7 +21,7 @@ export interface Hold extends Write {
   readonly sinceMs: number
   /** Aborts when the marker or lock may have expired in the store. */
   readonly signal: AbortSignal
-  /** Lets the next writer of this process ask the store. */
+  /** Leaves this process's queue for the key, so that the next writer in the queue can ask the store for the lock. */
   leaveQueue(): void
 }
 
@@ -85,7 +86,8 @@ export class WriteLocks {
         await sleep(time.clock, backoffMs(attempt, POLL_BACKOFF))
       }
     } catch (cause) {
-      if (!wasDown) void invalidator.send([endOf(write, false)]) // the marker may be set despite the error
+      // The store may have set the marker even though the call failed, so remove the marker.
+      if (!wasDown) void invalidator.send([endOf(write, false)])
       leave()
       throw connection.failure ?? cause
     }

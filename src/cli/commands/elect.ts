@@ -6,8 +6,8 @@ import { serve } from '../run/service.js'
 const USAGE = 'holdfast elect KEY -- COMMAND…'
 
 /**
- * The library's `elect` treats a shorter term as a failure, with a message that is meant for programmers. So this
- * command reports that case with its own message.
+ * If the leader's function returns sooner than this, the library's `elect` reports a failure. The library's message is
+ * meant for programmers, so this command detects the case first and throws its own error.
  */
 const SHORTEST_TERM_MS = 1_000
 

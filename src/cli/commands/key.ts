@@ -5,8 +5,8 @@ import { usageError } from '../exit.js'
 const HOLDER_LENGTH_MAX = 256
 
 /**
- * `suffix` is text that the library appends to the key. Command-line arguments cannot contain NUL, so only the length
- * is checked.
+ * Checks the length of a key. `suffix` is text that the library will append to the key, and counts towards the limit.
+ * Keys must also be free of NUL characters, but a command-line argument cannot contain one.
  */
 export function checkKey(key: string, suffix = ''): void {
   if (key === '') throw usageError('KEY must not be empty')

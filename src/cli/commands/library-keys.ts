@@ -1,4 +1,6 @@
-// Reads the keys that schedules and partitions add: NAME#last, NAME#plan, NAME#members and NAME#0, NAME#1, …
+// Reads the extra keys in which the library keeps its own state. A schedule called NAME stores its last run in
+// NAME#last. Partitions called NAME use NAME#plan for the intended owners, and NAME#members for the processes that take
+// part. Their leases are NAME#0, NAME#1 and so on.
 
 import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'
@@ -22,8 +24,9 @@ export interface PartitionOwners {
 }
 
 /**
- * Returns undefined unless `name` was passed to `leases.partition`. The owners are read from the partitions' leases,
- * because NAME#plan only says which owners are intended.
+ * Reads the current owners of the partitions that `leases.partition(name)` has created. Returns undefined if there are
+ * no such partitions. An intended owner in NAME#plan may not have its lease yet, so the owners are read from the
+ * leases.
  */
 export async function readPartitions(store: LeaseStore, name: string): Promise<PartitionOwners | undefined> {
   if (!store.capabilities.limit || Buffer.byteLength(`${name}#members`) > KEY_BYTES_MAX) return undefined

@@ -37,8 +37,8 @@ export function addLs(program: Command): void {
 }
 
 /**
- * A schedule that is not running has no lease record in the list. It gets these values, so that all JSON objects have
- * the same fields.
+ * Between its runs, a schedule is listed without a lease record. These values stand in for the record, so that all JSON
+ * objects have the same fields.
  */
 const NO_RECORD = {
   state: 'free',
@@ -79,8 +79,8 @@ function asTable(records: readonly LeaseRecord[]): string {
 }
 
 /**
- * Returns one row for each holder. Only the first row shows the waiters. The same goes for `revoked`, which a store
- * reports only for the oldest holder.
+ * Returns one row for each holder. Only the first row, that of the oldest holder, shows the waiters and `revoked`. A
+ * store does not report `revoked` for the other holders.
  */
 const perHolder = (record: LeaseRecord): LeaseRecord[] =>
   record.holders?.map((holder, index) => ({

@@ -18,7 +18,7 @@ export function holderNames(record: LeaseRecord): string {
   )
 }
 
-/** Claims are left out, since a claim allows releasing the lease. */
+/** Leaves out the claims, because a reader of the output could use a claim to release the holder's lease. */
 export function recordAsJson({ claim: _claim, holders, ...record }: LeaseRecord): object {
   return { ...record, holders: holders?.map(({ claim: _secret, ...holder }) => holder) }
 }

@@ -32,7 +32,8 @@ export function addRevoke(program: Command): void {
       checkKey(key)
       const force = options.force === true
       await withOpenStore(options, async (store) => {
-        // `revoke` would create the tables of an empty database, so an unknown key is detected with `inspect`.
+        // On an empty database, `store.revoke` would create the store's tables. So `inspect` first checks that the key
+        // exists.
         const before = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
         if (before === null) throw new CliError(EXIT.nothing, `${quote(key)} is not held`)
         process.stdout.write(options.json ? jsonText(recordAsJson(before)) : asText(before, force))
@@ -45,7 +46,10 @@ export function addRevoke(program: Command): void {
   )
 }
 
-/** Waits for the revoked leases to end. The key itself may never be free, since a waiting client takes it at once. */
+/**
+ * Waits until the revoked holders are gone. Waiting for a free key could take forever, because a waiting client may
+ * take the key as soon as it is released.
+ */
 async function untilEnded(store: LeaseStore, revoked: LeaseRecord): Promise<void> {
   const claims = new Set(holdersOf(revoked).map(({ claim }) => claim))
   while (holdersOf(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim)))

@@ -83,7 +83,8 @@ async function run(job: Job, options: RunOptions): Promise<number> {
   })
   const leases = createLeases({ store, holder, ttlMs, marginMs, minHoldMs })
   let lease: Lease | undefined
-  // A signal cancels only the wait. Once the lease is held, the command gets the signal and decides when to exit.
+  // If a signal such as SIGINT arrives during the wait for the lease, it cancels the wait. A later signal is passed on
+  // to the command, which decides when to exit.
   const waiting = new AbortController()
   runner.signals.ended.addEventListener('abort', () => {
     if (lease === undefined) waiting.abort()

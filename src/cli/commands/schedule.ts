@@ -18,7 +18,7 @@ const USAGE = 'holdfast schedule KEY "0 3 * * *" --timezone UTC -- COMMAND…'
 
 const SIGNAL_NUMBER_MAX = 64
 
-/** The forms of CRON that earlier versions of holdfast refuse: a time zone as prefix, and steps such as `0/5`. */
+/** Matches CRON syntax that earlier versions of holdfast refuse: a time zone prefix, or a step such as `0/5`. */
 const NEWER_SYNTAX = /^(CRON_)?TZ=|(^|[\s,+])\w*\//
 
 const HELP = `
@@ -82,8 +82,9 @@ async function runOnce(lease: CurrentRun, run: RunCommand, restartInterrupted: b
     if (code === 0) lease.markDone()
     else if (!isShutdown) throw new Error(`the run of ${time} failed: COMMAND exited with ${code}`)
   } finally {
-    // The library restarts a run whose lease ends before its function returns. If only the command or the watchdog is
-    // killed, this process still has the lease. So it releases the lease here, to cause the restart.
+    // With `restartInterrupted`, the library restarts a run if the lease ends before this function returns. That
+    // happens when holdfast itself is killed. But if only the command or its watchdog process is killed, holdfast still
+    // has the lease. Releasing the lease here causes the restart in that case too.
     if (wasKilled && restartInterrupted) await lease.release()
   }
 }
@@ -104,8 +105,9 @@ async function readSchedule(words: readonly string[], { every, timezone }: Sched
 }
 
 /**
- * Refuses a pattern that means something else in other cron dialects. If earlier versions of holdfast accept that
- * pattern, it only prints a warning.
+ * Parses CRON. Some patterns are ambiguous: other cron dialects read them differently. An ambiguous pattern that
+ * earlier versions of holdfast accept may be in use, so it only causes a warning. An ambiguous pattern that matches
+ * NEWER_SYNTAX is refused.
  */
 async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
   try {

@@ -15,7 +15,7 @@ interface Given {
   readonly records?: boolean
 }
 
-/** In MySQL, `schema` names the database. */
+/** For each kind of database, a function that returns the SQL. With MySQL, `--schema` is the name of the database. */
 const PRINT: Readonly<Record<string, (given: Given) => Promise<string>>> = {
   async postgres({ fence, records, ...names }) {
     const { postgresFence, postgresRecordsSchema, postgresSchema } = await import('../../stores/postgres/index.js')
@@ -30,7 +30,7 @@ const PRINT: Readonly<Record<string, (given: Given) => Promise<string>>> = {
   },
 }
 
-/** The alternative schemes of store URLs are accepted too. */
+/** A store URL may begin with `postgresql:` or `mariadb:`, so this command accepts those names too. */
 const OTHER_NAMES = new Map([
   ['postgresql', 'postgres'],
   ['mariadb', 'mysql'],

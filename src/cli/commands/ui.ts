@@ -1,4 +1,4 @@
-// `holdfast ui`: serves the page on this computer, until Ctrl-C.
+// `holdfast ui`: serves a web page on localhost that shows the store's leases, until Ctrl-C.
 import type { Command } from 'commander'
 import { createLeases } from '../../index.js'
 import { dashboardOf } from '../../ui/create-ui.js'
@@ -57,8 +57,8 @@ async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promis
     })
     const port = await listen(dashboard, Number(options.port))
     await dashboard.poller.visit()
-    // While no browser has the page open, the store is polled rarely, which would miss the demo's short leases. So the
-    // demo simulates a visit every second.
+    // While no browser has the page open, the dashboard polls the store rarely, and would miss the demo's short leases.
+    // So the demo simulates a visit every second.
     demo?.start(() => void dashboard.poller.visit())
     process.stdout.write(`${shown}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
     await stopped

@@ -1,4 +1,4 @@
-// `holdfast watch KEY`: a line at each change, until Ctrl-C.
+// `holdfast watch KEY`: prints a line each time the key's lease changes, until Ctrl-C.
 
 import type { Command } from 'commander'
 import { systemClock } from '../../core/clock.js'

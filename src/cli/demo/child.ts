@@ -1,4 +1,4 @@
-// A child process of the demo, as the main process sees it: sends it instructions, freezes, resumes and kills it.
+// Lets the demo's main process control a child process: send instructions, and freeze, resume or kill the child.
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { readFileSync } from 'node:fs'

@@ -44,7 +44,8 @@ async function start(as: string, into: Setup): Promise<Reply> {
       ? remoteStore(call, connection.socket, await call<StoreCapabilities>('capabilities'))
       : (await connect({ url: into.storeUrl, isDefault: false })).store
   const { ttlMs } = into
-  // With such a short ttl, the default timeout can be too short for a distant store or a first connection.
+  // The default call timeout is a fraction of the ttl, and the demo's ttl is short. A distant store or a first
+  // connection could take longer than that default.
   leases = createLeases({ store, holder: name, ttlMs, renewEveryMs: ttlMs / 3, callTimeoutMs: ttlMs / 2 })
   return { is: 'done' }
 }

@@ -1,6 +1,6 @@
 // The process `db` of the demo. It has the two registers (the values that the clients write) and a lease store. The
-// store has a simulated clock, so the demo always behaves the same. If the main process dies, `db` kills the clients,
-// since a frozen process cannot exit by itself.
+// store has a simulated clock, so every run of the demo behaves the same. If the main process dies, `db` kills the
+// clients, because a frozen client cannot exit by itself.
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'
@@ -86,7 +86,7 @@ process.on('disconnect', async () => {
       // The process has already exited.
     }
   }
-  // The main process removes the folder too, unless it was killed.
+  // The main process normally removes the folder, but it may have been killed.
   const end = () => {
     if (folder !== undefined) rmSync(folder, { recursive: true, force: true })
     process.exit()

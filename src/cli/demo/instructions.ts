@@ -1,9 +1,9 @@
-// The side of the IPC channel that runs in the demo's child processes.
+// Runs in the demo's child processes: receives the instructions of the main process, and answers them.
 import { messageOf } from '../../core/causes.js'
 import { lookBeside } from '../clients.js'
 import type { Reply } from './messages.js'
 
-/** Passes each instruction of the main process to `act`, and sends back its reply, if there is one, or its error. */
+/** Calls `act` for each instruction. If `act` returns a reply or throws, the main process gets that reply or error. */
 export function followInstructions<Message>(act: (instruction: Message) => Promise<Reply | undefined>): void {
   for (const script of process.argv.slice(2)) lookBeside(script)
   process.on('message', async (instruction: Message) => {

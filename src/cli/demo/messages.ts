@@ -1,4 +1,5 @@
-// The IPC messages with which the demo's main process controls its three children, one step at a time.
+// The IPC messages with which the demo's main process controls its three children, one step at a time. Two children are
+// clients. The third is the database process, which keeps the two registers: the values that the clients write.
 
 /** The settings of a client process. */
 export interface Setup {
@@ -24,7 +25,7 @@ export type Instruction =
 
 /** An instruction for the database process. */
 export type DatabaseInstruction =
-  /** Listen on the socket, and create the registers in the database of this store. */
+  /** Listen on the socket. If `storeUrl` is set, create the registers in that store's database. */
   | { readonly do: 'open'; readonly socket: string; readonly storeUrl: string | null; readonly name: string }
   /** Kill this client process if the main process dies. */
   | { readonly do: 'supervise'; readonly pid: number }

@@ -1,5 +1,6 @@
-// The data that the demo's lease protects: one report in two registers. The plain register accepts every write. The
-// fenced one checks the token in the same atomic step. Versions for real databases are in ../stores.
+// The data that the demo's lease protects: two stored texts, called registers. The plain register accepts every write.
+// The fenced register checks the writer's fencing token, atomically with the write. This file keeps the registers in
+// memory. The versions for real databases are in ../stores.
 import type { Grant } from '../../index.js'
 import { StaleTokenError } from '../../index.js'
 import type { Register, Written } from './messages.js'

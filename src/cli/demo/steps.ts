@@ -1,5 +1,6 @@
-// The steps of the demo: a holder is frozen right after checking its lease, until the lease has expired. Its late write
-// overwrites unfenced data, and a fence refuses it.
+// The steps of the demo. A holder checks its lease, and is then frozen until the lease has expired. When the holder
+// resumes, it writes to two stored values, called registers. The plain register accepts the late write, and loses the
+// next holder's data. The fenced register refuses the late write.
 import { randomBytes } from 'node:crypto'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -183,8 +184,8 @@ async function writeLate(
 }
 
 /**
- * Checks the lease of the resumed process. With the simulated clock, little real time has passed, so `held` is still
- * true.
+ * Asks the resumed process whether it still holds its lease. On a real store the answer is no. With the simulated clock
+ * the answer is yes: only the store's clock was advanced, and the process measures its deadline in real time.
  */
 async function checkAfterResume(a: Child, real: boolean, narrator: Narrator): Promise<void> {
   const reply = await a.request({ do: 'status' })

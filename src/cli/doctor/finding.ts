@@ -24,7 +24,10 @@ export interface Finding extends Rating {
   readonly where?: string
 }
 
-/** Builds a finding from the first rating that applies, as in `isFull && problem('…')`. Without one it is `ok`. */
+/**
+ * Builds a finding. Callers pass conditional ratings, such as `isFull && problem('…')`. The first rating that is not
+ * `false` is used. If all are `false`, the level is `ok`.
+ */
 export function finding(
   what: string,
   read: string,

@@ -14,7 +14,7 @@ export async function tryLease(store: Pick<LeaseStore, 'acquire' | 'withdraw'>):
   return key
 }
 
-/** Reports whether `attempt` succeeds. It must leave the store unchanged. */
+/** Runs `attempt`, and reports whether it succeeded. `attempt` must leave the store unchanged. */
 export async function rightsFinding(what: string, attempt: () => Promise<unknown>): Promise<Finding> {
   try {
     await attempt()

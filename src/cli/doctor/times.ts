@@ -6,7 +6,10 @@ import { type Finding, finding, note, warning } from './finding.js'
 /** Clocks that NTP synchronizes differ by much less than this. */
 const APART_MS = 1_000
 
-/** A call times out after an eighth of the ttl at most. The factor 4 allows for slower calls than those measured. */
+/**
+ * The ttl should be at least this many round trips. A call to the store gets at most an eighth of the ttl before it
+ * times out. The factor 4 allows for calls that are slower than the measured ones.
+ */
 const TTL_PER_ROUND_TRIP = 8 * 4
 
 /** The shortest ttl that `holdfast run` accepts, and its default ttl. */

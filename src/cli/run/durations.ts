@@ -1,5 +1,6 @@
-// Derives the margin and the grace period from the ttl. Both are chosen so that the command is dead before the lease
-// expires in the store.
+// Derives the margin and the grace period from the ttl. If renewals fail, the command gets SIGTERM one margin before
+// the lease expires, and SIGKILL after the grace period. The grace period is shorter than the margin, so the command is
+// dead before the lease expires in the store.
 import { usageError } from '../exit.js'
 import { exactDuration } from '../text.js'
 
@@ -11,7 +12,7 @@ export interface Durations {
   readonly graceMs: number
 }
 
-/** Below this the watchdog would have no time to act. */
+/** With a shorter ttl, the watchdog process would have too little time to stop the command. */
 const TTL_MS_MIN = 3_000
 
 /** The reserve between SIGKILL and the expiry, for a busy machine. */

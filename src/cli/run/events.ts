@@ -1,12 +1,13 @@
-// Passes the library's events to a command. It subscribes to diagnostics channels, because the option `onEvent` would
-// turn off all of the library's warnings. A subscription turns off only the warning for its own event. So each problem
-// is printed once, either by the command or as a warning.
+// Passes the library's events to the CLI commands. By default the library prints a warning for each event that reports
+// a problem. The option `onEvent` would turn off all of those warnings, so this file subscribes to diagnostics channels
+// instead. A subscription turns off the warning for that one event type. Each problem is therefore printed once: by the
+// CLI if it has subscribed, and otherwise by the library.
 import { subscribe } from 'node:diagnostics_channel'
 import type { LeaseEvent } from '../../index.js'
 
 /**
- * The events that the runner and the waiting line need. `lost` is listed to turn off the library's warning, because the
- * runner prints its own message for a lost lease.
+ * The events that `Runner` and `WaitingLine` need, plus `lost`. Subscribing to `lost` turns off the library's warning
+ * about a lost lease, for which `Runner` has its own message.
  */
 export const LEASE_EVENTS = ['acquired', 'waiting', 'renewed', 'renewal-failed', 'lost'] as const
 

@@ -1,11 +1,13 @@
-// Passes inherited file descriptors above stderr on to the command, such as the lock of `flock` or the job server of
-// `make`. Node closes them in a child unless they are listed in `stdio`.
+// Passes on to the command the file descriptors above 2 (stderr) that holdfast has inherited. Examples are the lock of
+// `flock` and the job server of `make`. Node closes such descriptors in a child unless `stdio` lists them.
 import { existsSync, readdirSync, readlinkSync } from 'node:fs'
 
 /**
- * Lists the inherited descriptors (Linux only). Call it before this process opens a file. Node's own descriptors are
- * excluded. Node opens an epoll instance first, so all lower descriptors are inherited. A higher descriptor counts as
- * Node's if it is an anonymous inode, or a pipe with both ends in this process.
+ * Lists the inherited descriptors (Linux only). Call this function before the process opens any file.
+ *
+ * Node has descriptors of its own, which must be left out. The first one that Node opens is an epoll instance, so every
+ * descriptor with a lower number is inherited. From that number on, two kinds are taken to be Node's: anonymous inodes,
+ * and pipes with both ends in this process.
  */
 export function inheritedFiles(): number[] {
   if (!existsSync('/proc/self/fd')) return []

@@ -19,8 +19,8 @@ export function terminateGroup(pgid: number): void {
 }
 
 /**
- * Whether all processes of the group have ended. Zombies count as ended: in some containers process 1 never reaps them,
- * and `kill` keeps succeeding.
+ * Whether all processes of the group have ended. Zombies count as ended. In some containers, process 1 never reaps
+ * zombies, so a check with `kill` alone would report the group as alive forever.
  */
 export function isGroupGone(pgid: number): boolean {
   if (!signalGroup(pgid, 0)) return true

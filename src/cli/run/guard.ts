@@ -1,5 +1,6 @@
-// The holder's side of the watchdog, a separate process that stops the command at the deadline. This file starts the
-// watchdog, sends it deadlines, and stops the command if the watchdog is killed.
+// Controls the watchdog from the process that holds the lease. The watchdog is a separate process that runs the
+// command, and stops it at the lease's deadline. This file starts the watchdog and sends it each new deadline. If the
+// watchdog is killed, this file stops the command.
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -68,7 +69,8 @@ export class Guard {
       guard.abandon()
       throw new CliError(EXIT.internal, 'the watchdog process did not start; the command was not run')
     }
-    // Deadlines are absolute, so both processes must see the same clocks. 1 ms allows for the rounding of `Date.now`.
+    // Deadlines are sent as clock readings, so both processes must see the same clocks. If they do, the watchdog's
+    // reading lies between `from` and now. The tolerance of 1 ms allows for the rounding of `Date.now`.
     const skewed = untilMs(ready.at, from) < -1 || untilMs(now(), ready.at) < -1
     if (skewed) {
       guard.abandon()
@@ -109,8 +111,8 @@ export class Guard {
   }
 
   /**
-   * Asks the watchdog to stop the command. The watchdog may be frozen, so this process also sends SIGKILL, `graceMs`
-   * after the deadline.
+   * Asks the watchdog to stop the command. A frozen watchdog would not react. So if the command is still running at the
+   * deadline plus `graceMs`, this process sends SIGKILL itself.
    */
   end(pgid: number): void {
     this.#send({ is: 'end' })
@@ -118,7 +120,7 @@ export class Guard {
     this.#lastResort = setTimeout(() => signalGroup(pgid, 'SIGKILL'), Math.max(0, untilMs(killAt, now())))
   }
 
-  /** Lets the watchdog exit if it has not started a command. */
+  /** Disconnects from the watchdog, which then exits. For use when no command was started. */
   abandon(): void {
     if (this.#watchdog.connected) this.#watchdog.disconnect()
     this.#watchdog.unref()

@@ -1,5 +1,6 @@
-// A point in time on both clocks of the machine. The monotonic clock stops while the machine sleeps, and the wall clock
-// can be set back, so an instant is reached as soon as either clock reaches it.
+// An instant is a point in time, recorded on both the monotonic clock and the wall clock. Either clock can fall behind:
+// the monotonic clock stops while the machine sleeps, and the wall clock can be set back. So an instant counts as
+// reached as soon as one of the two clocks reaches it.
 
 export interface Instant {
   /** `process.hrtime`: counts from an origin that the processes of one machine share. */

@@ -42,7 +42,7 @@ export function splitWords(words: readonly string[], usage: string): [before: st
   return [words.slice(0, count), words.slice(count)]
 }
 
-/** Checks the arguments before and after `--`, and the options. Throws `CliError` 64. */
+/** Checks the options, and the arguments before and after `--`. Throws a usage error if one is invalid. */
 export function readJob([before, after]: [string[], string[]], options: JobOptions, usage: string): Job {
   const [key = ''] = before
   const [file, ...args] = after

@@ -11,7 +11,7 @@ export interface CommandLine {
   readonly files: readonly number[]
 }
 
-/** Deadlines are absolute, so they stay correct if a freeze delays the message. */
+/** A deadline is sent as a point in time, not as a duration, so it stays correct if the message is delayed. */
 export type ToWatchdog =
   /** Start the command. It may run until the deadline. */
   | {

@@ -1,4 +1,5 @@
-// Runs a job's command under a lease: connects the lease, the watchdog and the signals of this process.
+// Runs a job's command under a lease. A separate watchdog process starts the command, and stops it at the lease's
+// deadline. This file tells the watchdog about renewals and a lost lease, and forwards signals to the command.
 import { messageOf } from '../../core/causes.js'
 import { systemClock } from '../../core/clock.js'
 import type { Lease, LeaseEvent } from '../../index.js'
@@ -59,7 +60,8 @@ export class Runner {
       if (!isEnding) guard.end(started.pgid)
       isEnding = true
     }
-    // The lease is renewed until the group has ended, so the next holder starts only after that.
+    // After `--timeout`, the lease is still renewed until all of the command's processes have ended. So the next holder
+    // cannot start while they run.
     let hasTimedOut = false
     const onTimeout = (): void => {
       hasTimedOut = !isEnding

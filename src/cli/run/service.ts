@@ -59,8 +59,9 @@ export async function serve(
   const { ended } = runner.signals
   try {
     await new Promise<void>((resolve) => {
-      // Stopping the task aborts the lease's signal, and the command would then be killed after `--grace`. But a
-      // running command may take as long as it needs to exit. So the task is stopped only after the command has ended.
+      // On shutdown, a running command may take as long as it needs to exit. `task.stop()` would cut that short: it
+      // aborts the lease's signal, and the command is then killed after `--grace`. So the task is stopped only after
+      // the command has ended.
       let isRunning = false
       const stop = () => void task.stop().then(resolve, () => resolve())
       const task = startTask(leases, async (lease, env) => {
