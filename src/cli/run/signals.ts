@@ -1,4 +1,5 @@
-// Forwards signals to the command. The command runs in its own process group, which Ctrl-C and Ctrl-Z do not reach.
+// Forwards signals to the command that `holdfast run` has started. The command runs in its own process group, so it
+// does not get Ctrl-C and Ctrl-Z from the terminal.
 import { constants } from 'node:os'
 import { EXIT } from '../exit.js'
 import { signalGroup } from './group.js'
@@ -34,8 +35,8 @@ export class Signals {
   }
 
   /**
-   * Drops the signals received so far, which were not meant for this command. Later signals are kept until `forwardTo`
-   * is called.
+   * Call this just before a command starts. It drops earlier signals, which were not meant for this command. Signals
+   * that arrive during the start are queued until `forwardTo` is called.
    */
   commandStarts(): void {
     this.#early = []
@@ -48,7 +49,10 @@ export class Signals {
     for (const signal of this.#early.splice(0)) this.#forward(signal)
   }
 
-  /** Stops forwarding, since the group's id can be reused. Signals are still caught, so the release can finish. */
+  /**
+   * Call this when the group has exited. Forwarding stops, because another process can get the group's id. Signals are
+   * still caught, so that they do not interrupt the release of the lease.
+   */
   groupGone(): void {
     this.#pgid = undefined
     clearTimeout(this.#stopTimer)
@@ -73,8 +77,8 @@ export class Signals {
   }
 
   /**
-   * Handles Ctrl-Z: suspends the command's group, then this process. The group has no terminal, so SIGTSTP alone would
-   * not suspend it. It therefore gets SIGSTOP as well.
+   * Handles Ctrl-Z: suspends the command's group, then this process. The group has its own session, and in such an
+   * orphaned group SIGTSTP runs handlers but suspends no process. So the group gets SIGSTOP as well.
    */
   #stop(): void {
     const pgid = this.#pgid
@@ -87,7 +91,10 @@ export class Signals {
     }, STOP_AFTER_MS)
   }
 
-  /** If the lease is lost, the group stays stopped until the watchdog ends it. */
+  /**
+   * Handles SIGCONT. If the lease was lost during the suspension, the command must not continue. Its group then stays
+   * suspended until the watchdog process ends it.
+   */
   #resume(): void {
     if (this.#pgid !== undefined && this.#mayResume()) signalGroup(this.#pgid, 'SIGCONT')
   }

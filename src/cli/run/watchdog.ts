@@ -1,8 +1,13 @@
-// The watchdog process. It starts the command in a new process group, and ends that group when the deadline passes (the
-// holder is frozen or cannot renew), when the IPC channel closes (the holder was killed), or on request.
+// The watchdog is a child of the holder, the `holdfast run` process that has the lease. The watchdog starts the user's
+// command in a new process group. It ends that group in three cases:
+// - The lease's deadline passes, because the holder is frozen or cannot renew.
+// - The IPC channel closes, because the holder was killed.
+// - The holder asks for it.
 //
-// It sends SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline, which is before
-// the lease expires. The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
+// The group gets SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline. `graceMs`
+// is shorter than the margin, so SIGKILL is due before the lease expires.
+//
+// The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
 //
 // The watchdog, not the holder, starts the command. Otherwise the holder could die before it has told the watchdog
 // about the command, and the command would keep running.
@@ -26,7 +31,7 @@ interface Watched {
   readonly pgid: number
   readonly graceMs: number
   deadline: Instant
-  /** Set from SIGTERM on. */
+  /** Null until the watchdog begins to end the group. */
   ending: { readonly by: EndedBy; readonly killAt: Instant; killed: boolean } | null
   exit: Exit | null
 }
@@ -111,7 +116,7 @@ function end(job: Watched, by: EndedBy): void {
   if (job.ending !== null) return
   const at = now()
   const killAt = later(earlier(job.deadline, at), job.graceMs)
-  // After a freeze the lease may already have expired, which leaves no time for SIGTERM.
+  // If the watchdog itself was frozen, SIGKILL may be overdue and the lease expired. SIGTERM is then skipped.
   const killed = untilMs(killAt, at) <= 0
   job.ending = { by, killAt, killed }
   if (killed) signalGroup(job.pgid, 'SIGKILL')

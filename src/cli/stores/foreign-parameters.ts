@@ -1,15 +1,19 @@
-// The command and an application can get the same URL, but read different parameters of it. This file reports the
-// differences.
+// Users often give the `holdfast` command the same database URL as their application. The command and the application's
+// driver read different parameters of that URL, so they could keep their leases in different places. This file warns
+// about such parameters.
 import { systemClock } from '../../core/clock.js'
 import { mostSimilar } from '../../core/options.js'
 import { warn } from '../../core/warnings.js'
 import { quote } from '../text.js'
 
-/** For schemes whose drivers accept any parameter. */
+/** How to treat URL parameters that the command does not read. Only for databases whose drivers accept any name. */
 export interface ForeignParameters {
   /** Parameters of drivers, ORMs and providers that do not concern the command, such as the size of a pool. */
   readonly ignored: readonly string[]
-  /** A name that resembles one of these is refused, because a misspelling would change the store or its safety. */
+  /**
+   * Parameters that select the store or affect its safety. An unknown name that looks like a misspelling of such a
+   * parameter is refused.
+   */
   readonly guarded: readonly string[]
 }
 
@@ -30,9 +34,9 @@ export function skipParameter(name: string, scheme: string, { ignored, guarded }
 export const placeNames = (...names: string[]): string[] => names.flatMap((name) => [name, `holdfast.${name}`])
 
 /**
- * Reads a parameter that says where the leases are stored, such as a key prefix. Drivers ignore it, so an application
- * with the same URL uses the default, `usual`. If the value differs from `usual`, a warning is printed, unless the
- * parameter is spelled `holdfast.NAME`.
+ * Reads a parameter that says where the leases are stored, such as `?prefix=jobs:`. Database drivers ignore such a
+ * parameter. An application with the same URL may therefore use the default, `usual`, and not see the command's leases.
+ * So any other value causes a warning. The spelling `?holdfast.prefix=jobs:` confirms the value and avoids the warning.
  */
 export function placeParameter(
   query: Readonly<Record<string, string>>,

@@ -43,7 +43,8 @@ export const SCHEMES: readonly Scheme[] = [
 ]
 
 /**
- * Rewrites the start of a URL from the form that a provider, framework or client uses to the form that is parsed here.
+ * Other spellings of URLs, as providers, frameworks and clients write them. Each entry has a pattern and its
+ * replacement. For example, `valkey://` becomes `redis://`.
  */
 const ALIASES: readonly (readonly [RegExp, string])[] = [
   [/^jdbc:/i, ''],
@@ -62,7 +63,8 @@ export async function openUrl(given: string, options: OpenOptions = {}): Promise
   const kind = SCHEMES.find(({ names }) => names.includes(name))
   if (kind !== undefined) return (await kind.load()).open(url, (other) => openUrl(other, options), options)
   const known = SCHEMES.map(({ names: [first] }) => `${first}:`).join(', ')
-  // Without the slashes, the "scheme" may be the user of `user:password@host`, so it is not printed.
+  // In a text such as `user:password@host`, the user name looks like a scheme. So the scheme is printed only if `://`
+  // follows it.
   const scheme = url.slice(name.length).startsWith('://') ? ` ${name}:` : ''
   throw usageError(
     `unknown store scheme${scheme}; the URL of a store begins with one of ${known} (see holdfast --help)`,

@@ -1,4 +1,5 @@
-// The interface between the commands and the engines. Each engine's open.ts opens a store from a URL.
+// The interface between the `holdfast` subcommands and the kinds of store, such as Redis or Postgres. Each kind has a
+// file open.ts, which opens a store from a URL.
 import type { LeaseStore } from '../../index.js'
 import type { Registers } from '../demo/registers.js'
 import type { ClockReading } from '../doctor/clock.js'
@@ -40,13 +41,16 @@ export interface Connection {
    * keeps reconnecting in the background.
    */
   ready?(): Promise<void>
-  /** Creates the two values (registers) that the demo writes to. Missing if the demo has no fence for this database. */
+  /**
+   * Creates the two values (registers) that `holdfast demo` writes to. A store has this method only if the demo
+   * supports a fence in its database.
+   */
   registers?(place: RegisterPlace): Promise<Registers>
-  /** Checks the server's configuration. Call it after `ready`, unless `doctorWhenDown` is set. */
+  /** Checks the server's configuration. Needs a prior call of `ready`, except if `doctorWhenDown` is set. */
   doctor(): Promise<Finding[]>
   /** Compares the server's clock with this machine's. Returns undefined if the server forbids that. */
   clock?(): Promise<ClockReading | undefined>
-  /** Whether `doctor` connects by itself, and reports unreachable servers as findings. */
+  /** If true, `doctor` waits for the connections itself, and reports unreachable servers as findings. */
   readonly doctorWhenDown?: boolean
 }
 

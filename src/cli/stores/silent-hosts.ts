@@ -1,10 +1,10 @@
-// Finds the hosts of a URL that accept a connection and never answer. Database clients try a list in order, and spend
-// their whole timeout on such a host, or wait for ever.
+// Finds silent hosts: hosts that accept a connection and never answer. If a URL lists several hosts, database clients
+// try them in order. At a silent host, a client uses up its whole timeout, or waits forever.
 import { connect, type Socket } from 'node:net'
 import { type ConnectionOptions, connect as connectTls } from 'node:tls'
 import type { Host } from './url.js'
 
-/** How long the other hosts may take after the first has answered. */
+/** Once one host has answered, the other hosts have this much time to answer too. */
 const GRACE_MS = 250
 /** If no host answers within this time, none counts as silent. */
 const WITHIN_MS = 2_000
@@ -18,8 +18,8 @@ export const GREETINGS = {
 }
 
 /**
- * Splits the hosts into the silent ones and the others, and keeps their order. A host that refuses the connection costs
- * no time, so it is not silent.
+ * Splits the hosts into the silent hosts and the others, and keeps their order. A host that refuses the connection does
+ * not count as silent, because a client moves on from it at once.
  */
 export async function findSilent(
   hosts: readonly Host[],

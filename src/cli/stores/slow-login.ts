@@ -1,12 +1,13 @@
-// Distinguishes a slow server from one that never answers while the command logs in. A login takes several round trips,
-// so a server that answers gets more time than `CONNECT_MS`.
+// Tells a slow server from a server that never answers. A login takes several round trips, so on a slow server it can
+// exceed the usual timeout, `CONNECT_MS`. During a slow login, a second connection (the probe) sends a greeting. If the
+// server answers the greeting, the login gets more time.
 import { connect, type Socket } from 'node:net'
 import { CONNECT_MS } from './unreachable.js'
 import type { Host } from './url.js'
 
 /** How long a login may take on a server that answers. */
 export const LOGIN_MS = 20_000
-/** A quick login is over before this time, and needs no probe. */
+/** The probe starts after this delay, so a quick login causes no second connection. */
 const PROBE_AFTER_MS = 1_000
 
 /**

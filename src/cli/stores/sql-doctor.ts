@@ -1,9 +1,9 @@
-// The check of the tables that `doctor` runs on Postgres and on MySQL.
+// The check for missing tables, which `holdfast doctor` uses for both Postgres and MySQL.
 import type { Driver, Executor } from '../../stores/shared/sql/driver.js'
 import type { Condition } from '../../stores/shared/sql/schema.js'
 import { type Finding, finding, problem } from '../doctor/finding.js'
 
-/** Runs statements directly on the driver, so that missing tables are not repaired. */
+/** Runs statements directly on the driver. Going through the store would recreate missing tables. */
 export const catalogOf = (driver: Driver, label = 'a check of the tables'): Executor => ({
   query: (text, values = []) => driver.run({ text, values }, { label }),
 })

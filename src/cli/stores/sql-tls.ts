@@ -1,7 +1,10 @@
 // Reads the TLS parameters of Postgres and MySQL URLs, as libpq, pg, the `mysql` command and Prisma write them.
 import { defined, fileParameter, parameterError, type ServerUrl, type UrlQuery } from './url.js'
 
-/** libpq's modes. `prefer` and `require` do not check the certificate, and `verify-ca` does not check its name. */
+/**
+ * libpq's modes. `prefer` and `require` do not check the certificate. `verify-ca` checks the certificate's issuer, and
+ * `verify-full` also checks that it names the host.
+ */
 export type SslMode = 'disable' | 'prefer' | 'require' | 'verify-ca' | 'verify-full'
 
 export interface SqlTls {
@@ -24,7 +27,7 @@ const SPELLINGS: Record<SslMode, readonly string[]> = {
   'verify-full': ['verify-full', 'verify_identity', 'strict', 'true', '1'],
 }
 
-/** The first of these that a URL has sets the mode. */
+/** The parameters that set the mode. If a URL has several, the earliest in this list wins. */
 const MODE_PARAMETERS = ['sslmode', 'ssl-mode', 'ssl_mode', 'sslMode', 'sslaccept', 'ssl']
 const CA = ['sslrootcert', 'ssl-ca', 'ssl_ca', 'sslca']
 const CERT = ['sslcert', 'ssl-cert', 'ssl_cert']

@@ -36,7 +36,7 @@ export async function reach(shown: string, connecting: Promise<unknown>, advice:
   })
 }
 
-/** `fetch` gives its reason only in the cause, and some drivers only in the code. */
+/** Finds the text that explains a failure. `fetch` puts it in `error.cause`, and some drivers only in `error.code`. */
 function reasonOf(error: unknown): string {
   const { message, code, cause, errors } = Object(error) as Partial<AggregateError & { code: unknown }>
   if (message === 'fetch failed' && cause !== undefined) return reasonOf(cause)

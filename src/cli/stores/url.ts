@@ -1,6 +1,8 @@
-// Parses `scheme://[user[:password]@]host[:port][,host[:port]…][/path][?name=value&…]`. The built-in `URL` accepts no
-// list of hosts, and quotes its input in errors. Messages here avoid quoting the URL, because an unescaped special
-// character can move part of a password anywhere in it.
+// Parses `scheme://[user[:password]@]host[:port][,host[:port]…][/path][?name=value&…]`. The built-in `URL` is not used,
+// because it accepts no list of hosts and quotes its input in errors.
+//
+// Messages here avoid quoting any part of the URL. If a password has an unescaped "/" or "?", pieces of the password
+// are parsed as the port, the path or the query.
 import { readFileSync } from 'node:fs'
 import { type CliError, usageError } from '../exit.js'
 import { quote } from '../text.js'
@@ -39,7 +41,10 @@ export interface ServerUrlRules {
   readonly parameters: readonly string[]
   /** How to treat parameters that are not in `parameters`. If this is unset, they are all refused. */
   readonly foreign?: ForeignParameters
-  /** Accepts what pg does: a plain "%" in a password, and the encoded folder of a socket as the host. */
+  /**
+   * Whether to accept two forms that pg accepts: an unescaped "%" in a password, and a socket's folder as the host, as
+   * in `%2Fvar%2Frun`.
+   */
   readonly isLenient?: boolean
 }
 
@@ -50,8 +55,8 @@ export function schemeOf(url: string): string | undefined {
 }
 
 /**
- * The parameters that may contain an "@". In any other parameter, an "@" is probably the end of a password that has a
- * "?".
+ * The parameters that may contain an "@". An "@" in any other parameter is refused, because it probably comes from a
+ * password with an unescaped "?", as in `user:pass?word@host`.
  */
 const MAY_HAVE_AT = /^(user|username|password|sentinelPassword|options|application_name)=/
 
@@ -148,8 +153,8 @@ export function readQuery(
     }
     if (equals < 0) throw parameterError(scheme, name, `has no value: write ${name}=…`)
     if (name in query) throw parameterError(scheme, name, 'is given twice')
-    // In `options` and `ssl`, "+" means a space, as it does for the drivers. Other values keep their "+". Otherwise a
-    // key prefix that contains one would change.
+    // The drivers read "+" as a space, and this code does the same in `options` and `ssl`. All other values keep their
+    // "+", so that a key prefix such as `a+b` stays intact.
     const value = name === 'options' || name === 'ssl' ? part.replaceAll('+', ' ') : part
     query[name] = decoded(value.slice(equals + 1), `the parameter ${name} of the ${scheme}: URL`)
   }

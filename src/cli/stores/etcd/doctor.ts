@@ -1,5 +1,5 @@
-// `doctor` on etcd: checks the members, their leader and space, and this user's permissions. Clocks are not compared,
-// because only etcd's leader measures ttls, and tokens are revisions.
+// `holdfast doctor` for etcd: checks the cluster's members, its leader, its free space and this user's permissions.
+// Clock offsets do not matter here: etcd's leader alone measures ttls, and fencing tokens are etcd revisions.
 import { systemClock } from '../../../core/clock.js'
 import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
@@ -50,8 +50,8 @@ export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfas
 }
 
 /**
- * Sends all of the store's reads and writes in a transaction whose condition is never true. etcd checks permissions
- * before conditions, so this tests the permissions without writing anything.
+ * Tests the permissions without writing anything. It reads and writes the kinds of keys that the store uses, in a
+ * transaction whose condition is never true. etcd checks permissions before it evaluates the condition.
  */
 async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
   const gateway = new Gateway(connection, systemClock)

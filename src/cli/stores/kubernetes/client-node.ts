@@ -1,4 +1,5 @@
-// The types of @kubernetes/client-node that the command uses, so that it compiles without that package.
+// Declares the types that the `holdfast` command needs from @kubernetes/client-node. With these declarations, the
+// command compiles even if that package is not installed.
 import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernetes/index.js'
 
 /** The response to a SelfSubjectAccessReview. */

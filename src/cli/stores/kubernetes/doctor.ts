@@ -54,7 +54,7 @@ async function isAllowed(cluster: Cluster, namespace: string, verb: string): Pro
   return status?.allowed === true
 }
 
-/** Counts the Leases. A missing namespace looks empty, because Kubernetes reports it only on a write. */
+/** Counts the Lease objects. If the namespace does not exist, the count is 0: only a write would get an error. */
 async function leasesFinding({ api }: Cluster, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })

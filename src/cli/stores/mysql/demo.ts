@@ -1,12 +1,12 @@
-// The demo's registers in MySQL: two rows and a fence. The tables have unique names, and are dropped when the demo
-// ends.
+// The data of `holdfast demo` in MySQL: two rows, called registers. A fence protects one row, and the other row accepts
+// every write. The tables have unique names, and are dropped when the demo ends.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { markerOf } from '../../../stores/mysql/driver/catalog.js'
 import { mysqlFence } from '../../../stores/mysql/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 
-/** Leaves room for a suffix within MySQL's limit of 64 characters. */
+/** A table name in MySQL may have 64 characters. This limit leaves room for a suffix. */
 const NAME_LENGTH_MAX = 50
 
 export async function mysqlRegisters(pool: Pool, name: string): Promise<Registers> {
@@ -30,7 +30,7 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
       )
     },
     async read(register) {
-      // A locking read is never served by a cache or a replica.
+      // FOR UPDATE keeps a proxy from answering out of its cache or from a replica.
       const [[row]] = await pool.query<RowDataPacket[]>(`SELECT text FROM ${table} WHERE name = ? FOR UPDATE`, [
         register,
       ])
@@ -38,8 +38,8 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
     },
     async close() {
       await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
-      // This procedure marks the fence as installed. A user who may not create it cannot drop it either, so errors are
-      // ignored.
+      // `fence.install` creates an empty procedure as a marker, if the user has the privilege. Without the privilege,
+      // this DROP fails too, so errors are ignored.
       await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerOf(fenceTable))}`).catch(() => {})
     },
   }

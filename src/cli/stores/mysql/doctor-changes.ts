@@ -1,4 +1,5 @@
-// `doctor` on the triggers of a change log in MySQL, under its default name. It repairs nothing.
+// `holdfast doctor` for the MySQL triggers that record row changes for `cache.follow`. Only the change log with the
+// default name is checked, and nothing is repaired.
 import type { Pool } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { installedTriggers, knownAccounts, textRows } from '../../../stores/mysql/changes/catalog.js'
@@ -8,7 +9,7 @@ import { catalogOf } from '../sql-doctor.js'
 
 const WHAT = 'triggers of follow'
 
-/** Returns undefined if this user sees no such trigger. */
+/** Returns undefined if this user sees no trigger of the change log. */
 export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
   const catalog = catalogOf(new MysqlDriver(pool, systemClock), 'a check of the triggers')
   const triggers = await installedTriggers(catalog, 'holdfast_changes')

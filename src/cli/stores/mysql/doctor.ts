@@ -71,7 +71,10 @@ function versionFinding(settings: Settings): Finding {
   )
 }
 
-/** Inspects the tables of the leases, and those of other features under their default names. Repairs nothing. */
+/**
+ * Looks for missing tables, and repairs nothing. Besides the lease tables, it checks the tables of idempotency records,
+ * the fence and the change log, but only under their default names.
+ */
 async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
   const catalog = catalogOf(new MysqlDriver(pool, systemClock))
   const leases = await inspectLeases(catalog, namesOf(names))
@@ -105,7 +108,10 @@ async function privilegesFinding(
   })
 }
 
-/** The store sets its own isolation level. A fence runs in the application's transactions. */
+/**
+ * The session's isolation level does not affect leases, because the store sets its own level. It applies to the
+ * application's transactions, in which fences run.
+ */
 function isolationFinding(settings: Settings): Finding {
   const read = settings.get('transaction_isolation') ?? settings.get('tx_isolation') ?? 'unknown'
   const advice = "leases and fences are safe, but the application's own reads can see uncommitted data"
@@ -143,7 +149,8 @@ function replicasFinding(settings: Settings, status: Settings): Finding {
   }
   if (settings.get('log_bin') !== 'ON')
     return finding('replicas', 'none, there is no binary log', touches, note('no server can take over from this one'))
-  // MySQL writes a binary log by default, so only in MariaDB does the log suggest that replicas exist.
+  // The binary log is on. MariaDB has it off by default, so a MariaDB server probably has replicas and gets a warning.
+  // MySQL has it on by default, so a MySQL server gets only a note.
   const rate = isMariaDB(settings) ? warning : note
   const advice = 'a failover can lose the latest leases, though fences still hold: use semi-synchronous replication'
   return finding('replicas', 'asynchronous, if there are any', touches, rate(advice))

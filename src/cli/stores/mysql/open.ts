@@ -16,8 +16,8 @@ export const open: Open = async (url) => {
   })
   const retryWithoutTls = (error: { code?: string }) => {
     if (!isTlsOptional || error.code !== 'HANDSHAKE_NO_SSL_SUPPORT') throw error
-    // mysql2 does not implement `sslmode=prefer`, so the fallback is done here. The pool copies this configuration for
-    // each connection.
+    // mysql2 does not implement `sslmode=prefer`, so this code falls back to a connection without TLS. The pool copies
+    // `connectionConfig` for each new connection, so the change applies to all later connections.
     const { connectionConfig } = pool.pool.config as { connectionConfig: { ssl: unknown } }
     connectionConfig.ssl = false
     return pool.query('SELECT 1')

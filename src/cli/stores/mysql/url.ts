@@ -75,8 +75,9 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   }
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
-  // With `sslmode=verify-full`, the name in the certificate is not checked, because existing URLs rely on that. Few
-  // certificates list an IP address, so an IP address is checked only for VERIFY_IDENTITY.
+  // The mode `verify-full` normally checks that the certificate names the host. There are two exceptions:
+  // - The exact spelling `sslmode=verify-full` skips the check, because existing URLs rely on that.
+  // - Few certificates list an IP address. So if the host is an IP address, only VERIFY_IDENTITY turns the check on.
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
   const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
@@ -84,8 +85,8 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
 }
 
 /**
- * mysql2 passes no IP address to TLS. Node then compares the certificate with the socket's `_host`, or with "localhost"
- * if that is unset. So this socket has `_host` set.
+ * Opens a socket on which TLS can check an IP address. If the host is an IP address, mysql2 does not pass it to TLS.
+ * Node then compares the certificate with the socket's `_host`, or with "localhost" if `_host` is unset.
  */
 const namedSocket = (host: Host): Socket =>
   Object.assign(connect({ ...host, noDelay: true, keepAlive: true }), { _host: host.host })

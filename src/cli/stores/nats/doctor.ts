@@ -49,8 +49,8 @@ export async function doctorOfNats(
 }
 
 /**
- * Reads, then writes with an impossible revision. If the server replies with a conflict, that shows that the write is
- * permitted.
+ * Tests the permissions to read and to write, without storing anything. The write expects a revision that no key has.
+ * If the write is permitted, the server therefore replies with a conflict.
  */
 async function tryWrite(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
   await store.inspect('holdfast doctor')

@@ -15,8 +15,8 @@ import { doctorOfNats } from './doctor.js'
 
 const PORT = 4_222
 /**
- * The client disconnects from a server after two unanswered pings. The interval is short, so that these pings fit
- * between a renewal and the lease's deadline.
+ * The client gives up on a server after two unanswered pings. After a renewal, the client must detect a dead server
+ * before the lease's deadline, so the interval is short.
  */
 const PING_MS = 3_000
 const BUCKET = 'holdfast'
@@ -26,7 +26,7 @@ const PARAMETERS = ['creds', 'ca', 'cert', 'key']
 export const open: Open = async (url) => {
   const { options, hosts, creds, bucket, shown } = readNatsUrl(url)
   const { module: kv, place } = await importClient('a nats: URL', ['@nats-io/kv'])
-  // Both packages must come from the same project, so that their versions match.
+  // The transport package is loaded from the same location as @nats-io/kv, so that their versions match.
   const { module: transport } = await importClient('a nats: URL', ['@nats-io/transport-node'], [place])
   const authenticator = creds && { authenticator: transport.credsAuthenticator(creds) }
   const connect = async () => {

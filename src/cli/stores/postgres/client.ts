@@ -65,8 +65,8 @@ async function openPool(target: PostgresTarget, connectMs: number): Promise<Post
 function sslOf({ mode, options }: SqlTls, [{ host }, ...others]: PostgresTarget['hosts']): false | ConnectionOptions {
   if (mode === 'disable') return false
   if (mode === 'verify-ca') return { ...options, checkServerIdentity: () => undefined }
-  // The drivers pass the host to TLS only if it is a name, not an IP address. So `host` is set here. Otherwise Node
-  // would compare the certificate with "localhost".
+  // If the host is an IP address, the drivers do not pass it to TLS. Node would then compare the certificate with
+  // "localhost". Setting `host` here prevents that.
   return others.length === 0 ? { ...options, host } : { ...options }
 }
 

@@ -1,5 +1,5 @@
-// The demo's registers in Postgres: two rows and a fence. Their schema has a unique name, and is dropped when the demo
-// ends.
+// The data of `holdfast demo` in Postgres: two rows, called registers. A fence protects one row, and the other row
+// accepts every write. The tables are in a schema with a unique name, which is dropped when the demo ends.
 import { postgresFence } from '../../../stores/postgres/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 import type { PostgresPool } from './client.js'
@@ -19,7 +19,7 @@ export async function postgresRegisters(pool: PostgresPool, name: string): Promi
         }),
       ),
     async read(register) {
-      // A locking read is never served by a cache or a replica.
+      // FOR SHARE keeps a proxy from answering out of its cache or from a replica.
       const [row] = await pool.query(`select text from ${table} where name = $1 for share`, [register])
       return String(row?.text ?? '')
     },

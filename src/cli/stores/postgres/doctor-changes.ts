@@ -1,4 +1,5 @@
-// `doctor` on a change log in Postgres, under its default name. It repairs nothing.
+// `holdfast doctor` for the Postgres triggers and replication slot that record row changes for `cache.follow`. Only the
+// change log with the default name is checked, and nothing is repaired.
 import { isIncompleteSql, memberSql, slotSql } from '../../../stores/postgres/changes/publication.js'
 import { isOutdatedSql } from '../../../stores/postgres/changes/sql.js'
 import { CacheTables } from '../../../stores/postgres/driver/cache-tables.js'
@@ -9,7 +10,7 @@ const WHAT = 'change log of follow'
 /** If a replication slot lags by more than this, its reader is missing or cannot keep up. */
 const BEHIND_BYTES = 2 ** 30
 
-/** Returns nothing if no table is followed. */
+/** Returns an empty list if `cache.follow` is not set up in this database. */
 export async function changeLogFindings(client: PostgresClient): Promise<Finding[]> {
   const own = new CacheTables(client, 'public', 'holdfast_changes', 'a check of the change log')
   const triggers = `from pg_trigger where tgname in ('${own.globalName}', '${own.globalName}_truncate')`

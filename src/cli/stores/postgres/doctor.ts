@@ -21,7 +21,7 @@ import { changeLogFindings } from './doctor-changes.js'
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>
 
-/** The result to assume if this role may not read the tables. The permission check reports the missing privilege. */
+/** If this role may not read the tables, they are assumed to be intact. `tryRights` reports the missing privilege. */
 const UNREADABLE: Condition = { missing: [], wasInstalled: true }
 
 export async function doctorOfPostgres(
@@ -43,7 +43,7 @@ export async function doctorOfPostgres(
     await checkTables(catalog, names, leases),
     ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
-    // This role may lack the right to use the schema of the change log.
+    // Errors are ignored, because this role may lack the right to use the schema of the change log.
     ...(await changeLogFindings(pool.client).catch(() => [])),
     ...sessionFindings(settings),
     fsyncFinding(settings),

@@ -9,7 +9,7 @@ export interface PostgresTarget {
   /** A host that begins with a slash is the folder of a socket. */
   readonly hosts: readonly [Host, ...Host[]]
   readonly login: { readonly user?: string; readonly password?: string; readonly database?: string }
-  /** Sent to the server at the login. Some providers route by `options`. */
+  /** Sent to the server at the login. Some hosting providers read `options` to choose the server. */
   readonly startup: { readonly options?: string; readonly application_name?: string }
   readonly tls: SqlTls | undefined
   readonly isTlsDirect: boolean

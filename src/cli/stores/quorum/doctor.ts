@@ -6,7 +6,10 @@ import type { ClockReading } from '../../doctor/clock.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import type { Connection } from '../scheme.js'
 
-/** If the clocks differ by more than this, every grant needs a second round of requests to the nodes. */
+/**
+ * If the nodes' clocks differ by more than this, the nodes grant different tokens for the same lease. Every acquire
+ * then needs a second round of requests, which writes the greatest token to the other nodes.
+ */
 const SPREAD_MS = 1_000
 
 interface NodeReport {

@@ -1,5 +1,6 @@
-// `quorum:URL,URL,URL`: leases on several independent stores. A comma inside a node's URL is written %2C. Options of
-// the quorum are list items of the form `name=value`, because a query string would belong to the last node.
+// `quorum:URL,URL,URL`: leases on several independent stores, called nodes. A comma inside a node's URL is written %2C.
+// An option of the quorum is another item in the list, as in `quorum:URL,URL,URL,nodeTimeoutMs=500`. A query string
+// cannot hold these options, because it would be read as part of the last node's URL.
 import { InvalidArgumentError, type LeaseStore } from '../../../index.js'
 import { type QuorumStoreOptions, quorumStore } from '../../../stores/quorum/index.js'
 import { majorityOf } from '../../../stores/quorum/leases/vote.js'

@@ -21,7 +21,7 @@ export interface RedisConnection {
   ready(shown: string): Promise<void>
   /** Sends a command to the server that has the key. */
   send(key: string, ...command: Command): Promise<unknown>
-  /** Lists the servers that store leases. `where` is undefined if there is only one. */
+  /** Lists the servers that store leases. `where` is the address of a Cluster's master, and otherwise undefined. */
   servers(): Promise<{ readonly where: Host | undefined; readonly send: Send }[]>
   close(): void
 }
@@ -48,8 +48,9 @@ export async function openRedis(given: RedisTarget): Promise<RedisConnection> {
 }
 
 /**
- * Avoids hosts that accept a connection but never answer. Sentinels are asked in order, so silent ones go last. A
- * Cluster's seed nodes are picked at random, so silent ones are removed. Any remaining seed names all nodes.
+ * Avoids silent hosts, which accept a connection but never answer. The client asks sentinels in order, so silent
+ * sentinels are moved to the end. The client picks a Cluster's seed nodes at random, so silent seeds are removed. One
+ * seed is enough for the client to discover the whole Cluster.
  */
 async function avoidingSilent(target: RedisTarget): Promise<RedisTarget> {
   const { at, tls } = target
@@ -59,8 +60,9 @@ async function avoidingSilent(target: RedisTarget): Promise<RedisTarget> {
 }
 
 /**
- * Waits for the first connection. With a single server, the first error ends the wait. Sentinel or a Cluster may be in
- * a failover, so only the timeout or a permanent error ends that wait.
+ * Waits for the first connection. With a single server, the wait fails at the first error. With Sentinel or a Cluster,
+ * an error may only mean that a failover is under way. There, the wait continues until the timeout or a permanent
+ * error.
  */
 function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown: string): Promise<void> {
   const isSingle = at.is === 'server' || at.is === 'socket'
@@ -68,7 +70,7 @@ function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown
     let last = new Error('ETIMEDOUT')
     let isSettled = false
     const onDetail = (error: Error) => {
-      // Keep a specific error: a generic "connection closed" usually follows it.
+      // A generic error such as "Connection is closed" usually follows the specific error, and must not replace it.
       if (last.message === 'ETIMEDOUT' || !GENERIC_ERROR.test(error.message)) last = error
     }
     const fail = () => {

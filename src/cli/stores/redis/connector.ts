@@ -39,8 +39,8 @@ export interface Connector {
   /** Starts to connect, and retries until `close`. */
   connect(events: ConnectEvents): void
   /**
-   * Makes commands fail at once until the client is connected. Otherwise the client would queue them, and they would
-   * reach this node of a quorum late.
+   * Makes commands fail at once while the client has not connected yet. This matters in a quorum, which carries on
+   * without an unreachable server. The client would otherwise queue the commands, and send them much too late.
    */
   failFast(): void
   /** The addresses of a Cluster's masters, in the same order as the store lists them. */

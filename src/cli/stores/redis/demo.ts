@@ -1,4 +1,5 @@
-// The demo's registers in Redis: two keys and a fence. The keys have unique names, and are deleted when the demo ends.
+// The data of `holdfast demo` in Redis: two keys, called registers. A fence protects one key, and the other key accepts
+// every write. The keys have unique names, and are deleted when the demo ends.
 import { redisFence } from '../../../stores/redis/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 import type { RedisConnection } from './client.js'
@@ -10,7 +11,8 @@ export async function redisRegisters(connection: RedisConnection, name: string):
   const prefix = `${name}-fence:`
   const servers = await connection.servers()
   const isCluster = servers.length > 1
-  // In a Cluster, `install` would write a key into each of 16,384 slots, which is too much for a demo.
+  // `install` writes the birth mark, a key that tells the fence how old the dataset is. A Cluster needs such a key in
+  // each of its 16,384 slots. That is too much for a demo, so the birth mark is turned off there.
   const fence = redisFence(connection.client, { prefix, birthMark: !isCluster })
   if (!isCluster) await fence.install()
   const keyOf = (register: string) => `{${name}}:${register}`

@@ -1,5 +1,5 @@
-// Reads INFO and the relevant settings of a Redis server. The server may forbid each read. Settings are read by name,
-// because `CONFIG GET *` would return passwords.
+// Reads INFO and the relevant settings of a Redis server. Any of these commands may be forbidden for this user.
+// Settings are read by name, because `CONFIG GET *` would return passwords.
 import type { Send } from './client.js'
 
 export interface ServerReading {

@@ -25,7 +25,7 @@ const unknown = (what: string, touches: readonly string[], wanted: string, rate:
 const version: Check = ({ info }) => {
   const text = info?.get('redis_version')
   if (text === undefined) return unknown('version', ['all'], '6.2 or newer')
-  // Valkey reports the version of Redis from which it was forked as `redis_version`.
+  // On Valkey, `redis_version` is the Redis version from which Valkey was forked.
   const read = info?.get('server_name') === 'valkey' ? `${info.get('valkey_version') ?? text} (Valkey)` : text
   if (isOlder(text, '6.2')) return finding('version', read, ['all'], problem('Holdfast needs Redis 6.2 or newer'))
   const isTested = /^[78]\.0\./.test(text) || /^[89]\.1\./.test(info?.get('valkey_version') ?? '')

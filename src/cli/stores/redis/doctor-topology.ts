@@ -7,7 +7,7 @@ import { roughDuration } from '../../text.js'
 import type { Send } from './client.js'
 import { FORBIDDEN, fieldsOf, ifAllowed, linesOf, type ServerReading } from './doctor-read.js'
 
-/** A sentinel from the URL. `send` is the error if the connection failed. */
+/** A sentinel from the URL. If connecting to it failed, `send` holds the error instead of a function. */
 export interface Sentinel {
   readonly where: string
   readonly send: Send | Error

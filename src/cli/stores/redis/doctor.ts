@@ -16,7 +16,7 @@ import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topol
 
 /** How long the keys of the permission check live if they are not deleted. */
 const PROBE_RETENTION_MS = 1_000
-/** A prefix may have 128 bytes, and the permission check appends 16. */
+/** The permission check appends 16 bytes to the key prefix, and the result may have at most 128 bytes. */
 const PREFIX_BYTES_WITH_ROOM = 112
 
 export async function doctorOfRedis(
@@ -42,8 +42,9 @@ export async function doctorOfRedis(
   if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
-  // A grant raises the token floor, a stored lower bound for new tokens under its prefix. To leave the application's
-  // floor unchanged, the check uses its own prefix, unless that prefix would be too long.
+  // For each key prefix, Redis stores a lower bound for new tokens, called the floor. Every grant raises the floor. The
+  // permission check acquires leases, so it uses its own prefix to leave the application's floor unchanged. If that
+  // prefix would be too long, the check uses the application's prefix.
   const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
   const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
   const store = redisStore(connection.client, {

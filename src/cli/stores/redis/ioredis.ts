@@ -34,8 +34,8 @@ function clientOf(
 ): Redis | Cluster {
   const options = {
     lazyConnect: true,
-    // The ready check is off, because the first command gives a clearer error. The handshake already detects a hung
-    // server.
+    // If a server is not usable, the first command fails with a clearer error than the ready check of ioredis. A hung
+    // server is detected without that check too, because it does not answer the handshake.
     enableReadyCheck: false,
     connectTimeout: CONNECT_MS,
     commandTimeout: COMMAND_MS,
@@ -64,7 +64,8 @@ function clientOf(
         lazyConnect: true,
         clusterRetryStrategy: reconnectMs,
         redisOptions: options,
-        // Skip DNS here: the socket needs the host name to verify the certificate.
+        // By default, ioredis replaces host names with IP addresses. TLS needs the name to verify the certificate, so
+        // this lookup returns the name unchanged.
         ...(tls === undefined ? {} : { dnsLookup: (address, callback) => callback(null, address) }),
       })
   }

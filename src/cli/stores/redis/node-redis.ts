@@ -11,7 +11,8 @@ export function nodeRedisConnector(module: typeof import('redis'), target: Redis
     client: client as Connector['client'],
     connect({ onReady, onError, onDetail }) {
       client.on('error', onError).on('client-error', ({ error }: { error: Error }) => onDetail(error))
-      // The client retries a single server itself, but gives up once all sentinels or Cluster nodes have failed.
+      // With a single server, node-redis keeps retrying on its own. With Sentinel or a Cluster, it gives up once all
+      // hosts have failed, so this function starts it again.
       const connect = (attempt: number): void => {
         client.connect().then(onReady, (error: Error) => {
           onError(error)

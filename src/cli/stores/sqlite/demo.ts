@@ -1,4 +1,5 @@
-// The demo's registers in a separate SQLite file, which stands for the application's database.
+// The data of `holdfast demo` in SQLite: two rows, called registers. A fence protects one row, and the other row
+// accepts every write. The rows are in a separate file, which plays the role of the application's database.
 import { type SqliteDatabaseClass, sqliteFence } from '../../../stores/sqlite/index.js'
 import { type Registers, written } from '../../demo/registers.js'
 

@@ -57,7 +57,10 @@ function rightsFinding(path: string): Finding {
   }
 }
 
-/** `own` is this command's SQLite version. `last` is the version that last grew the file, usually the application's. */
+/**
+ * `own` is the SQLite version in this process. `last` is the version that most recently made the file larger, which is
+ * usually the application's version.
+ */
 function versionFinding(own: string, last?: string): Finding {
   const read = `SQLite ${own} here${last === undefined ? '' : `, ${last} when the file last grew`}`
   const old = [own, last ?? own].find(sqliteCanLoseWrites)
@@ -72,8 +75,9 @@ const READ_VERSION = `
   console.log(bytes.readUInt32BE())`
 
 /**
- * Reads from the file's header which SQLite version last wrote its first page, as a number such as 3051003. A child
- * process reads the header, because closing a file drops all POSIX locks that the process has on it.
+ * Returns the SQLite version that last wrote the file's first page. The header stores it as a number such as 3051003.
+ * If this process opened and closed the file, it would lose all its POSIX locks on the file, including SQLite's. So a
+ * child process reads the header.
  */
 function lastVersion(path: string): string {
   const number = Number(execFileSync(process.execPath, ['-e', READ_VERSION, '--', path], { encoding: 'utf8' }))

@@ -39,7 +39,10 @@ async function importSqlite(): Promise<SqliteDatabaseClass> {
   return 'DatabaseSync' in module ? module.DatabaseSync : module.default
 }
 
-/** For read-only commands: opens the file at the first call that finds tables in it. Until then the store is empty. */
+/**
+ * A store for read-only commands, which must not create the file. While the file is missing or has no tables, this
+ * store reports no leases. Each call checks again, and opens the real store once there are tables.
+ */
 function lazyStore(path: string, Database: SqliteDatabaseClass): LeaseStore {
   let store: SqliteStore | undefined
   const opened = () => {

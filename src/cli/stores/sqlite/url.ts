@@ -39,7 +39,7 @@ function pathOfFileUrl(url: string): string {
 export const sqliteUrl = (path: string): string =>
   `sqlite:${encodeURI(path).replaceAll('#', '%23').replaceAll('?', '%3F')}`
 
-/** The path of the default store, in the platform's directory for the state of a user. */
+/** The path of the default store, in the directory where the platform keeps per-user application state. */
 export function defaultPath(env: NodeJS.ProcessEnv = process.env): string {
   return join(stateDirectory(env), 'holdfast', 'leases.db')
 }
@@ -52,7 +52,10 @@ function stateDirectory(env: NodeJS.ProcessEnv): string {
   return named !== undefined && isAbsolute(named) ? named : join(home(), '.local', 'state')
 }
 
-/** An empty HOME is ignored: it would give a relative path, and so a different store in each working directory. */
+/**
+ * If HOME is empty, the system's user database is asked instead. An empty HOME would make the store's path relative,
+ * and each working directory would get a different store.
+ */
 export function homeDirectory(): string | undefined {
   try {
     return homedir() || userInfo().homedir
