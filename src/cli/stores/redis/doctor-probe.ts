@@ -7,7 +7,7 @@ import type { AcquireRequest, LeaseStore } from '../../../index.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'
 import type { Send } from './client.js'
 
-const TTL_MS = 1_000
+const TTL_MS = 5_000
 const WATCH_MS = 3_000
 
 export interface ProbeParts {
