@@ -1,9 +1,12 @@
-// An in-memory database of versioned records, without a clock. It is for testing stores in which a lease expires when a
-// client has seen its record unchanged for a ttl. A write must name the record's current version. All writes are
-// numbered, and the number of the write that grants a lease is its token.
+// An in-memory database of versioned records, for tests. The database has no clock, so a store that is built on it
+// leaves expiry to the clients. A client treats a lease as expired once it has seen the record stay unchanged for a
+// ttl.
+//
+// A write succeeds only if it names the record's current version. The database numbers all writes. When a write grants
+// a lease, the number of that write becomes the lease's fencing token.
 import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
 
-/** The database's records, which several handles share. */
+/** The database. Several stores can share it: each store calls `connect()`. */
 export class VersionedRegister {
   readonly #records = new Map<string, Versioned>()
   readonly #watchers = new Map<string, Set<() => void>>()
@@ -38,7 +41,7 @@ export class VersionedRegister {
     return () => watchers.delete(wake)
   }
 
-  /** A handle on the data. */
+  /** Returns a connection to this database. All connections see the same records. */
   connect(): VersionedRecords {
     return {
       read: async (key) => this.read(key),

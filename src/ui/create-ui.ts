@@ -39,8 +39,8 @@ export interface Ui {
 }
 
 /**
- * Makes a page that shows locks, leaders, schedules and partitions, with their problems on top. It has no login, so put
- * it behind yours. It does nothing until its first visit.
+ * Makes a page that shows locks, leaders, schedules and partitions, with their problems on top. The page has no login,
+ * so put it behind your application's authentication. It starts to poll the store at the first visit.
  *
  * @example
  * ```ts
@@ -81,7 +81,8 @@ export function uiOf(dashboard: Dashboard): Ui {
 }
 
 export function send({ status, headers, body }: Answer, response: UiResponse): void {
-  if (response.headersSent) return // A timeout middleware has answered meanwhile.
+  // Other code, such as a timeout middleware, may have answered the request while the page waited for the store.
+  if (response.headersSent) return
   response.statusCode = status
   for (const [name, value] of Object.entries(headers)) response.setHeader(name, value)
   response.end(body)

@@ -1,4 +1,5 @@
-// Builds the page's data from the last poll, and carries out its two actions: stopping a holder and freeing a key.
+// Builds the data of the dashboard page from the latest poll of the store. It also carries out the two actions that the
+// page offers: stopping a holder and freeing a key.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import { hidePasswords } from '../core/passwords.js'
 import type { Json } from '../protocol/contract.js'
@@ -34,7 +35,10 @@ export class Dashboard {
     this.poller = new Poller(options.internals.context, options.lingerMs)
   }
 
-  /** The first rows that are of this kind and have `search` in their key or in the name of a process. */
+  /**
+   * Returns the overview, with at most `ROWS_MAX` rows. A row matches if its key or the name of one of its processes
+   * contains `search`. If `kind` is not empty, the row must also be of that kind.
+   */
   async list(search: string, kind: string): Promise<ListView> {
     const { poller } = this
     await poller.visit()
@@ -73,8 +77,8 @@ export class Dashboard {
     const { poller } = this
     this.options.internals.checkKey(key)
     await poller.visit()
-    // A schedule or a partitioned job has several keys, which are consistent only if they come from the same listing.
-    // So only locks and elections are refreshed individually.
+    // A lock or an election has one key, which can be read again on its own. A schedule or a partitioned job has
+    // several keys. Reading only one of them again would mix new data with old, so these rows rely on the last listing.
     const isOneKey = ['lease', 'leader'].includes(kindOf(this.#snapshot(this.#status()), key))
     const inspected = isOneKey ? await poller.refresh(key) : undefined
     const status = this.#status()
@@ -107,7 +111,8 @@ export class Dashboard {
     const terms = poller.history.keys.get(key)?.openTerms ?? []
     await options.leases.revoke(key, { force })
     for (const term of terms) term.isRevoked = true
-    await poller.inspect(key).catch(() => {}) // The action has succeeded, and the next poll shows it.
+    // Read the key again, so that the page shows the revocation at once. If this read fails, the next poll shows it.
+    await poller.inspect(key).catch(() => {})
     return true
   }
 

@@ -8,13 +8,19 @@ import type { Ending, Term } from './views.js'
 const KEPT_MS = 86_400_000
 const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
-/** A holder renews when half of its ttl is left. With less than this share, a renewal is overdue. */
+/**
+ * A holder renews when half of its ttl is left. If less than this fraction of the ttl is left, the renewal is overdue.
+ * If the lease then disappears around its expiry, the history assumes that it expired.
+ */
 const OVERDUE_SHARE = 0.4
-/** With less than this share of the ttl left, a renewal is late. The alert for late renewals has the same threshold. */
+/**
+ * If less than this fraction of the ttl is left, the page reports the problem "Renewals late". The alert of that name
+ * in monitoring/alerts.yaml uses the same fraction.
+ */
 const LATE_SHARE = 0.25
 /**
- * How inexact the reported time to expiry can be. etcd counts in whole seconds. With NATS and Kubernetes, the time
- * counts from the poll that saw a renewal.
+ * A store's `remainingMs` can be wrong by this much. etcd reports whole seconds. NATS and Kubernetes report no expiry,
+ * so the client counts the ttl from the poll at which it first saw the latest renewal.
  */
 const EXPIRY_ERROR_MS = 1_000
 /** If a caller gives up and tries again within this time, the two attempts count as one wait. */
@@ -25,7 +31,10 @@ export interface SeenTerm extends Term {
   /** The time left at the last poll. */
   remainingMs: number
   ttlMs: number
-  /** False for a lease that was never renewed, or only extended by `minHoldMs`. Such a lease may be meant to run out. */
+  /**
+   * True if the holder has made a regular renewal. A lease without one may be meant to expire, so its expiry does not
+   * suggest that the holder has failed.
+   */
   isRenewed: boolean
   isRevoked: boolean
   /** The last poll at which a renewal was late, and how long the lease had then gone without a renewal. */
@@ -52,8 +61,8 @@ export class KeyHistory {
   }
 
   /**
-   * Applies a record that was read at `atMs`, unless a newer record is known. That happens when a listing is older than
-   * an inspection of this key.
+   * Updates the history with a record that was read at `atMs`. A slow listing can report on a key after a newer
+   * `inspect` call has read the same key. In that case the listing's older result is ignored.
    */
   see(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
@@ -72,8 +81,10 @@ export class KeyHistory {
         const facts = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
         const term = open.get(token) ?? this.#begin({ holder, token, startMs, unseen, end: undefined, ...facts })
         if (!open.has(token)) unseen = 0
-        // The extension for `minHoldMs` must not count as a renewal. It is recognised by its different ttl, or, if the
-        // work is short, by coming earlier than a regular renewal.
+        // When a holder with `minHoldMs` releases early, its client extends the lease one last time and lets it expire.
+        // That extension must not count as a renewal. Usually the extension has a different ttl, which gives it away.
+        // After very short work the ttl can be the same. But then the extension comes in the first quarter of the ttl,
+        // which is too early for a regular renewal.
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
@@ -88,8 +99,8 @@ export class KeyHistory {
   }
 
   /**
-   * Adds a term. A quorum can omit a live lease from one listing, which ends its term by mistake. So an earlier term
-   * with the same token is replaced.
+   * Adds a term, and removes any earlier term with the same token. Such a duplicate arises when a quorum omits a live
+   * lease from one listing. The history ends the term by mistake, and the next listing shows the lease again.
    */
   #begin(term: SeenTerm): SeenTerm {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
@@ -105,7 +116,8 @@ export class KeyHistory {
     if (how === 'stopped-renewing' || how === 'expired')
       return { how, atMs: Math.min(seenMs + term.remainingMs, goneMs) }
     if (how === 'unknown') return { how, atMs: seenMs }
-    // A queued caller gets the key at the moment of the release.
+    // A queued caller gets the key at the moment of the release. So if callers were queued, this term ended when the
+    // next term began. Otherwise the time of the release is unknown, and the midpoint serves as an estimate.
     const wasHandedOver = goneMs < atMs && (this.record?.waiters.length ?? 0) > 0
     return { how, atMs: wasHandedOver ? goneMs : (seenMs + goneMs) / 2 }
   }
@@ -126,7 +138,7 @@ function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs:
   return remainingMs > gapMs ? 'released' : 'unknown'
 }
 
-/** All keys, without the client's prefix. */
+/** The histories of all keys. The keys are stored without the client's prefix. */
 export class History {
   readonly keys = new Map<string, KeyHistory>()
 
@@ -136,8 +148,9 @@ export class History {
   }
 
   /**
-   * Ends a listing that began at `startMs`, and marks the keys that were not listed as free. Drops ended terms that are
-   * older than `KEPT_MS` or exceed `TERMS_MAX`.
+   * Call this after a complete listing of the store, with the time at which the listing began. It marks every key that
+   * the listing omitted as free. It then drops the terms that ended more than `KEPT_MS` ago. If more than `TERMS_MAX`
+   * terms remain, it also drops the terms that ended first.
    */
   finishListing(listed: ReadonlySet<string>, startMs: number): void {
     const ends: number[] = []

@@ -1,4 +1,5 @@
-// Polls the store once for all browsers, so that more browsers do not put more load on the store.
+// Polls the store for the dashboard page. Each poll is a listing of all keys. All browsers share the same polls, so
+// more browsers do not put more load on the store.
 import type { Context } from '../client/context.js'
 import { describeCauses } from '../core/causes.js'
 import { hidePasswords } from '../core/passwords.js'
@@ -10,13 +11,16 @@ import { History } from './history.js'
 
 const POLL_MS = 1_000
 const UNWATCHED_POLL_MS = 10_000
-/** Without a request for this long, the page counts as closed. */
+/** If no browser has sent a request for this long, polling slows down to `UNWATCHED_POLL_MS`. */
 const WATCHED_MS = 10_000
-/** The pause after a listing is this many times as long as the listing took. So listings fill 5 % of the time. */
+/**
+ * After a listing, the poller pauses for at least 19 times the listing's duration. So it spends at most about 5 % of
+ * its time on listings.
+ */
 const PAUSE_FACTOR = 19
 const LIST_TIMEOUT_MS = 120_000
 const CALL_TIMEOUT_MS = 5_000
-/** A request waits this long for a poll, and then gets the previous state. */
+/** A browser's request waits at most this long for the store. After that, it is answered with the data read so far. */
 const WAIT_MS = 2_000
 /** With a large store, the first request is answered once this many keys are read. The listing goes on. */
 const FIRST_KEYS = 1_000
@@ -36,7 +40,9 @@ export class Poller {
   #visitedMs = Number.NEGATIVE_INFINITY
   #dueMs = Number.NEGATIVE_INFINITY
   #alarm: Alarm | undefined
-  /** The inspections of the last second, by key. */
+  /**
+   * The `inspect` calls that are running or ended within the last second, by key. Requests for one key share a call.
+   */
   readonly #inspections = new Map<string, Promise<LeaseRecord | undefined>>()
   #endFirstWait = (): void => {}
   /** Resolves when the first poll has ended, or has read enough keys to show. */
@@ -66,7 +72,11 @@ export class Poller {
     await this.#briefly(this.polledMs === undefined ? this.#firstWait : poll)
   }
 
-  /** Inspects a key if no listing has shown a holder of it, or if listings are rare, as they are in a large store. */
+  /**
+   * Reads one key directly from the store, in two cases. The first is that the history knows no holder of the key: only
+   * a direct read can tell who held a free key last. The second is that the latest listing is old, which is common with
+   * a large store.
+   */
   async refresh(key: string): Promise<LeaseRecord | undefined> {
     if (this.history.keys.get(key)?.terms.length && this.now() - (this.polledMs ?? 0) < 2 * POLL_MS) return undefined
     const { alarms, timeline } = this.#context
@@ -107,7 +117,8 @@ export class Poller {
       this.error = hidePasswords(describeCauses(error))
     }
     const endMs = timeline.now()
-    // A timeout says nothing about the size of the store.
+    // The duration of a listing serves as a measure of the store's size. A failed listing may have waited for a
+    // timeout, so its duration is not recorded.
     if (this.error === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
     this.#dueMs = endMs + Math.max(POLL_MS, PAUSE_FACTOR * Math.min(...this.#durationsMs))
     const unvisitedMs = endMs - this.#visitedMs

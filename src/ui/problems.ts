@@ -1,4 +1,5 @@
-// The five problems, as pure functions of a key's history. The alerts and the guide use the same names.
+// Detects the five problems that the dashboard page reports, such as "No leader". Each check is a pure function of a
+// key's history. monitoring/alerts.yaml and docs/guides/operations.md use the same names for the problems.
 import type { KeyHistory } from './history.js'
 import type { Problem, ProblemName, Row } from './views.js'
 import { counted, duration } from './words.js'
@@ -11,14 +12,14 @@ export interface Thresholds {
   readonly missedMs: number
 }
 
-/** `missedMs` is just above the five seconds for which a schedule counts a run as on time. */
+/** A scheduled run may start up to five seconds late and still be on time, so `missedMs` is a little longer. */
 export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: 6_000 }
 
 const CHANGES_MAX = 5
 const CHANGES_WINDOW_MS = 900_000
 /**
- * A renewal is late for only a few seconds. The problem is shown for as long as the matching alert fires, so that an
- * operator can still find it.
+ * The page keeps showing a late renewal for this long. The delay itself lasts only seconds, but the alert "Renewals
+ * late" looks back ten minutes. An operator who follows the alert must still find the problem on the page.
  */
 const LATE_WINDOW_MS = 600_000
 
@@ -26,8 +27,9 @@ export interface Situation {
   readonly row: Omit<Row, 'problems'>
   /** The history of the key, or of each partition. Undefined for a key that was never seen. */
   readonly histories: readonly (KeyHistory | undefined)[]
-  /** The time of the last poll, and of the first. */
+  /** The time of the latest poll. */
   readonly nowMs: number
+  /** The time of the first poll. */
   readonly sinceMs: number
   readonly thresholds: Thresholds
 }

@@ -1,4 +1,5 @@
-// The page's one route. Files, data and actions differ only in their query, so the page works under any path.
+// Answers the HTTP requests of the dashboard page. Requests for files, data and actions all go to the same path, and
+// the query string says what is wanted. So an application can mount the page under any path.
 import { describeCauses } from '../core/causes.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { hidePasswords } from '../core/passwords.js'
@@ -82,7 +83,10 @@ async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Pr
   return json(200, { isDone })
 }
 
-/** Browsers send Sec-Fetch-Site only over HTTPS and to localhost. Without it, Origin is compared with the host. */
+/**
+ * Detects a cross-site request by its Sec-Fetch-Site header. Browsers send that header only over HTTPS or to localhost.
+ * If the header is missing, this function compares the Origin header with the host.
+ */
 function isFromOtherSite(call: Call): boolean {
   const site = call.header('sec-fetch-site')
   if (site !== undefined) return site !== 'same-origin' && site !== 'none'

@@ -7,11 +7,16 @@ import type { History, KeyHistory } from './history.js'
 import { problemsOf, type Thresholds, urgencyOf } from './problems.js'
 import type { Kind, Partitions, Row, Schedule, Term } from './views.js'
 
-/** Schedules and partitions keep their state in registers: leases that last ten years, with the state in `meta`. */
+/**
+ * A schedule or a partitioned job keeps its state in a register: a lease with a ttl of ten years, whose `meta` holds
+ * the state. The register's key is `<name>#last` for a schedule and `<name>#plan` for a partitioned job. An ordinary
+ * lock could have such a key too, so a lease counts as a register only if its ttl is above this limit.
+ */
 const REGISTER_TTL_MS_MIN = 365 * 86_400_000
 /**
- * A listing reads a job's key before its register, so a run that began between the two reads seems to have no lease. A
- * run that is younger than this is therefore shown as running.
+ * A listing reads a schedule's lease first and its register later. If a run starts between the two reads, the listing
+ * shows an unfinished run without a lease, which looks like a crash. So for this long after the register was written,
+ * an unfinished run is shown as running.
  */
 const JUST_STARTED_MS = 3_000
 const WAITERS_SHOWN = 10
@@ -20,7 +25,10 @@ const ORDER: readonly Kind[] = ['leader', 'schedule', 'partition', 'lease']
 /** The state of the store at one poll. */
 export interface Snapshot {
   readonly history: History
-  /** The tasks of the page's own client. They reveal an election whose key has been free since the page started. */
+  /**
+   * The elections, schedules and partitioned jobs that the page's own client runs. If an election has had no leader
+   * since polling began, no listing shows its key. The page can then learn of the election only from here.
+   */
   readonly tasks: TaskKinds
   readonly hasQueues: boolean
   readonly nowMs: number
@@ -28,7 +36,10 @@ export interface Snapshot {
   readonly thresholds: Thresholds
 }
 
-/** All rows, those with problems first. `ended` has the locks that are only in the history. */
+/**
+ * `current` has the rows to show, and rows with problems come first. `ended` has the keys of locks that were in use
+ * earlier and have neither a holder nor a waiter.
+ */
 export function allRows(snapshot: Snapshot): { readonly current: Row[]; readonly ended: string[] } {
   const { history, tasks } = snapshot
   const names = new Set<string>()
@@ -75,7 +86,10 @@ export function rowOf(snapshot: Snapshot, key: string): Row {
   return { ...row, problems: problemsOf({ row, histories, nowMs, sinceMs, thresholds }) }
 }
 
-/** The latest `most` terms (periods with one holder) of a row that are open or ended after `afterMs`. Oldest first. */
+/**
+ * Returns the terms of a row, oldest first. A term is the period for which one holder had the key. Terms that had ended
+ * by `afterMs` are left out. If more than `most` terms remain, those that ended first are left out too.
+ */
 export function termsOf(history: History, { key, kind }: Row, afterMs: number, most: number): Term[] {
   const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
   const terms = histories.flatMap((each, partition) =>
@@ -98,7 +112,10 @@ export function isRegister(history: History, key: string): boolean {
   return /#(last|plan)$/.test(key) && (history.keys.get(key)?.record?.ttlMs ?? 0) > REGISTER_TTL_MS_MIN
 }
 
-/** The row that a key belongs to. Users may have keys such as `invoice#42`, so the name alone does not decide. */
+/**
+ * Returns the name of the row that shows this key. For example, partition `orders#3` belongs to the row `orders`. An
+ * ordinary lock such as `invoice#42` looks the same, so this function checks that the job's register exists.
+ */
 function nameOf(history: History, key: string): string {
   const at = key.lastIndexOf('#')
   if (at < 1) return key

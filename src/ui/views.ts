@@ -1,10 +1,13 @@
-// The data that the server sends to the page. It has no claims, because a claim is enough to end a lease.
-// Times of day are milliseconds since 1970, by the clock of the page's server.
+// The data that the server sends to the dashboard page. It never includes a lease's claim, because any client that
+// knows the claim can release the lease. Points in time are milliseconds since 1970, by the server's clock.
 import type { LeaseKind } from '../core/telemetry.js'
 
 export type Kind = LeaseKind
 
-/** `expired`: the lease ran out without a regular renewal. `unknown`: the polls were too far apart to tell. */
+/**
+ * How a lease ended. `stopped-renewing` and `expired` both mean that the lease ran out. With `stopped-renewing`, the
+ * holder had been renewing it before. `unknown` means that the polls were too far apart to tell.
+ */
 export type Ending = 'released' | 'stopped-renewing' | 'expired' | 'revoked' | 'unknown'
 
 /** The time for which one process held a key. */
@@ -12,7 +15,7 @@ export interface Term {
   readonly holder: string
   readonly token: number
   readonly startMs: number
-  /** How many holders came and went between two polls, just before this one. */
+  /** The number of holders just before this term that no poll saw, because they came and went between two polls. */
   readonly unseen: number
   readonly partition?: number
   /** Absent while the key is held. */
@@ -76,7 +79,10 @@ export interface RowWithTerms extends Row {
 export interface Status {
   readonly store: string
   readonly nowMs: number
-  /** When the store was read. Undefined during the first listing, when a list has only the keys read so far. */
+  /**
+   * When the store was last read. It is undefined until the first listing of the store is complete. Until then, a
+   * response covers only the keys that have been read so far.
+   */
   readonly polledMs: number | undefined
   /** The start of the history. */
   readonly sinceMs: number
@@ -90,16 +96,16 @@ export interface ListView extends Status {
   readonly problemCount: number
   /** How many rows match the search and the filter. */
   readonly matches: number
-  /** The time that the terms of each row cover. */
+  /** How far back the timeline of each row reaches. Terms that ended earlier are left out. */
   readonly rangeMs: number
   readonly rows: readonly RowWithTerms[]
 }
 
 export interface KeyView extends Status {
   readonly row: RowWithTerms
-  /** The lease of the oldest holder. An action has to name its token. */
+  /** The lease of the oldest holder. A request to stop the holder or free the key must include this lease's token. */
   readonly lease: LeaseView | undefined
-  /** The process that held a free key last. */
+  /** If the key is free, the name of its most recent holder. */
   readonly lastHolder: string | undefined
   readonly hasActions: boolean
 }
@@ -112,13 +118,16 @@ export interface LeaseView {
   readonly meta: string | undefined
 }
 
-/** The header without which an action is refused. A form on another site cannot send it. */
+/** A request for an action must have this header. That prevents CSRF, because an HTML form cannot set headers. */
 export const ACTION_HEADER = 'x-holdfast-action'
 
-/** The ranges of a timeline. */
+/** The time spans that the user can choose for a timeline. */
 export const RANGES_MS: readonly number[] = [20_000, 60_000, 600_000, 3_600_000, 86_400_000]
 
-/** The range for a history of this length. A young history gets a short range, so that its bars are readable. */
+/**
+ * Chooses the time span of a timeline, given that the history reaches back `knownMs`. A short history gets a short
+ * span, because its bars would otherwise be too narrow to read.
+ */
 export function rangeFor(knownMs: number): number {
   if (knownMs <= 20_000) return 20_000
   return [60_000, 600_000].find((ms) => knownMs <= 3 * ms) ?? 3_600_000

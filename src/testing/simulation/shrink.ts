@@ -1,6 +1,9 @@
-// Shortens a failing plan by delta debugging: removes ever smaller groups of its calls and faults, as long as the same
-// guarantee stays broken. Removing a group changes little else, because each message has its own random numbers
-// (draws.ts).
+// Shortens the plan of a failing simulation run by delta debugging. It removes a group of calls and faults, and runs
+// the plan again. If the same guarantee still breaks, it keeps the shorter plan. The groups get smaller as the search
+// goes on.
+//
+// The remaining messages mostly keep their delays and losses after a removal, because each message draws from its own
+// stream of random numbers (draws.ts).
 import { check } from './checkers/index.js'
 import type { Violation } from './history.js'
 import type { Plan } from './plan.js'

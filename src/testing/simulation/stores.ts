@@ -1,5 +1,7 @@
-// The store of a simulation run. It is a server with a clock, a server with versioned records and no clock, or a quorum
-// of servers whose clocks are far apart. Each server is behind its own network.
+// Builds the store of a simulation run. The scenario chooses one of three kinds. The first is a single server that
+// expires leases by its own clock. The second is a single server that only keeps versioned records, so the clients must
+// decide when a lease has expired. The third is a quorum of servers whose clocks are far apart. Each server has its own
+// simulated network.
 import type { Grant, LeaseRecord, LeaseStore } from '../../protocol/contract.js'
 import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
 import { memoryCapabilities } from '../../stores/memory/leases/store.js'
@@ -26,7 +28,7 @@ export interface Reached {
 /** The largest difference between the clocks of two nodes. */
 const APART_MS = 12 * 3_600_000
 
-/** The default for the quorum's `nodeTimeoutMs`. A message takes longer only if a network fault delays it. */
+/** The default for the quorum's `nodeTimeoutMs`. A node answers within this time unless a fault occurs. */
 const NODE_TIMEOUT_MS = 150
 
 export class Stores {
@@ -100,7 +102,7 @@ export class Stores {
     return reportingRenewals(store, onRenewal)
   }
 
-  /** Sends a write to the resource, which is always on the first server. */
+  /** Sends a holder's write to the simulated resource that the leases protect. The first server hosts that resource. */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
     this.all[0]?.network.write(process, register, grant)
   }
@@ -113,8 +115,7 @@ export class Stores {
   takeDownMinority(slots: number, untilMs: number): void {
     if (this.#scenario.minorityDown !== true) return
     const draws = new Draws(this.#seed, 'minority')
-    // The first node must stay up, because writes to the protected resource use its network. So the last nodes are
-    // taken down.
+    // Take down the last nodes. The first node must stay up, because it also hosts the resource that holders write to.
     for (const { server, network } of this.all.slice(-draws.whole(1, this.all.length - majorityOf(this.all.length)))) {
       if (draws.chance(0.3)) server.isUp = false
       else for (let slot = 0; slot < slots; slot++) network.cuts.set(slot, { untilMs, vanish: false })
@@ -131,17 +132,17 @@ export class Stores {
     }
   }
 
-  /** Which store a fault strikes. */
+  /** Picks the server that a fault affects. The same fault always gets the same server. */
   struckBy(fault: PlannedFault): Reached {
     return new Draws(this.#seed, fault.name, 'node').pick(this.all)
   }
 
-  /** The stores whose network a fault affects: one, or all. */
+  /** Picks the servers whose networks a fault affects: either one server or all of them. */
   waysStruckBy(fault: PlannedFault): readonly Reached[] {
     return new Draws(this.#seed, fault.name, 'ways').chance(0.4) ? this.all : [this.struckBy(fault)]
   }
 
-  /** The current holder of the key, at the store or at a majority of the nodes. */
+  /** Returns the record of the key's current holder. In a quorum, a majority of the nodes must agree on the holder. */
   async holding(key: string): Promise<LeaseRecord | undefined> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     const held = records.filter((record) => record?.state === 'held')

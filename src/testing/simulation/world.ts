@@ -1,6 +1,8 @@
-// Carries out the plan of one run, with its processes, network and store. In the first phase, `safety`, faults are
-// injected, and every guarantee must hold. Then the faults stop, and every call must end within a bounded time. A slot
-// is the index of a process, which stays the same after a restart.
+// Carries out the plan of one simulation run, with simulated processes, networks and stores. In the first phase,
+// `safety`, faults are injected, and every guarantee must hold. Then the faults stop, and every call must end within a
+// bounded time.
+//
+// Each process runs in a numbered slot. When a process is restarted, the new process takes over the same slot.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { SETTLE_MS } from './checkers/orphans.js'
 import { isGrant } from './checkers/store-view.js'
@@ -50,8 +52,9 @@ class World implements Surroundings {
   #isHealed = false
   #grants = 0
   /**
-   * Until when no further fault may change a slot's clocks. Otherwise the machine could sleep and have its wall clock
-   * set back between two readings of the client. The two would cancel out, so no client could notice them.
+   * For each slot, the time before which no new fault may change its clocks. Suppose that a machine sleeps for 5 s and
+   * its wall clock is then set back by 5 s. If the client does not read the clocks in between, the two faults cancel
+   * out. No client could detect the lost time, so the simulation keeps such faults apart.
    */
   readonly #clockQuietUntilMs = new Map<number, number>()
 
@@ -153,8 +156,8 @@ class World implements Surroundings {
   }
 
   /**
-   * The time within which all open calls must end: a few times the longest ttl, plus the time for all callers to work
-   * one after another.
+   * Returns how long the open calls may take to end. The limit allows a few times the longest ttl, plus enough time for
+   * all callers to do their work one after another.
    */
   #boundMs(tasks: readonly Task[]): number {
     const longestMs = Math.max(0, ...this.#plan.parts.map((part) => (part.is === 'task' ? part.ttlMs : 0)))
@@ -164,7 +167,7 @@ class World implements Surroundings {
     )
   }
 
-  /** Stops the faults, resumes all processes, and lets each ask for every key once more. */
+  /** Stops the faults and resumes all processes. Then each process requests every key one more time. */
   #heal(): void {
     this.#isHealed = true
     this.stores.heal()
@@ -222,14 +225,14 @@ class World implements Surroundings {
     this.#nodes.push(new Node(new SimulatedProcess(this.#schedule, slot, start, rates, draws), this))
   }
 
-  /** The process that runs, or would run, in this slot. */
+  /** Returns the live process of this slot, even if that process is paused or asleep. */
   #nodeAt(slot: number): Node | undefined {
     return this.#nodes.findLast((node) => node.process.slot === slot && isAlive(node))
   }
 
   #strike(fault: PlannedFault): void {
     const node = this.#nodeAt(fault.slot)
-    // Replies may still be dropped after the other faults have stopped.
+    // A `mute` fault drops the replies to a process. It is the only fault that may begin after the `safety` phase.
     if ((this.#isHealed && fault.is !== 'mute') || node === undefined) return
     const took = this.#effects[fault.is](fault, node)
     if (took === undefined) return
@@ -342,8 +345,8 @@ class World implements Surroundings {
   }
 
   /**
-   * After a random half of the grants, the other processes read `lease.held`. If two holders overlap, this is the
-   * moment when it shows.
+   * If two processes ever hold a key at once, the overlap begins with a grant. So right after a grant, the other
+   * processes read `lease.held` of their leases on that key. This check runs for half of the grants, chosen at random.
    */
   #onGrant(key: string, claim: string): void {
     this.#grants++
@@ -366,7 +369,7 @@ const LASTING: readonly PlannedFault['is'][] = ['pause', 'sleep', 'cut', 'store-
 /** Faults of a store. */
 const ON_STORE: readonly PlannedFault['is'][] = ['store-restart', 'store-amnesia', 'store-step', 'prune']
 
-/** Longer than the longest interval between two clock readings of the client. */
+/** The minimum time between two clock faults of one slot. A holder reads its clocks at least once in this time. */
 const CLOCK_QUIET_MS = 1_000
 
 const isAlive = (node: Node) => node.process.state !== 'dead' && node.closing !== 'done'
