@@ -18,14 +18,14 @@ export interface CallTimes {
 }
 
 /**
- * The upper bound of `callTimeoutMs` plus `lateMs`. A caller that makes a single attempt may have to wait this long, so
- * the bound does not grow with the ttl.
+ * The upper bound of `callTimeoutMs` plus `lateMs`. If the store hangs, even a caller that makes a single attempt is
+ * blocked for that sum. The bound keeps this wait short when the ttl is long.
  */
 const ANSWER_MS_MAX = 15_000
 
 /**
- * The `lateMs` for the default call timeout. It does not apply to a timeout that the application has set, because such
- * a timeout is a hard limit.
+ * Returns the `lateMs` to use when the application has not set `callTimeoutMs`. If the application has set it, the
+ * timeout is a hard limit and `lateMs` is 0.
  */
 export const lateMsOf = (ttlMs: number, callTimeoutMs: number): number =>
   Math.min(ANSWER_MS_MAX, ttlMs / 2) - callTimeoutMs
@@ -38,8 +38,8 @@ export const lateMsIfSlow = (caller: Caller, { lateMs }: CallTimes): number => (
 
 export interface RepeatOptions<T> extends Pick<RunOptions<T>, 'key' | 'keepAlive' | 'limit' | 'onSettled'> {
   /**
-   * Receives an answer that arrives while no `ask` or `late` is waiting. If it returns true, the next `ask` returns that
-   * answer without a request. Default: every such answer is kept.
+   * Decides whether to keep an answer that arrives while no call of `ask` or `late` is waiting. The next such call
+   * returns the kept answer at once, without sending a request. Default: every answer is kept.
    */
   keeps?(answer: T): boolean
 }
@@ -68,7 +68,10 @@ export class Repeats<T> {
     return this.#running > 0 && this.#times.lateMs > 0
   }
 
-  /** Sends a request. Resolves with the first answer to it or to an earlier request. Rejects if this request fails. */
+  /**
+   * Sends a request, and resolves with the next answer that arrives, even if that answer belongs to an earlier request.
+   * Rejects if the new request fails or times out first.
+   */
   ask(send: (call: CallOptions, nowMs: number) => Promise<T>, options: RepeatOptions<T> = {}): Promise<Answered<T>> {
     return new Promise((resolve, reject) => {
       if (!this.#waitForAnswer(resolve)) return
@@ -128,8 +131,8 @@ export class Repeats<T> {
   }
 
   /**
-   * Rejects a pending `late` call and drops the requests that are not sent yet. The requests that were sent get an
-   * aborted signal when the store next reads it.
+   * Rejects a pending `late` call and drops the requests that are not sent yet. A request that was already sent is not
+   * aborted at once: its signal aborts the next time the store reads the `signal` property.
    */
   end(): void {
     this.#isEnded = true

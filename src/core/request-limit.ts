@@ -5,12 +5,12 @@ import { StoreError } from './errors.js'
 import { Fifo } from './fifo.js'
 import type { Timeline } from './timeline.js'
 
-/** Enough to keep every store busy, and few enough for each request to be answered in time. */
+/** High enough to keep any kind of store busy, and low enough for each request to be answered in time. */
 const IN_FLIGHT_MAX = 64
 
 /** A request that may have to wait before it is sent. */
 export interface LimitedRequest {
-  /** The timeout, which counts from `send`. */
+  /** The timeout starts when `send` is called. Time in the queue is not included. */
   readonly timeoutMs: number
   /** False if the caller has given up, in which case the request is dropped. */
   readonly isWanted: boolean
@@ -25,8 +25,8 @@ export class RequestLimit {
   #inFlight = 0
   #isSending = false
   /**
-   * The time from which the store counts as silent. It is reset by each answer, and when a request enters the empty
-   * queue.
+   * When the store last answered, or when the queue last went from empty to non-empty, whichever is later. The store's
+   * silence is measured from this time.
    */
   #answeredMs = 0
 
@@ -59,8 +59,9 @@ export class RequestLimit {
   }
 
   /**
-   * A request has timed out, but a late answer would still be accepted. If the store was silent for a whole timeout, no
-   * queued request is sent in its place. They wait until `answeredLate` or `failedLate` reports the outcome.
+   * A request has timed out, but a late answer would still be accepted. Normally a queued request is sent in its place.
+   * If the store has been silent for a whole timeout, nothing is sent yet: `answeredLate` or `failedLate` deals with
+   * the queue later.
    */
   overdue({ timeoutMs }: LimitedRequest): void {
     this.#inFlight--
@@ -88,7 +89,10 @@ export class RequestLimit {
     this.#sendNext(nowMs)
   }
 
-  /** `#isSending` prevents deep recursion: a request that fails at once calls `failed` before `send` returns. */
+  /**
+   * A request that fails at once calls `failed` from inside `send`, and `failed` calls this method again. `#isSending`
+   * stops that recursion, which could otherwise go as deep as the queue is long.
+   */
   #sendNext(nowMs: number): void {
     if (this.#isSending) return
     this.#isSending = true

@@ -1,6 +1,9 @@
 // Lets concurrent callers share one run of a function.
 
-/** Returns a function that joins the current call of `run`, or starts one. A result or error is not remembered. */
+/**
+ * Wraps `run`. While `run` is in progress, further calls get the same promise. Once that promise has settled, the next
+ * call starts `run` again.
+ */
 export function singleFlight<T>(run: () => Promise<T>): () => Promise<T> {
   let running: Promise<T> | undefined
   return () => {

@@ -1,4 +1,4 @@
-// The errors of sockets, DNS and TLS that prove that a request did not reach its server.
+// Recognizes the socket, DNS and TLS errors after which a request cannot have reached its server.
 import { causesOf } from './causes.js'
 
 /**

@@ -11,8 +11,8 @@ export interface CallOptions {
   /** The timeout of this call in ms. */
   readonly timeoutMs?: number
   /**
-   * How long after the timeout an answer is still of use. At the timeout the caller sends the request again, but the
-   * store should not cancel the first request yet. Default 0.
+   * How long after the timeout the caller still accepts an answer. The store should let the request run for this extra
+   * time, even though the caller may already have sent a second copy. Default 0.
    */
   readonly lateMs?: number
   /** Aborts when the caller has no more use for the answer. */
@@ -39,16 +39,16 @@ export interface RunOptions<T> {
   readonly limit?: RequestLimit | undefined
   /** See `CallOptions.lateMs`. A late answer goes to `onLate`. */
   readonly lateMs?: number
-  /** The caller waits for the timeout plus `lateMs`. For callers that do not repeat the request. */
+  /** With `true`, the call times out only after `timeoutMs` plus `lateMs`. Use it if the request is not repeated. */
   readonly awaitsLate?: boolean
   /**
-   * Whether the caller still wants the answer. If not, a request that `limit` has delayed is dropped. A request that
-   * was sent gets an aborted signal when the store next reads `signal`.
+   * Whether the caller still wants the answer. After `false`, a request that is still queued in `limit` is dropped. If
+   * the request was already sent, its signal aborts the next time the store reads the `signal` property.
    */
   isWanted?(): boolean
   /**
-   * Called when the store has answered, or has failed without applying the request. From then on the request cannot
-   * take effect unnoticed. The call may come after the timeout, or never.
+   * Called once the outcome of the request is certain: the store has answered, or has failed without applying the
+   * request. This can happen after the timeout. If the outcome stays unknown, `onSettled` is never called.
    */
   readonly onSettled?: (() => void) | undefined
   /** Receives an answer that arrives after the timeout. */
@@ -68,8 +68,8 @@ interface CallerState {
   readonly timeline: Timeline
   readonly observer: CallObserver | undefined
   /**
-   * The latest error that the store gave after a timeout, cleared by its next answer. The error may explain why later
-   * requests time out.
+   * A request can time out first and fail with the store's real error afterwards. This field keeps the latest such
+   * error until the store answers again. Later timeouts report the error as their likely `cause`.
    */
   lateError: HoldfastError | undefined
   slowUntilMs: number
@@ -105,8 +105,8 @@ export class Caller {
 }
 
 /**
- * One object serves both as the options for the store and as the alarm for the timeout. This saves an allocation in
- * every operation.
+ * One request to the store. The same object is passed to the store as `CallOptions` and is set as the `Alarm` for the
+ * timeout, which saves an allocation in every operation.
  */
 class Call<T> implements CallOptions, Alarm, LimitedRequest {
   readonly timeoutMs: number
@@ -203,7 +203,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     }
   }
 
-  /** `timeoutAtMs` is the time of the timeout of the request that was just answered. */
+  /** Called when an answer arrives. If the answer was due by `timeoutAtMs` and is late, marks the store as slow. */
   #markSlowIfLate(timeoutAtMs: number): void {
     const nowMs = this.#shared.timeline.now()
     if (nowMs >= timeoutAtMs) this.#shared.slowUntilMs = nowMs + SLOW_FOR_MS

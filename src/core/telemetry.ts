@@ -1,6 +1,6 @@
-// The hooks through which `holdfast/otel` observes all clients and caches of a process. The hooks are separate from
-// events, because listening to an event switches off its printed warning. Without an observer, a hook costs only one
-// property read.
+// The hooks through which `holdfast/otel` observes all clients and caches of a process. Event listeners cannot do this
+// job: an event that has a listener is not printed as a warning, so telemetry would hide the warnings. Without an
+// observer, a hook costs only one property read.
 
 /** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
@@ -12,15 +12,15 @@ export interface ObservedLease {
   readonly grant: object
 }
 
-/** A call that waits for a lease. One of the last three methods ends it. */
+/** A call that waits for a lease. The wait ends with `granted`, `gaveUp` or `dropped`. */
 export interface ObservedWait {
   heldBy(holder: string): void
   granted(lease: ObservedLease): void
-  /** `code` is that of the caller's error. */
+  /** `code` is the code of the error that the caller receives. */
   gaveUp(code: string): void
   /**
-   * Leaves the wait out of the metrics. Either it was a single attempt on a taken key, or the caller received the
-   * result of another caller's work.
+   * Ends the wait and leaves it out of the metrics. This happens when a caller tried only once and found the key held,
+   * or when a caller received the result of another caller's work and so needs no lease.
    */
   dropped(): void
 }
@@ -53,7 +53,7 @@ export type CacheCounter =
   | 'failedLoads'
   | 'discardedLoads'
 
-/** A client or a cache. Its `readings` is called when metrics are collected. */
+/** A client or a cache. `readings()` is called each time metrics are collected. */
 export interface Readable {
   readings(): Iterable<Reading>
 }

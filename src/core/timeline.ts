@@ -1,11 +1,12 @@
-// Measures elapsed time with the monotonic clock and the wall clock together. The monotonic clock stops while the
-// machine sleeps, and the wall clock can be set back. With only one of them, a holder could go on working after its ttl
-// (G5). The price is that setting the wall clock forward ends leases early.
+// Measures elapsed time with the monotonic clock and the wall clock together. Either clock alone can miss time: the
+// monotonic clock stops while the machine sleeps, and the wall clock can be set back. A holder that misses time would
+// go on working after its lease has expired (G5). Using both clocks has a price: setting the wall clock forward ends
+// leases early.
 import type { Clock } from './clock.js'
 
 /**
- * Smaller differences between the clocks are noise: they are read one after the other, and the wall clock counts in
- * whole ms.
+ * If the two clocks disagree by at most this much, the difference is noise: the clocks are read one after the other,
+ * and the wall clock counts in whole ms.
  */
 const TOLERANCE_MS = 2
 
@@ -15,7 +16,7 @@ export class Timeline {
   #wallMs: number
   /** The wall clock minus the monotonic clock, as measured at the start or after the latest jump of the wall clock. */
   #gapMs: number
-  /** How far the wall clock has advanced beyond the monotonic one, through sleep and steps forward. */
+  /** The sum of the wall clock's forward jumps. It jumps when it is set forward or the machine wakes from sleep. */
   #extraMs = 0
 
   constructor(clock: Clock) {

@@ -1,6 +1,6 @@
-// Keeps all timers of a client as alarms in one binary heap, so that ten thousand leases need one timer of the
-// platform. While a lease is held, that timer also fires regularly, to notice whether the machine has slept or its
-// clock has jumped (G5).
+// Keeps all timers of a client as alarms in one binary heap, so that even ten thousand leases need only one real timer.
+// A real timer fires too late if the machine sleeps or the wall clock jumps forward. So while a lease is held, the real
+// timer also fires at short intervals, to check the clocks and run overdue alarms (G5).
 import type { Clock, Timer } from './clock.js'
 import type { Timeline } from './timeline.js'
 
@@ -111,9 +111,9 @@ export class Alarms {
   }
 
   /**
-   * Ensures that the timer fires at `atMs` or earlier. Firing early is harmless, so a timer that is set for an earlier
-   * time is kept. But if the machine has slept since the timer was set, the timer is replaced. Otherwise it would be
-   * late by the length of the sleep.
+   * Ensures that the real timer fires at `atMs` or earlier. Firing early is harmless, so a timer that is already set
+   * for an earlier time is normally kept. The exception is a timer that was set before the machine slept. Such a timer
+   * would fire late by the length of the sleep, so it is replaced.
    */
   #arm(atMs: number): void {
     const { skippedMs } = this.#timeline

@@ -22,7 +22,10 @@ export interface Trouble {
 }
 
 const WINDOW_MS = 60_000
-/** In one window, a code is printed for this many keys. Further keys are only counted, which bounds the memory. */
+/**
+ * The most keys for which one code is printed separately within a minute. Warnings for further keys share one counter,
+ * which bounds the memory.
+ */
 const KEYS_PER_WINDOW = 5
 
 /** The minute after a warning, in which repeats are counted. */
@@ -37,8 +40,8 @@ const OTHER_KEYS = Symbol('other keys')
 type WindowsByKey = Map<string | undefined | typeof OTHER_KEYS, Window>
 
 /**
- * The windows are kept per clock. All clients and caches of a process use the system clock, so their repeats are
- * counted together.
+ * The open windows, by clock, code and key. Normally all clients and caches of a process use the system clock, so they
+ * share their windows and their repeats are counted together.
  */
 const windowsByClock = new WeakMap<Clock, Map<string, WindowsByKey>>()
 

@@ -1,12 +1,12 @@
-// Buffers a Node response until it is recorded or exceeds the size limit. To handlers it behaves like a response that
-// is being sent: after `end`, nothing can change it.
+// Holds a Node response back until the idempotency middleware has stored it for replay, or until it exceeds the size
+// limit. To handlers, the response behaves as if it were being sent: after `end`, nothing can change it.
 import { groupBy } from '../core/lists.js'
 import type { ExpressResponse } from './express-types.js'
 import { headerPairs } from './node-request.js'
 import { concat } from './problem.js'
 import type { Captured } from './stored-response.js'
 
-/** Further members of Node's ServerResponse that the buffer uses. */
+/** The members of Node's ServerResponse that the buffer needs in addition to `ExpressResponse`. */
 interface NodeResponse extends ExpressResponse {
   statusMessage?: string
   readonly socket?: Socket | null
@@ -66,7 +66,10 @@ export class BufferedResponse {
     return response !== this.#response
   }
 
-  /** Marks the next response as written by an error handler. Has no effect once the response has ended. */
+  /**
+   * Notes that the handler threw, so the response will come from an error handler. Has no effect if the response has
+   * already ended.
+   */
   markFailed(): void {
     this.#failed = true
   }
@@ -94,8 +97,8 @@ export class BufferedResponse {
   }
 
   /**
-   * Calls `writeHead` before the first byte, as Node does. Session middlewares and others wrap that method to add their
-   * headers.
+   * Calls `res.writeHead` before the first byte, as Node does. Some middlewares, such as those for sessions, wrap
+   * `writeHead` and add their headers only when it is called.
    */
   #begin(): void {
     if (!this.#begun) (this.#res.writeHead as (status: number) => void)(this.#res.statusCode)
@@ -159,8 +162,8 @@ export class BufferedResponse {
     Object.assign(this.#res, refused, { flushHeaders() {}, write: () => false, end: () => this.#res })
     const { socket } = this.#res
     if (!socket) return
-    // If a handler throws after it has responded, Express destroys the socket. That is deferred until the buffered
-    // response has been sent.
+    // If a handler throws after it has responded, Express destroys the socket. The response would still be in the
+    // buffer then, and would be lost. So `destroy` is deferred until the response has been sent.
     const { destroy } = socket
     let ends = false
     socket.destroy = () => {

@@ -1,6 +1,7 @@
-// Detects that an Express handler has thrown. Express passes an error only to later error handlers. An earlier
-// middleware sees just the resulting 500, and cannot tell it from a 500 that the handler sent on purpose. So this file
-// appends an error handler to the route, which reports the error and passes it on.
+// Lets the idempotency middleware detect that an Express handler has thrown. The middleware comes before the handler,
+// and Express passes an error only to the error handlers that come after the handler. The middleware would see just a
+// 500, and could not tell it from a 500 that the handler sent on purpose. So this file appends an error handler to the
+// route. That error handler notifies the middleware and passes the error on.
 import type { ExpressRequest } from './express-types.js'
 import { hasStatus } from './node-request.js'
 
@@ -25,8 +26,8 @@ export function onRouteError(req: ExpressRequest & { route?: Route }, listener: 
 }
 
 function watch(route: Route, requested: string): void {
-  // The error handler is appended only for an HTTP method that the route already has. Otherwise the route would begin
-  // to match other requests.
+  // Appending a handler for an HTTP method makes the route match that method. For example, `route.all(...)` would make
+  // a POST route match GET too. So the error handler is appended only for a method that the route already has.
   const method = route.methods?._all ? 'all' : route.methods?.[requested] ? requested : undefined
   const watched = watchedMethods.get(route) ?? new Set()
   if (method === undefined || watched.has(method)) return

@@ -1,5 +1,6 @@
-// The `Idempotency-Key` middleware for Express 4 and 5. It buffers the response until the response is recorded, so a
-// client that has received a response can rely on the record. The types are structural: Express is not imported.
+// The `Idempotency-Key` middleware for Express 4 and 5. It records the handler's response first and sends it
+// afterwards. Otherwise a client could receive the response and repeat its request before there is a record to replay.
+// The types are structural: Express is not imported.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
@@ -15,7 +16,8 @@ import type { Captured } from './stored-response.js'
 /**
  * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The request's fingerprint covers the
  * body and the files that earlier parsers have read. The size limits of those parsers apply. An unread body is
- * buffered, up to `bodyBytesMax`, and stays readable. The handler finds the run in `res.locals.run`.
+ * buffered, up to `bodyBytesMax`, and stays readable. The handler can read the `RunInfo` (key, token, attempt) from
+ * `res.locals.run`.
  *
  * @example
  * ```ts

@@ -49,7 +49,7 @@ interface InFlight {
 /**
  * Handles `Idempotency-Key` as `idempotent` does. Put the hooks into the options of a route. Fastify's `bodyLimit`
  * limits a parsed body. If Fastify leaves the body unread, as for a form with files, the hooks buffer it, up to
- * `bodyBytesMax`. The handler gets the run from `fastifyRun(request)`.
+ * `bodyBytesMax`. The handler can read the `RunInfo` (key, token, attempt) with `fastifyRun(request)`.
  *
  * @example
  * ```ts
@@ -78,8 +78,9 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
         body: (bytesMax) => bodyOf(request, bytesMax),
         scope: () => options.scope(request as Request),
       }
-      // Fastify runs the handler only after this hook returns, so the hook cannot wait for `gate.handle` to end. It
-      // returns as soon as the gate asks for the handler to run.
+      // `gate.handle` waits for the handler's response, but Fastify runs the handler only after this hook returns.
+      // Awaiting `gate.handle` here would deadlock. So the hook returns as soon as the gate asks for the handler to
+      // run.
       let begin: () => void = () => {}
       const begun = new Promise<undefined>((resolve) => {
         begin = () => resolve(undefined)
@@ -105,14 +106,15 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
     async onSend(request, reply, payload) {
       const current = inFlight.get(request)
       if (current === undefined) return payload
-      // The handler has responded twice, and a slow hook has delayed this second response. It must not be sent, so this
-      // hook never returns.
+      // The handler has responded twice. A slow hook delayed the first response, so the check in `watchAnswers` let the
+      // second response through. Returning a promise that never settles keeps Fastify from sending the second response.
       if (current.answered) return await new Promise(() => {})
       current.answered = true
       const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())
       current.captured(response)
-      // If a later hook throws, Fastify sends an error response. The request must have left `inFlight` by then, or
-      // that response would be blocked as a second one.
+      // If a later hook throws, Fastify sends an error response, which passes through this hook too. The check above
+      // would block that error as a second response. So the request is removed from `inFlight` before this hook
+      // returns.
       const answer = await current.settled.finally(() => inFlight.delete(request))
       // Undo any change to the status or the headers that the handler made after it responded.
       clearHeaders(reply)
@@ -192,8 +194,8 @@ function nodeBytes(bytes: Uint8Array): Uint8Array {
 }
 
 /**
- * Reads the handler's payload, up to `bytesMax`. The caller must send `sent` in place of the payload, since a stream
- * can be read only once.
+ * Reads the handler's payload, up to `bytesMax`. Reading uses up a stream, so the result includes a replacement
+ * payload, `sent`. The caller must give Fastify that replacement instead of the original.
  */
 async function captureOf(
   reply: FastifyReply,

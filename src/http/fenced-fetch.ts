@@ -13,7 +13,8 @@ export interface FencedFetchOptions {
   /** The name of the header. Default `Fencing-Grant`. */
   header?: string | undefined
   /**
-   * How the claim is sent. Default `digest`: a reader of the header cannot use a digest to renew or release the lease.
+   * Whether the header contains the `full` claim or only its `digest`. Anyone who sees the full claim can renew or
+   * release the lease. Default `digest`.
    */
   claim?: ClaimForm | undefined
 }

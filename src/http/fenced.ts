@@ -1,5 +1,6 @@
 // `fenced` checks the grant of a request against a fence before the handler runs, and answers a former holder with 412.
-// A higher token can arrive between this check and the handler's write, so that write needs a fence too.
+// This check alone is not enough: a newer holder can write after the check has passed and before the handler writes. So
+// the handler's own write must check the fence again.
 
 import { checkFunction } from '../core/checks.js'
 import { InvalidArgumentError, StaleTokenError } from '../core/errors.js'
@@ -12,8 +13,8 @@ import { type Problem, problemAnswer, responseOf } from './problem.js'
 /** Options of `fenced`. */
 export interface FencedOptions {
   /**
-   * Returns the key of the lease that protects the requested resource, including the prefix of the holder's client. A
-   * grant for another key is refused with 403.
+   * Returns the key of the lease that protects the requested resource. If the holder's client has a key prefix, include
+   * that prefix. A grant for another key is refused with 403.
    */
   key(request: Request): string | Promise<string>
   /**

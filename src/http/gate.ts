@@ -20,8 +20,8 @@ import { type Problem, problemAnswer } from './problem.js'
 import { type Captured, keptByDefault, responseCodec } from './stored-response.js'
 
 /**
- * The effect of a response on repeats: `record` replays it, `forget` runs the handler again, `unknown` leaves the
- * outcome unknown.
+ * What happens when a client repeats a request that got this response. With `record`, the response is replayed. With
+ * `forget`, the handler runs again. With `unknown`, the option `onUnknown` decides.
  */
 export type ResponseDecision = FailureDecision
 
@@ -43,8 +43,8 @@ export interface IdempotentOptions<Incoming> {
   header?: string | undefined
   /**
    * Decides from a response's status whether the response is recorded. Default: `forget` from 400 to 499, else
-   * `record`. This function is also called with 500 for a handler that threw, and with 504 for one that never
-   * responded. Both cases are `unknown` by default, since there is no response to record.
+   * `record`. If the handler throws, this function is called with the status 500. If the handler never responds, it is
+   * called with 504. In these two cases the default is `unknown`, since there is no response to record.
    */
   decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
   /**
@@ -111,7 +111,7 @@ const REPLAYED_HEADER = ['idempotency-replayed', 'true'] as const
 const MIB = 2 ** 20
 const RETRY_AFTER_SECONDS_MAX = 5
 
-/** Thrown through `once` to send a response without recording it. */
+/** Carries a response that must be sent but not recorded. `once` would record a returned value, so this is thrown. */
 class UnrecordedResponse extends Error {
   readonly response: Captured
   readonly decision: ResponseDecision
@@ -126,7 +126,7 @@ class UnrecordedResponse extends Error {
 /** The handler never responded, so its outcome is unknown. */
 export class NoResponse extends Error {}
 
-/** How long a handler may continue after its client has disconnected, before its outcome counts as unknown. */
+/** After a client disconnects, the handler has this long to respond. Then its outcome counts as unknown. */
 const AFTER_DISCONNECT_MS = 60_000
 
 /** Wraps an error of the handler, to distinguish it from the errors of `once`. */
@@ -170,8 +170,8 @@ export class Gate<Request> {
   }
 
   /**
-   * Returns the response to send, or undefined if the request needs no key. `work` runs the handler and returns its
-   * response. It is not called for a repeat.
+   * Returns the response to send, or undefined if the request needs no key. `work` must run the handler and return the
+   * handler's response. When a recorded response is replayed, `work` is not called.
    */
   async handle(incoming: Incoming, work: (run: RunInfo) => Promise<Captured>): Promise<Captured | undefined> {
     if (!this.#methods.has(incoming.method)) return undefined
@@ -222,7 +222,7 @@ export class Gate<Request> {
       key,
       fingerprint,
       codec: responseCodec(keepHeader, this.responseBytesMax),
-      resultBytesMax: 2 * this.responseBytesMax + MIB, // base64, escapes and headers
+      resultBytesMax: 2 * this.responseBytesMax + MIB, // leaves room for base64, escapes and headers
       retentionMs,
       waitMs,
       ttlMs,
@@ -284,8 +284,8 @@ export class Gate<Request> {
       this.#report(error)
       return error.outcome.value as Captured
     }
-    // Another process has taken the key over, so this process cannot record a response. But the outcome may be a
-    // response that was not going to be recorded anyway, and that can still be sent.
+    // Another process took the key over while the handler ran, so this process cannot record anything. If the run ended
+    // with a throw, such as an `UnrecordedResponse`, there was nothing to record. That throw is handled as usual.
     if (error instanceof LeaseLostError && error.outcome?.is === 'threw') return this.#respondTo(error.outcome.error)
     if (error instanceof KeyReusedError) return problemAnswer(REUSED)
     if (error instanceof UnknownOutcomeError) {
@@ -344,8 +344,8 @@ const UNAVAILABLE: Problem = {
 }
 
 /**
- * Returns the key of the record. A key that is too long is replaced by its digest. The result then has three parts
- * (scope, `sha256`, digest) instead of two (scope, key), so the two forms cannot collide.
+ * Returns the key of the record, `<scope>:<key>`. If that is too long, returns `<scope>:sha256:<digest of the key>`.
+ * `keyOf` escapes the colons inside each part, so the two forms cannot collide.
  */
 function recordKeyOf(scope: string, key: string): string {
   checkScope(scope)
@@ -356,7 +356,7 @@ function recordKeyOf(scope: string, key: string): string {
   }
 }
 
-/** The bytes that are left for the scope in a record key that contains a digest. */
+/** The longest scope for which `<scope>:sha256:<64 hex digits>` is still a valid key. */
 const SCOPE_BYTES_MAX = KEY_BYTES_MAX - ':sha256:'.length - 64
 
 function checkScope(scope: unknown): asserts scope is string {
