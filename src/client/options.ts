@@ -71,7 +71,7 @@ export interface AcquireOptions extends LeaseOptions, WaitOptions, Limit {}
 
 /** Options of `tryAcquire` and `tryHold`, which never wait. */
 export interface TryOptions extends LeaseOptions, Limit {
-  /** Ends the attempt, and aborts `lease.signal` once the lease is held. */
+  /** Cancels the attempt. If the lease is already held when this signal aborts, `lease.signal` aborts too. */
   signal?: AbortSignal | undefined
 }
 
@@ -103,7 +103,10 @@ export interface ClientOptions extends LeaseOptions {
   random?: Random | undefined
 }
 
-/** `tryAcquire` accepts and ignores the options for waiting, so that different calls can share one object. */
+/**
+ * The list includes `waitMs` and `retry` even for `tryAcquire`, which ignores them. An application can therefore pass
+ * the same options object to `acquire` and to `tryAcquire`.
+ */
 export const LEASE_OPTIONS = [
   'ttlMs',
   'waitMs',
@@ -146,7 +149,10 @@ export interface LeaseSettings {
   readonly lateMs: number
   readonly maxHoldMs: number
   readonly minHoldMs: number
-  /** True if the lease is renewed until it is released. The store may then let it share an expiry with other leases. */
+  /**
+   * True if the client will keep renewing the lease until it is released. A store such as etcd may then give several
+   * leases of this process one common expiry.
+   */
   readonly shares: boolean
   readonly limit: number
   readonly meta: Json | undefined
@@ -159,7 +165,10 @@ const META_BYTES_MAX = 4_096
 
 type DurationName = Extract<keyof AcquireOptions, `${string}Ms`>
 
-/** Returns a client's default settings or, with the client's options as `base`, the settings of one call. */
+/**
+ * Checks the options and fills in the defaults. For a new client, `given` has the client's options and `base` is
+ * undefined. For a single call, `given` has the call's options and `base` has the client's.
+ */
 export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefined, store: LeaseStore): LeaseSettings {
   const pick = <Name extends keyof AcquireOptions>(name: Name): AcquireOptions[Name] =>
     given[name] === undefined ? base?.[name] : given[name]

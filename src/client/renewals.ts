@@ -13,20 +13,22 @@ import type { LeaseSettings } from './options.js'
 
 const BATCH_SIZE = 500
 const RETRY_MS_MIN = 20
-/** Jitter makes a renewal earlier by at most this share of its interval. */
+/** Each renewal is sent early by a random amount, up to this fraction of the renewal interval. */
 const JITTER = 0.1
-/** A stalled process makes all its leases due at once. A larger jitter spreads them out again. */
+/** After the process has stalled, all its renewals are due at once. This larger jitter spreads the next ones out. */
 const JITTER_AFTER_STALL = 0.5
 
 /**
- * `stopping` means that the lease was revoked, but the store excludes other claims until it expires. `isOverdue` means
- * that the request has timed out without an error from the store, so its answer may still arrive.
+ * The result `stopping` means that the lease was revoked without `force`. The lease cannot be renewed, but it keeps the
+ * key until it expires.
+ *
+ * `isOverdue` is true if the request timed out and the store has reported no error. The answer may still arrive.
  */
 export type RenewalResult = (RenewOutcome | { readonly is: 'stopping' }) & { readonly isOverdue?: boolean }
 
 /**
- * A caller that waits for a renewal. It also accepts the late answer to a request that has timed out, if that request
- * was sent at `sinceMs` or later.
+ * A caller that waits for a renewal. Meanwhile, the answer to an earlier request that timed out may arrive. The caller
+ * accepts that answer if the earlier request was sent at or after `sinceMs`.
  */
 interface Waiting {
   readonly sinceMs: number
@@ -84,7 +86,7 @@ export class Renewals {
   async renewNow(lease: RenewableLease): Promise<RenewalResult | undefined> {
     const { timeline } = this.#context
     const startMs = timeline.now()
-    // If a renewal is already in flight, the caller accepts its answer too.
+    // A renewal that was sent up to one timeout ago may still be in flight. Its answer is good enough for this caller.
     const sinceMs = startMs - lease.settings.callTimeoutMs
     for (;;) {
       this.add(lease)
@@ -141,14 +143,17 @@ export class Renewals {
       void this.#isStillStored(lease).then((isStored) => apply(isStored ? { is: 'stopping' } : outcome))
     else if (outcome?.is === 'renewed' || outcome?.is === 'lost') apply(outcome)
     else {
-      lease.claim.pendingRenewals++ // The call was answered, but this lease's renewal may still be applied.
+      // The store answered the batch, but gave no definite outcome for this lease. The store may yet apply the renewal,
+      // so the renewal stays counted as pending.
+      lease.claim.pendingRenewals++
       apply({ is: 'unknown', cause: unknownOutcomeError(this.#context.store.name, outcome) })
     }
   }
 
   /**
-   * A store answers `revoked` with or without `force`. Only without `force` does the lease keep the key until it
-   * expires, so this reads the record to find out.
+   * A lease that was revoked with `force` has already lost its key. A lease that was revoked without `force` keeps its
+   * key until it expires. The store answers a renewal with `revoked` in both cases, so this method reads the record to
+   * tell them apart.
    */
   async #isStillStored(lease: RenewableLease): Promise<boolean> {
     const { caller, store, releases } = this.#context
@@ -174,7 +179,10 @@ export class Renewals {
 /** Renewals and their retries are aligned to ticks of this length, so that they can share calls. */
 const tickMsOf = ({ renewEveryMs }: LeaseSettings) => Math.min(250, renewEveryMs / 20)
 
-/** When the next renewal is due. The previous renewal was sent at `sentMs`, `lateMs` behind its schedule. */
+/**
+ * Returns when the next renewal is due. `sentMs` is when the previous renewal was sent, and `lateMs` is how far that
+ * renewal was behind schedule.
+ */
 export function renewalDueMs(settings: LeaseSettings, sentMs: number, lateMs: number, random: number): number {
   const tickMs = tickMsOf(settings)
   const jitter = lateMs > JITTER * settings.renewEveryMs ? JITTER_AFTER_STALL : JITTER

@@ -35,8 +35,8 @@ export const noRetry: RetryPolicy = () => null
 /** The option that `fixed` and `exponential` share. */
 export interface AttemptLimit {
   /**
-   * The total number of attempts. Extra requests after a wake-up or an expiry do not count. Default: as many as fit
-   * into `waitMs`.
+   * The total number of attempts. The client also asks the store between attempts, after a wake-up or when the holder's
+   * lease expires. These extra requests do not count. Default: as many attempts as fit into `waitMs`.
    */
   readonly maxAttempts?: number
 }
@@ -58,8 +58,8 @@ export function fixed(options: { readonly delayMs: number } & AttemptLimit): Ret
 }
 
 /**
- * Waits `minMs` first and twice as long each time, up to `maxMs`. Each delay is shortened at random by up to the share
- * `jitter` (default 0.5), so that waiting clients do not all ask at the same moment.
+ * Starts with a delay of `minMs` and doubles it after each attempt, up to `maxMs`. Each delay is shortened by a random
+ * fraction of at most `jitter` (default 0.5), so that waiting clients do not all ask at the same moment.
  *
  * @example
  * ```ts
@@ -80,22 +80,25 @@ export function exponential(
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
-/** The default policy is quick at first, then asks about once a second, and half as often while the store fails. */
+/**
+ * The default policy starts with short delays, which grow to about 1 s. While the store fails, the delays are doubled.
+ */
 export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
   backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
 
 /**
- * The default while a watch reports every write to the key. Polling is then needed only in case the watch stops
- * delivering.
+ * Some stores notify a waiting client of every write to the key. While these notifications work, this slower policy is
+ * the default. Polling is only a fallback, in case the notifications stop without an error.
  */
 export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 
-/** How often a client in the store's queue repeats its request, to show that it is alive. */
+/** A client that waits in the store's queue repeats its request at this interval, to show that the client is alive. */
 export const QUEUE_POLL_MS = 1_000
 
 /**
- * The store reserves a free key for the first waiter for `pollMs`, which is longer than `QUEUE_POLL_MS`. So if a
- * wake-up is lost, the key is still reserved when the waiter next asks.
+ * When a key becomes free, the store reserves it for the first waiter in the queue. The reservation lasts `pollMs`,
+ * which is longer than `QUEUE_POLL_MS`. A waiter that misses its wake-up therefore polls again before the reservation
+ * ends.
  */
 export const QUEUE_REQUEST: QueueRequest = { pollMs: 1_500 }
 

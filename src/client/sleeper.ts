@@ -1,11 +1,11 @@
-// The sleep between two attempts to acquire a key. A wake-up from the store ends it early, when the key may be free. A
-// lost wake-up only costs time, because the sleep also has a timer (G8).
+// The sleep between two attempts to acquire a key. When the key may have become free, the store sends a wake-up, which
+// ends the sleep early. If the wake-up is lost, a timer still ends the sleep, so the caller is only delayed (G8).
 
 import type { Context } from './context.js'
 
 /** The pause before a failed watch is reopened. */
 const REWATCH_MS = 1_000
-/** A shared abort reason. Without it, the platform builds an exception with a stack trace for every watch. */
+/** All watches are aborted with this one error. `abort()` without a reason would build a new stack trace each time. */
 const WAIT_ENDED = new Error('the wait is over')
 
 export class Sleeper {

@@ -1,11 +1,13 @@
-// Which keys of a client belong to elections, schedules and partitions. Monitoring needs to tell them from other keys:
-// a standby that waits for days is healthy, but a caller that waits for minutes is not.
+// Records which keys belong to a client's tasks: its elections, schedules and partitions. Monitoring treats these keys
+// differently. A candidate in an election may wait for days and be healthy, whereas a wait of minutes for an ordinary
+// lock is a problem.
 import type { LeaseKind } from '../core/telemetry.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
 /**
- * A suffix that marks a claim as a leader's. The claim is a safe place for the mark, because stores and other versions
- * of Holdfast never interpret it. `meta` cannot be used, because it belongs to the user.
+ * A candidate in an election appends this suffix to its claim, so that monitoring can recognise a leader's lease in the
+ * store. The suffix is harmless there, because stores and other versions of Holdfast treat a claim as opaque text. The
+ * lease's `meta` cannot carry the mark, because `meta` belongs to the user.
  */
 const LEADER_MARK = '.leader'
 
@@ -14,8 +16,9 @@ export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_M
 const YEAR_MS = 365 * 86_400_000
 
 /**
- * Reads a numeric field from a task's register: a lease with a very long ttl whose `meta` holds the task's state. A
- * user's key may have the same name, so the ttl and the field's type are checked.
+ * Reads a number from the stored state of a task. A task keeps its state in the `meta` of a lease with a very long ttl,
+ * under a key such as `orders#plan`. An application could use the same key for an ordinary lock, so this function also
+ * checks the ttl and the type of the field.
  */
 export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
   const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined

@@ -1,17 +1,18 @@
-// The callers that wait in a key's local queue, first in, first out. They send nothing to the store, but their timeouts
-// and retry policies still apply. The client itself refuses their attempts, based on its own leases or on the store's
-// last refusal.
+// When several callers of one client want the same key, only one at a time asks the store. The others wait in this
+// list, first in, first out. Their timeouts and retry policies still apply. When such a caller is due for an attempt,
+// the client refuses the attempt without a request. The refusal is based on a lease that the client itself holds, or on
+// the store's last refusal.
 
 import { Fifo } from '../core/fifo.js'
 import type { Context } from './context.js'
 import { noRetry } from './retry.js'
 import type { Refusal, Waiter } from './waiter.js'
 
-/** The methods that the list calls on its local queue. */
+/** The object that owns the list. It tracks the client's leases and requests for this key. */
 export interface WaitListOwner {
-  /** Lets the first waiter ask the store, unless a local lease or a running request blocks it. */
+  /** Lets the first waiter ask the store. Does nothing while a lease or a request of this client is in the way. */
   startNext(): void
-  /** Why the key is unavailable. Undefined while that depends on an answer that the store has yet to give. */
+  /** Returns why the key is unavailable, or undefined if the client needs the store's answer to know. */
   knownRefusal(): Refusal | undefined
   /** The best known reason why the key is unavailable, for a waiter that cannot wait for the store's answer. */
   bestRefusal(): Refusal
@@ -21,7 +22,10 @@ export class WaitList {
   readonly #context: Context
   readonly #queue: WaitListOwner
   readonly #waiters = new Fifo<Waiter>()
-  /** Waiters whose first attempt has no answer yet, and that may give up after that answer. */
+  /**
+   * A waiter with `waitMs: 0` or its own retry policy may give up at its first refusal. Such a waiter stays in this set
+   * until the client knows a refusal to give it.
+   */
   readonly #unanswered = new Set<Waiter>()
   #coalesced = 0
 
@@ -48,7 +52,10 @@ export class WaitList {
     this.answerAttempts()
   }
 
-  /** The next waiter. It skips waiters whose signal has aborted but whose abort listener has not run yet. */
+  /**
+   * Returns the first waiter. A waiter's signal may have aborted although its abort listener has not run yet. Such a
+   * waiter is rejected here and skipped.
+   */
   first(): Waiter | undefined {
     for (let waiter = this.#waiters.first; waiter !== undefined; waiter = this.#waiters.first) {
       const { signal } = waiter.settings
@@ -87,7 +94,8 @@ export class WaitList {
   }
 
   #attempt(waiter: Waiter, refusal: Refusal): void {
-    // Computing the refusal can end an expired lease. This waiter may then have left the list to ask the store.
+    // While the owner computed `refusal`, it may have noticed that a lease of this client had expired. The owner may
+    // then have taken this waiter off the list, so that the waiter can ask the store.
     if (waiter.place === undefined) return
     const nowMs = this.#context.timeline.now()
     try {
@@ -102,6 +110,7 @@ export class WaitList {
   #refuse(waiter: Waiter, refusal: Refusal): void {
     this.remove(waiter)
     waiter.refuse(refusal)
-    this.#queue.startNext() // The next waiter may have a higher limit.
+    // The next waiter may have a higher `limit`, which lets it hold the key alongside the current holders.
+    this.#queue.startNext()
   }
 }

@@ -20,8 +20,8 @@ export interface Taken {
   readonly remainingMs: number
   readonly waitedMs: number
   /**
-   * Set if the caller cannot get the key because of leases that this same client holds, whatever other processes hold.
-   * `permits` is set if the key is a semaphore and this client holds all its permits. It is their number.
+   * Set if this client's own leases are enough to block the caller. If the key is a semaphore and this client holds all
+   * of its permits, `permits` is the number of permits.
    */
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }
@@ -33,7 +33,8 @@ export interface Callbacks {
   resolve(result: LeaseHandle | Taken): void
   reject(error: unknown): void
   /**
-   * True for callers of `coalesce`. They share one call of the work, so they do not count towards `maxLocalWaiters`.
+   * True for a caller of `coalesce`. Such callers all share one run of the work, so `maxLocalWaiters` does not count
+   * them.
    */
   readonly isCoalesced?: boolean
   /** Receives the name of the holder that the caller waits for. */
@@ -86,7 +87,8 @@ export class Waiter {
   /** Returns the delay until the next attempt, from the caller's policy or from `byDefault`. Null ends the wait. */
   retryDelayMs(refusal: Refusal, nowMs: number, byDefault: RetryPolicy): number | null {
     if (nowMs >= this.untilMs) return null
-    // An early request, after a wake-up or to stay in the store's queue, does not count as an attempt.
+    // The client may ask the store before the policy's delay is over: after a wake-up, or to keep its place in the
+    // store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
     if (this.#nextAttemptMs - nowMs >= 1) return this.#nextAttemptMs - nowMs
     const held = refusal.is === 'held' ? refusal : undefined
     const delayMs: unknown = (this.settings.retry ?? byDefault)({

@@ -1,5 +1,7 @@
-// Withdraws abandoned claims in the background. The store then frees the key if the claim holds it, and refuses the
-// claim's delayed requests (G6). If a withdrawal never gets through, the key stays taken for at most one ttl.
+// When the client abandons a claim, the store may have granted the claim already, or may still receive a delayed
+// request for it. Either would leave a lock that no caller uses (G6). So the client withdraws the claim in the
+// background: the store frees the key if the claim holds it, and refuses later requests with that claim. If the
+// withdrawal never reaches the store, the key stays taken for at most one ttl.
 
 import { backoffMs } from '../core/backoff.js'
 import { isPermanent } from '../core/errors.js'
@@ -27,8 +29,8 @@ export class Withdrawals {
   readonly #context: WithdrawalsContext
   readonly #jobs = new JobQueue(IN_FLIGHT_MAX)
   /**
-   * The number of withdrawals that `close()` waits for. A withdrawal is not counted while it pauses after a permanent
-   * error.
+   * The number of withdrawals that `close()` waits for. After a permanent error, a retry is unlikely to succeed. So
+   * such a withdrawal is left out of the count until its next attempt begins.
    */
   #open = 0
   #onSettled: (() => void) | undefined

@@ -17,7 +17,7 @@ export function messageOf(thrown: unknown): string {
   if (typeof thrown !== 'object' || thrown === null) return String(thrown)
   const { message, errors } = thrown as Partial<AggregateError>
   if (typeof message === 'string' && message !== '') return message
-  // Node reports a host with several addresses as an AggregateError without a message.
+  // If a host has several addresses and the connection to each fails, Node throws an AggregateError without a message.
   return Array.isArray(errors) && errors.length > 0 ? errors.map(messageOf).join('; ') : 'no message'
 }
 

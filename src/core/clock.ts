@@ -5,7 +5,7 @@
 export interface Timer {
   /** Prevents the timer from firing. Does nothing if it has fired. */
   cancel(): void
-  /** Sets whether the timer keeps the process alive. A new timer does. */
+  /** Sets whether the timer keeps the process alive. For a new timer, this is on. */
   keepAlive(on: boolean): void
 }
 

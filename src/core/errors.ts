@@ -1,5 +1,6 @@
-// The error classes. Every failure that Holdfast reports is a HoldfastError with a stable `code`. `instanceof` compares
-// a registered symbol and the code, so it also works between two copies of the package in one process.
+// The error classes. Every failure that Holdfast reports is a HoldfastError with a stable `code`. A process may load
+// two copies of the package, each with its own classes. To make `instanceof` work across the copies, the classes
+// recognise an error by a global symbol and by its `code`.
 
 import { describeDuration } from './durations.js'
 import { hidePasswords, hidePasswordsIn, namesPassword } from './passwords.js'
@@ -65,7 +66,10 @@ const CODES = new Map<unknown, ErrorCode>()
 /** An option or argument is invalid. Thrown before any command is sent. `option` is its name. */
 export class InvalidArgumentError extends HoldfastError {
   readonly option: string
-  /** The refused value. Passwords in a string are hidden. If the value is an object, loggers do not print it. */
+  /**
+   * The refused value. If it is a string, passwords in it are masked. If it is an object, this property is not
+   * enumerable, so that loggers skip it.
+   */
   declare readonly value: unknown
 
   constructor(option: string, value: unknown, expected: string) {
@@ -93,7 +97,7 @@ interface Holding {
   permits?: number
   /** Whether the client that asked is the holder. */
   isOwn?: boolean
-  /** If a task keeps its state under this key, a description of the task, such as `the partitions "orders"`. */
+  /** Set if the key is an internal key of a schedule or of partitions. Example: `the partitions "orders"`. */
   task?: string | undefined
 }
 
@@ -107,8 +111,8 @@ export class LeaseHeldError extends HoldfastError {
   readonly heldMs: number | undefined
 
   /**
-   * `observed` means that the store has no clock. `remainingMs` is then how long this process must still see the record
-   * unchanged before the lease counts as expired.
+   * `observed` is true for a store that has no clock. On such a store, a lease counts as expired once this process has
+   * seen its record stay unchanged for a whole ttl. `remainingMs` is the rest of that time.
    */
   constructor(key: string, held: Holding, waitedMs: number, observed = false) {
     const waited = waitedMs > 0 ? ` after ${Math.round(waitedMs)} ms of waiting` : ''
@@ -127,7 +131,7 @@ export class LeaseHeldError extends HoldfastError {
   }
 }
 
-/** Why a lease ended. The first five are losses; the application itself causes `closing` and `released`. */
+/** Why a lease ended. With `closing` and `released`, the application ended it. Any other reason means a lost lease. */
 export type LostReason = 'expired' | 'taken' | 'revoked' | 'deadline' | 'maxHold' | 'closing' | 'released'
 
 /** The value that the work under a lease returned, or the error that it threw. */
@@ -146,8 +150,8 @@ const REASON_TEXTS: Record<LostReason, string> = {
 }
 
 /**
- * The lease ended before its holder released it. `lease.signal` also aborts with this error at a release or `close`.
- * When `hold` rejects with it, `outcome` has the value or the error of the work.
+ * The lease ended before its holder released it. This error is also the abort reason of `lease.signal`, even after a
+ * normal release or `close`. When `hold` rejects with this error, `outcome` has the value or the error of the work.
  */
 export class LeaseLostError extends HoldfastError {
   readonly key: string
@@ -186,7 +190,10 @@ export class StoreError extends HoldfastError {
   }
 }
 
-/** A fence refused a write: it has admitted a higher token for this resource, or the same token of another claim. */
+/**
+ * A fence refused a write. Either the fence has already admitted a higher token for this resource, or it has admitted
+ * the same token from a different claim.
+ */
 export class StaleTokenError extends HoldfastError {
   readonly resource: string
   readonly token: number
@@ -199,7 +206,8 @@ export class StaleTokenError extends HoldfastError {
     this.resource = resource
     this.token = token
     this.admitted = admitted
-    telemetry.observer?.writeRefused(resource) // Counted here, since users' own fences create this error too.
+    // An application may write its own fence that throws this error. Counting in the constructor covers that fence too.
+    telemetry.observer?.writeRefused(resource)
   }
 }
 

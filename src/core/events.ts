@@ -40,11 +40,13 @@ export type LeaseEvent =
   | { readonly type: 'callback-failed'; readonly callback: string; readonly cause: unknown }
   /** The function of a task threw, or the task could not reach the store. `retryInMs` is set if it tries again. */
   | { readonly type: 'work-failed'; readonly key: string; readonly cause: unknown; readonly retryInMs?: number }
-  /** The function of a task still runs `drainMs` after its signal aborted. `overdueMs` counts from the abort. */
+  /**
+   * A task's signal aborted, and `drainMs` later its function has not ended. `overdueMs` is the time since the abort.
+   */
   | { readonly type: 'work-overdue'; readonly key: string; readonly token: number; readonly overdueMs: number }
   /** A scheduled time passed without a run. */
   | { readonly type: 'run-skipped'; readonly key: string; readonly scheduledFor: Date; readonly because: SkipReason }
-  /** A scheduled run was cut off in the process `holder`. */
+  /** A scheduled run was interrupted. `holder` names the process in which it ran. */
   | {
       readonly type: 'run-interrupted'
       readonly key: string
@@ -56,11 +58,17 @@ export type LeaseEvent =
   | { readonly type: 'run-given-up'; readonly key: string; readonly scheduledFor: Date; readonly starts: number }
   /** A schedule runs, but probably not as it was meant to. */
   | { readonly type: 'schedule-misconfigured'; readonly key: string; readonly problem: string }
-  /** This machine's clock is `skewMs` ahead of the store's clock, or of the time in the schedule's record. */
+  /**
+   * This machine's clock differs from the store's clock, or a schedule's last run is recorded in the future. `skewMs`
+   * is positive if this machine is ahead, and negative if it is behind.
+   */
   | { readonly type: 'clock-skew'; readonly key: string; readonly skewMs: number }
-  /** Running calls have kept a partition from moving for `blockedMs`. Its owner goes on serving it. */
+  /**
+   * A partition should move to another process, but calls in that partition are still running. The move has been
+   * delayed for `blockedMs`. Meanwhile the current owner keeps serving the partition.
+   */
   | { readonly type: 'move-blocked'; readonly key: string; readonly blockedMs: number }
-  /** A call of a partition's `run` has been waiting for `blockedMs`, behind an earlier call for the same `id`. */
+  /** In a partition, calls of `run` with the same `id` take turns. One call has waited `blockedMs` for its turn. */
   | { readonly type: 'call-blocked'; readonly key: string; readonly id: string; readonly blockedMs: number }
 
 /** Why a scheduled run was cut off. */

@@ -1,4 +1,4 @@
-// The default times and limits that leases and the runs of `once` have in common.
+// The default times and limits that are used both for leases and for idempotency keys (`once`).
 import type { Backoff } from './backoff.js'
 
 export const TTL_MS = 30_000

@@ -2,7 +2,7 @@
 
 import { InvalidArgumentError } from './errors.js'
 
-/** Makes a list of names fail to compile if it lacks a key of `Options`. */
+/** Causes a compile error if a key of `Options` is missing from `Names`. */
 type Complete<Options, Names extends readonly string[]> = [Exclude<keyof Options, Names[number]>] extends [never]
   ? Names
   : { readonly missing: Exclude<keyof Options, Names[number]> }
@@ -46,7 +46,7 @@ export function mostSimilar(name: string, known: readonly string[]): string | un
   return best !== undefined && best.distance <= Math.max(1, word.length / 3) ? best.other : undefined
 }
 
-/** How many letters have to be inserted, removed or replaced to make one word of the other. */
+/** How many letters must be inserted, removed or replaced to turn `from` into `to`. */
 function editDistance(from: string, to: string): number {
   let distances = Array.from({ length: to.length + 1 }, (_, i) => i)
   for (const [i, letter] of [...from].entries()) {

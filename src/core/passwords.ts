@@ -2,12 +2,18 @@
 // from a request.
 
 /**
- * Matches `://user:` and the text up to the next space. That text contains a password if it contains an `@`. A password
- * may contain spaces, so the match may cross spaces to reach the `@`, except if a port number follows the colon. An `@`
- * in the path of a web address, as in `http://host:8080/@name`, does not count.
+ * Finds a possible password in a URL. The first group is `://user:`. The second group is the text up to the next space.
+ * If the second group contains an `@`, the text before the last `@` is the password.
+ *
+ * A password may itself contain spaces, so the second group may cross spaces to reach an `@`. It crosses none if a
+ * number follows the colon, as in `://host:5432 failed`, because that number is probably a port.
+ *
+ * A web address such as `http://host:8080/@name` is not matched, because its `@` belongs to the path.
  */
 const AFTER_USER = /(:\/\/[^\s:/[]*:)(?!(?<=https?:\/\/[^/]*)\d{1,5}\/)((?:(?!\d{1,5}\b)[^@\n"']{0,256}@)?\S*)/g
-/** NATS takes a token in place of the user, and some Redis clients take the password there. */
+/**
+ * Matches a URL like `nats://secret@host`. For NATS the secret is a token; for some Redis clients it is the password.
+ */
 const TOKEN = /((?:nats|tls|rediss?|valkeys?):\/\/)(?!TOKEN@HOST)[^\s:/@[]+@/g
 /** The placeholder in the example URLs of error messages. It is not a real password, so it stays visible. */
 const PLACEHOLDER = /^password@host\b[^@]*$/i
@@ -33,8 +39,8 @@ export function hidePasswords(text: string): string {
 export const namesPassword = (option: string): boolean => /pass?w|pass$|passphrase|pwd|secret|credential/i.test(option)
 
 /**
- * Hides the passwords in a client's error and in the errors that it refers to. The error is changed in place, so that
- * it keeps its class and identity. Never throws.
+ * Hides the passwords in an error, such as a database driver's, and in the errors that it refers to. Each error is
+ * changed in place, so that it keeps its class and identity. Never throws.
  */
 export function hidePasswordsIn(error: unknown): void {
   try {

@@ -20,9 +20,9 @@ export const systemRandom: Random = {
 const CLAIMS_PER_DRAW = 64
 
 /**
- * Returns a generator of claims, each made of a random string, the time of day and a counter. If a virtual machine is
- * cloned, both copies may generate the same random strings. The time keeps their claims different. `time.wallMs` must
- * be current at each call.
+ * Returns a generator of claims. Each claim consists of a random string, the wall-clock time and a counter. The time is
+ * included because two clones of a virtual machine may generate the same random strings. Update `time.wallMs` before
+ * each call of the generator.
  */
 export function claims(random: Random, time: { readonly wallMs: number }): () => string {
   let left = 0
