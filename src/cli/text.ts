@@ -3,7 +3,7 @@ import { hidePasswords } from '../core/passwords.js'
 
 const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 
-/** Formats a duration in the syntax of the options. */
+/** Formats a duration as a user would type it on the command line, such as `90s` or `2h`. */
 export function exactDuration(ms: number): string {
   for (const unit of ['h', 'm', 's']) {
     const factor = UNIT_MS[unit] ?? 1
@@ -23,7 +23,7 @@ export const printable = (text: string): string =>
 
 let hasStatus = false
 
-/** Replaces the last line of the terminal with a temporary one. An empty text removes it. */
+/** Shows a temporary status line in the terminal, in place of the previous status. An empty text removes the line. */
 export function showStatus(text: string): void {
   const erase = hasStatus ? '\r\x1b[K' : ''
   hasStatus = text !== ''
@@ -49,7 +49,7 @@ export function quote(input: string): string {
   return JSON.stringify(printable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
 }
 
-/** Formats aligned columns. `right` has the headings of those that are right-aligned. */
+/** Formats rows as a table. A column is right-aligned if its heading is in `right`. */
 export function table(
   heading: readonly string[],
   rows: readonly (readonly string[])[],

@@ -14,7 +14,10 @@ export class AbortHub {
     return () => this.#off(signal, fns, fn)
   }
 
-  /** Takes `fns` as an argument, because during an abort that set has already been removed from `#listening`. */
+  /**
+   * Unregisters `fn` from `fns`. The set cannot be looked up here, because an abort removes it from `#listening` before
+   * it calls the functions.
+   */
   #off(signal: AbortSignal, fns: Set<() => void>, fn: () => void): void {
     if (!fns.delete(fn) || fns.size > 0 || this.#listening.get(signal) !== fns) return
     this.#listening.delete(signal)

@@ -13,11 +13,11 @@ import { Sleeper } from './sleeper.js'
 import type { Failure, Refusal, Waiter } from './waiter.js'
 
 /**
- * Some stores briefly refuse a key whose record they have just created. An attempt then waits and asks again, at most
- * this many times.
+ * Some stores briefly refuse a key after they have created its record (`because: 'new'`). The loop then pauses and
+ * repeats the request, as part of the same attempt. This is the maximum number of such pauses in one attempt.
  */
 const NEW_RECORD_WAITS_MAX = 4
-/** How often a holder that looks dead is checked for a heartbeat, besides the store's wake-ups. */
+/** While the holder of a key seems to be dead, the loop repeats its request at this interval and at each wake-up. */
 const WATCH_POLL_MS = 1_000
 
 type Result = Acquired | Refused | Failure
@@ -33,11 +33,14 @@ export class AcquireLoop {
   readonly #joinsQueue: boolean
   readonly #sleeper: Sleeper
   #claim: Claim
-  /** The requests of `#claim`. */
+  /** Sends the requests for `#claim`, and delivers the first answer to any of them. */
   #repeats: Repeats<Granted | Refused>
   #isAwaitingAnswer = false
   #isStopped = false
-  /** In a handover: the lease that the acquire request also releases. Cleared once the store has released it. */
+  /**
+   * Set if another caller of this client is handing the key over. The acquire request then also releases that caller's
+   * lease, which is stored here until the store has answered the release.
+   */
   #previous: LeaseHandle | undefined
   /** The error of the first request that failed but may have been applied. */
   #uncertainty: unknown
@@ -80,7 +83,10 @@ export class AcquireLoop {
     }
   }
 
-  /** Gives up, and withdraws every claim that the store has or may still receive (G6). */
+  /**
+   * Ends the loop. If the store has the claim, or may still receive it, the claim is withdrawn (G6). In an unfinished
+   * handover, the claim of the previous lease is withdrawn too.
+   */
   stop(): void {
     this.#isStopped = true
     this.#repeats.end()
@@ -101,8 +107,8 @@ export class AcquireLoop {
       const isLost = result.is === 'failed' && mayHaveBeenApplied(result.error) && this.#claim.pendingAcquires > 0
       if (isLost) result = await this.#request()
       if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
-      // `ended` means that the store refuses this claim for good, as a quorum does if the claim won no majority.
-      // `#receive` has already made a new claim, so ask again.
+      // `ended` means that the store will never grant this claim. For example, a quorum ends a claim that failed to win
+      // a majority. The key may still be free, so ask again with the new claim that `#receive` has made.
       if (result.is === 'held' && result.because === 'ended') {
         result = await this.#request()
         if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
@@ -114,8 +120,8 @@ export class AcquireLoop {
   }
 
   /**
-   * Whether to wait for the answer to a request that has timed out. Only a caller with a single attempt needs to. Other
-   * callers receive that answer during their next attempt.
+   * A request that has timed out may still be answered. A caller that retries receives the late answer during its next
+   * attempt. A caller with a single attempt has to wait for the late answer instead. Returns true in that case.
    */
   #awaitsLateAnswer(result: Result): result is Failure {
     const { waitMs, retry } = this.waiter.settings
@@ -123,9 +129,10 @@ export class AcquireLoop {
   }
 
   /**
-   * Extends the first attempt while the holder looks dead, until its lease expires or it sends a heartbeat. On a store
-   * without a clock, the holder's ttl counts from when this process first read the record. So a caller that gave up
-   * sooner would never get the key.
+   * A store without a clock cannot tell when a lease expires. This process has to watch the record itself, and may take
+   * the key only after a whole ttl without a heartbeat. Callers that give up sooner, such as `tryAcquire`, would never
+   * get the key of a dead holder. So if the holder seems to be dead, this method prolongs the first attempt until the
+   * holder's lease expires or a heartbeat arrives.
    */
   async #watchHolder(first: Refused): Promise<Result> {
     if (this.#isStopped) return first
@@ -165,7 +172,8 @@ export class AcquireLoop {
       key: this.#key,
       limit: this.#previous === undefined ? acquires : releases,
       onSettled: () => claim.pendingAcquires--,
-      // Only a late grant is kept for the next request. A late refusal would be out of date by then.
+      // Called when a late answer arrives between two requests. A grant is kept, and the next `#request` returns it. A
+      // refusal is dropped, because it would be out of date by then.
       keeps: ({ is }) => {
         claim.isStored ||= is === 'granted' || this.#joinsQueue
         if (is === 'granted') this.#sleeper.wake()
@@ -214,12 +222,14 @@ export class AcquireLoop {
   #finishPrevious(answer: Granted | Refused): void {
     const previous = this.#previous
     if (previous === undefined) return
-    // The store answers `ended` and `new` before it reads `replaces`, so the previous lease still holds the key.
+    // When a store refuses with `ended` or `new`, it has not processed the request's `replaces` field. The previous
+    // lease therefore still holds the key.
     if (answer.is === 'held' && (answer.because === 'ended' || answer.because === 'new')) return
     this.#previous = undefined
     if (answer.replaced !== false) previous.finishRelease({ is: 'released' })
     else if (this.#uncertainty === undefined) previous.finishRelease({ is: 'lost', reason: 'expired' })
-    // An earlier request may have released the lease in time, so `replaced: false` proves nothing.
+    // The previous lease was already gone. It may have expired, or an earlier request whose reply was lost may have
+    // released it.
     else previous.finishRelease({ is: 'unknown', cause: this.#uncertainty })
   }
 
@@ -250,7 +260,8 @@ export class AcquireLoop {
     const unqueued = seesEveryWrite ? watchedRetry : defaultRetry
     const delayMs = waiter.retryDelayMs(refusal, nowMs, this.#joinsQueue ? () => untilNextPollMs(nowMs) : unqueued)
     if (delayMs === null) return null
-    // Cap the policy's delay: ask when the holder's lease expires, and often enough to stay in the store's queue.
+    // The retry policy's delay is shortened for two reasons. The key may be free as soon as the holder's lease expires.
+    // And a store with a queue drops a waiter that does not repeat its request regularly.
     return Math.min(delayMs, Math.max(1, refusal.remainingMs), this.#joinsQueue ? QUEUE_POLL_MS : delayMs)
   }
 
@@ -272,7 +283,8 @@ export class AcquireLoop {
     this.#claim = this.#newClaim()
     this.#repeats.end()
     this.#repeats = new Repeats(this.#context, 'an acquire', this.waiter.settings)
-    // A store with a queue addresses its wake-ups to a claim, so the old subscription is useless.
+    // A store with a queue sends wake-ups to one specific claim. End the subscription of the old claim, so that the
+    // loop can subscribe with the new claim.
     if (this.#context.store.capabilities.fair) this.#sleeper.stop()
   }
 

@@ -14,8 +14,8 @@ export type TryHeld<T> =
   | { readonly held: false; readonly by: string; readonly remainingMs: number }
 
 /**
- * A client that holds leases in one store. `createLeases` makes it. Add new methods to `LeaseClient`, not here: users
- * implement this interface in test doubles, which a new method would break.
+ * A client that holds leases in one store. `createLeases` makes it. Users implement this interface in their test
+ * doubles, so adding a method here would break their tests. Add new methods to `LeaseClient` instead.
  */
 export interface Leases {
   /**

@@ -1,5 +1,6 @@
-// A claim identifies one acquisition at the store. The client counts the claim's unanswered requests, because the store
-// can still apply them later. That would leave an orphaned lease: a key that is taken although no process uses it (G6).
+// A claim identifies one acquisition at the store. The store can apply an unanswered request even after the caller has
+// given up. The key would then be taken although no process uses it: an orphaned lease (G6). So the client counts each
+// claim's unanswered requests, to know whether the claim has to be withdrawn.
 
 export class Claim {
   readonly id: string

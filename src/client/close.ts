@@ -1,10 +1,11 @@
-// Shuts a client down. Leases are renewed until their work has ended, so no other process starts too early (G12).
+// Shuts a client down. The client keeps renewing each lease while it waits for the work under that lease to end.
+// Otherwise another process could take the key while the work is still running (G12).
 
 import { DrainTimeoutError } from '../core/errors.js'
 import type { Context } from './context.js'
 import type { LocalQueues } from './local-queue.js'
 
-/** How long closing the store may take beyond `drainMs`. */
+/** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_MS = 2_000
 
 export async function close(

@@ -1,6 +1,6 @@
-// `coalesce` lets callers share the result of one run of the work. All callers of a group wait for the key, and the
-// first to get it runs its work for the whole group. A caller that arrives during the run starts a new group, because
-// the run may have read older data.
+// `coalesce` lets callers share the result of one run of the work. The callers that wait for the same key are the
+// members of a group. The first member to get the key runs its work for the whole group. A caller that arrives during
+// the run starts a new group, because the run may have missed a change that this caller has just made.
 
 import type { AbortHub } from './abort-hub.js'
 import type { LeaseHandle } from './lease-handle.js'
@@ -49,7 +49,8 @@ export class Coalescer {
       closeGroup()
       for (const member of members) member.stopWaiting?.()
       try {
-        const value = await Promise.resolve(lease).then(run) // The local queue finishes its grant first.
+        // `start` is called in the middle of an update of the key's queue. The promise delays `run` until that is done.
+        const value = await Promise.resolve(lease).then(run)
         for (const member of members) member.resolve(value)
       } catch (error) {
         for (const member of members) member.reject(error)

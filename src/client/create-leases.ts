@@ -235,7 +235,10 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
   return outcome.value as T
 }
 
-/** With `Held = never`, callbacks for both `Lease` and `LeaseSet` fit. The overloads select the right type. */
+/**
+ * The arguments that follow the key. The overloads set `Held` to `Lease` or `LeaseSet`. The implementations use the
+ * default, `never`, which accepts both kinds of callback.
+ */
 type WorkArguments<T, Held = never> = [Work<T, Held>] | [AcquireOptions, Work<T, Held>]
 
 function split<T>(rest: WorkArguments<T>): [AcquireOptions | undefined, Work<T, never>] {

@@ -12,7 +12,9 @@ const INSPECT_TIMEOUT_MS = 250
 
 export class HeldErrors {
   readonly #context: Context
-  /** Callers that give up on one key at the same time share a request. */
+  /**
+   * The inspections in flight, by key. If several callers stop waiting for a key together, they share one inspection.
+   */
   readonly #inspections = new Map<string, Promise<LeaseRecord | null>>()
 
   constructor(context: Context) {
@@ -29,8 +31,9 @@ export class HeldErrors {
   }
 
   /**
-   * Names the schedule or the group of partitions that uses this key, if any. For example, `order#42` is the key of a
-   * partition if the store has a plan for the group `order`.
+   * Names the schedule or the group of partitions that uses this key, if any. For example, `order#42` may be an
+   * ordinary key, or partition 42 of the group `order`. A group stores its number of partitions under the key
+   * `order#plan`, so this method reads that key to decide.
    */
   async #taskOf(key: string): Promise<string | undefined> {
     const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []

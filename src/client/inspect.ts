@@ -24,11 +24,11 @@ export interface LeaseInfo {
 
 /** The record of a schedule. The fields are undefined if an earlier version of Holdfast wrote the record. */
 export interface ScheduleInfo {
-  /** The run that was started last. */
+  /** The most recently started run. */
   readonly lastRun: LastRun | undefined
   /**
-   * The first scheduled time after `lastRun`. It lies in the past if it was missed, or if `lastRun` is still going at
-   * that time.
+   * The first scheduled time after `lastRun`. This time can be in the past: either no process started the run, or
+   * `lastRun` was still going when the run came due.
    */
   readonly nextRun: Date | undefined
 }
@@ -79,9 +79,9 @@ export async function inspect(context: Context, key: string, times: CallTimes): 
 }
 
 /**
- * Options for a store call. The caller gets an error at the timeout, unless the store is known to be slow. In both
- * cases the request stays open for another `lateMs`, because only a late answer shows the client that the store is
- * slow.
+ * The options for a store call. The request stays open for `lateMs` after its timeout, because the client recognises a
+ * slow store only by a late answer. If the store is already known to be slow, the caller waits for that answer.
+ * Otherwise the caller gets an error at the timeout.
  */
 const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
 
@@ -104,7 +104,7 @@ export async function* list(context: Context, options: ListLeasesOptions, timeou
   for await (const record of listRecords(context, options, timeoutMs)) yield infoOf(context, record.key, record)
 }
 
-/** Yields the records of the keys that are held or waited for. Their keys lack the client's prefix. */
+/** Yields the records of the keys that are held or waited for, with the client's prefix removed from each key. */
 export async function* listRecords(
   context: Context,
   options: ListLeasesOptions,

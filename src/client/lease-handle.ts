@@ -20,7 +20,10 @@ const NEVER = Number.POSITIVE_INFINITY
 
 /** The methods that a lease calls on the local queue of its key. */
 export interface LeaseQueue {
-  /** Passes the key to the next local waiter, which completes the release. Returns false if that is not possible. */
+  /**
+   * Passes the key to the next waiter of this client. That waiter's request to the store also releases `lease`. Returns
+   * false if no handover is possible.
+   */
   handOver(lease: LeaseHandle, nowMs: number): boolean
   /** Forgets a lease that has ended, so that the next waiter can ask the store. */
   remove(lease: LeaseHandle): void
@@ -33,13 +36,13 @@ export class LeaseHandle implements Lease {
   readonly settings: LeaseSettings
   /** When the grant arrived. */
   readonly receivedMs: number
-  /** The store excludes other claims at least until this time. The holder's deadline is `marginMs` earlier. */
+  /** The store keeps the key for this lease at least until this time. The deadline is `marginMs` earlier. */
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
   /**
-   * If set, `close()` leaves the signal alone. The holder must then stop the work itself, by aborting the signal that
-   * it passed as an option.
+   * If true, `close()` does not abort this lease's signal. The code that sets the flag must stop the work itself, by
+   * aborting the `signal` option that it acquired the lease with.
    */
   ignoresClose = false
   readonly #context: Context
@@ -175,7 +178,7 @@ export class LeaseHandle implements Lease {
     return this.#state === 'released' ? new LeaseLostError(this.key, this.token, 'released') : this.#lost
   }
 
-  /** The claims under which the store may have this lease. */
+  /** The claims that the store may have recorded for this lease. A local handover adds the previous claim. */
   get claims(): string[] {
     return [this.claim.id]
   }
@@ -229,9 +232,10 @@ export class LeaseHandle implements Lease {
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
-      // Ignore this failure if the confirmation of an earlier renewal arrived after this renewal was sent. Otherwise
-      // retries would never end on a slow store. But do retry if no renewal is scheduled. That happens if the next
-      // renewal came due while this one was pending, and was therefore skipped.
+      // On a slow store, a renewal can time out, be retried, and then be confirmed late. The retry may time out too,
+      // and retrying it in turn would never end. So a failure is ignored if a confirmation arrived after the failed
+      // renewal was sent. The exception is a lease with no renewal scheduled: its next renewal came due while the
+      // failed one was pending, and was skipped. That lease needs the retry.
       if (this.#confirmedMs > sentMs && this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
@@ -258,8 +262,8 @@ export class LeaseHandle implements Lease {
   /** Releases the claim at the store. If that may leave an orphaned lease, it also withdraws the claim (G6). */
   async sendRelease(): Promise<void> {
     const { caller, store, releases } = this.#context
-    // Checked before the release is sent. A pending acquire may be applied after the release, yet answered before it. A
-    // later check would miss that acquire.
+    // If an acquire is still unanswered, the store may apply it after the release and grant the claim again. The answer
+    // to that acquire can arrive before the answer to the release, so the count is read before the release is sent.
     const hadPendingAcquire = this.claim.pendingAcquires > 0
     let released: Released
     try {
@@ -314,9 +318,9 @@ export class LeaseHandle implements Lease {
   }
 
   /**
-   * A request in flight can extend a lost lease at the store, so its claim is withdrawn. The withdrawal is delayed
-   * until `expiresMs`, so that the work still has the margin in which to stop. If `close()` gave up waiting for the
-   * work, that work is still running, so the claim is left to expire instead.
+   * After the lease is lost, a request in flight can still extend it at the store. Withdrawing the claim undoes that.
+   * The withdrawal frees the key, so it is delayed until `expiresMs` to give the work time to stop. If the lease was
+   * lost because `close()` gave up waiting, the work is still running. The claim is then left to expire.
    */
   #withdrawAtExpiry(): void {
     if (this.#isWithdrawn || this.#lost?.reason === 'closing') return

@@ -26,8 +26,9 @@ export async function acquireAll(
   try {
     for (const key of [...new Set(keys)].sort(byText)) {
       const waitMs = Math.max(0, startedMs + settings.waitMs - timeline.now())
-      // The caller's signal reaches `controller` through the first lease. Later waits use `controller`, so they also
-      // end if an earlier lease is lost.
+      // `controller` aborts when the signal of any acquired lease aborts. Waiting with `controller` therefore ends the
+      // wait if an earlier lease is lost. Only the first key needs the caller's signal: the first lease passes an abort
+      // of that signal on to `controller`.
       const signal = leases.length === 0 ? settings.signal : controller.signal
       const result = await queues.acquire(key, { ...settings, waitMs, signal })
       if (isTaken(result)) {

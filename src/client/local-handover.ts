@@ -1,9 +1,9 @@
 // A local handover gives a key to the next waiter of this client at once, and informs the store while that waiter is
 // already working. It saves a round trip between two holders: about 40 % more acquisitions of a contended Redis key.
 //
-// A local handover is safe for two reasons. First, the store skips one token after each grant, so the new lease can use
-// the skipped token (G2). Second, the new lease keeps the old lease's expiry until the store confirms the handover. The
-// store excludes other processes until that expiry (G5).
+// A local handover is safe for two reasons. First, the store leaves a gap after each token: if it grants 10, its next
+// grant is at least 12. The new lease can therefore use 11 without asking (G2). Second, the new lease keeps the old
+// lease's expiry until the store confirms the handover. The store refuses other processes until that expiry (G5).
 
 import { sleep } from '../core/sleep.js'
 import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
@@ -31,8 +31,8 @@ export class LocalHandover {
   }
 
   /**
-   * Called when the store grants the key. Allows at most one local handover for each caller that is already waiting,
-   * because a local handover bypasses the waiters of other processes.
+   * Called when the store grants the key. Local handovers bypass the waiters of other processes, so their number is
+   * limited. If three local callers are waiting at this moment, at most three local handovers may follow.
    */
   onGrant(waiters: number): void {
     const { store, maxHandovers } = this.#context
@@ -48,20 +48,25 @@ export class LocalHandover {
 }
 
 function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): boolean {
-  // With several holders, the next token may already belong to another holder.
+  // If the key can have several holders, the store may already have given `previous.token + 1` to one of them.
   if (previous.settings.limit > 1 || next.limit > 1) return false
-  // These options rely on the store having the lease from its start.
+  // The store learns of the new lease only later, through a renewal. These options need the store to know the lease
+  // from the moment when the work starts.
   if (!next.renew || next.minHoldMs > 0 || next.meta !== undefined) return false
-  // The new lease inherits the old expiry. That expiry must not promise more than the new lease asked for, so the new
-  // ttl and margin must be at least as long as the old ones. Enough time must also be left to retry a renewal.
+  // The new lease inherits the old expiry. With a shorter ttl or margin than the old lease, the new lease could then
+  // last longer than its own settings allow. Half a ttl must also remain, so that a failed renewal can be retried.
   if (next.ttlMs < previous.settings.ttlMs || next.marginMs < previous.settings.marginMs) return false
   if (previous.expiresMs - next.marginMs - nowMs < next.ttlMs / 2) return false
-  // An unanswered renewal could extend the old claim after both leases have ended (G6).
+  // The store could apply an unanswered renewal of the old claim after both leases have ended. The key would then stay
+  // taken without a holder (G6).
   if (previous.claim.pendingRenewals > 0) return false
   return nowMs - previous.receivedMs <= HELD_MS_MAX && Number.isSafeInteger(previous.token + 1)
 }
 
-/** A lease whose renewals report the handover to the store. After the first confirmation it is an ordinary lease. */
+/**
+ * The new lease of a local handover. Its renewal requests also tell the store about the handover. Once the store has
+ * confirmed the handover, the lease behaves like any other.
+ */
 class HandedOverLease extends LeaseHandle {
   readonly #context: Context
   readonly #queue: LeaseQueue
@@ -108,7 +113,10 @@ class HandedOverLease extends LeaseHandle {
     super.onRenewal(outcome, sentMs)
   }
 
-  /** Without a confirmation, the store may have either claim, so both are withdrawn (G6). */
+  /**
+   * If the store has not confirmed the handover, the key may be held under the old claim or under the new claim. Both
+   * claims are then withdrawn (G6).
+   */
   protected override async releaseClaim(): Promise<void> {
     if (this.#unconfirmed !== undefined) await this.#context.renewals.pending(this)
     if (this.#unconfirmed === undefined) return super.releaseClaim(this.#context.timeline.now())
@@ -117,7 +125,10 @@ class HandedOverLease extends LeaseHandle {
     this.finishRelease(this.#outcome)
   }
 
-  /** `adopt` will use the new claim, so the store must confirm the handover before this client closes. */
+  /**
+   * The grant of a detached lease contains the new claim, and `adopt` fails unless the store knows that claim. So this
+   * method retries the handover, and `close()` waits for these retries.
+   */
   protected override async finishDetach(): Promise<void> {
     const { alarms, renewals, timeline } = this.#context
     while (this.#unconfirmed !== undefined && !this.#context.closed) {

@@ -12,7 +12,10 @@ import type { LeaseSettings } from './options.js'
 import { WaitList, type WaitListOwner } from './wait-list.js'
 import { type Callbacks, type Refusal, type Taken, Waiter } from './waiter.js'
 
-/** On a store without a queue: the pause after `maxHandovers`, in which other processes can take the key. */
+/**
+ * On a store without a queue, the client pauses this long after `maxHandovers` handovers in a row. The pause gives
+ * other processes a chance to take the key.
+ */
 const YIELD_MS = 50
 /** The minimum number of new queues between two sweeps for idle queues. */
 const SWEEP_EVERY = 256
@@ -56,7 +59,8 @@ export class LocalQueues {
   }
 
   #create(key: string): LocalQueue {
-    // Idle queues are dropped in bulk, because a Map that changes with every lease is slow (see held-leases.ts).
+    // Idle queues are dropped in bulk. Adding and deleting a Map entry for every lease would be slow in V8
+    // (held-leases.ts explains why).
     if (this.#queues.size >= this.#sweepAtSize) {
       this.#queues = new Map([...this.#queues].filter(([, queue]) => !queue.isIdle))
       this.#sweepAtSize = 2 * this.#queues.size + SWEEP_EVERY
@@ -72,8 +76,8 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   readonly #key: string
   readonly #localHandover: LocalHandover
   /**
-   * This client's leases on the key. A lease stays until its release is answered. Only with a `limit` above 1 can there
-   * be several leases.
+   * This client's leases on the key. A released lease stays in this list until the store has answered the release. The
+   * list has several leases only if `limit` is above 1.
    */
   #leases: readonly LeaseHandle[] = []
   /** The loop of the caller that is asking the store. */
@@ -95,7 +99,8 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   add(waiter: Waiter): void {
-    const refusal = this.knownRefusal(waiter) // This must come first: it also ends overdue leases.
+    // `knownRefusal` also removes leases whose deadline has passed, so it must run before `#mayAsk` counts the leases.
+    const refusal = this.knownRefusal(waiter)
     if (refusal?.is === 'held') waiter.callbacks.onHeld?.(refusal.holder)
     if (!this.#waiting?.size && this.#mayAsk(waiter, this.#leases)) void this.#acquire(waiter)
     else if (refusal !== undefined && waiter.settings.waitMs === 0) waiter.refuse(refusal)
@@ -144,7 +149,8 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   #onRefusal(waiter: Waiter, refusal: Refusal): void {
     this.#lastRefusal = refusal
     if (waiter.settings.waitMs > 0) {
-      // The timeout is set only here, so that even the shortest `waitMs` allows one complete attempt.
+      // The timer for `waitMs` is set only after a refusal. Even the shortest `waitMs` thus allows one complete
+      // attempt.
       waiter.setTimer(waiter.untilMs, () => this.cancel(waiter, refusal))
       waiter.announce(refusal)
     }
@@ -159,8 +165,9 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   handOver(lease: LeaseHandle, nowMs: number): boolean {
-    // An unanswered acquire could grant the old claim again after the handover. Only a withdrawal prevents that, so the
-    // lease takes the normal release path, which withdraws the claim.
+    // If an acquire for this lease's claim is still unanswered, the store could apply it after the handover and grant
+    // the claim again. Only a withdrawal prevents that. Returning false leads to a normal release, which withdraws the
+    // claim.
     if (lease.claim.pendingAcquires > 0) return false
     const next = this.#waiting?.first()
     if (next === undefined || this.#mustYield()) return false
@@ -231,8 +238,8 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
 }
 
 /**
- * Whether the waiter could hold the key beside these leases. As in the store, a key may have no more holders than the
- * smallest `limit` among them.
+ * Whether the waiter could hold the key together with these leases. The rule is the same as in the store: the number of
+ * holders must not exceed the `limit` of any holder.
  */
 const hasRoom = (leases: readonly LeaseHandle[], { settings }: Waiter) =>
   leases.length < settings.limit && leases.every((lease) => leases.length < lease.settings.limit)

@@ -25,8 +25,9 @@ interface ReleasedLease extends HeldLease, RenewableLease {
 }
 
 /**
- * Sends the renewal that keeps the key taken until `untilMs`, and retries it until the lease expires. `release()` waits
- * only for the timeout of one call. `close()` waits for all retries.
+ * Sends the renewal that keeps the key taken until `untilMs`. A failed renewal is retried until the lease expires. The
+ * holder's `release()` resolves after one call timeout at the latest, and the retries continue in the background.
+ * `close()` waits for the retries to end.
  */
 export async function keepTaken(context: Context, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
@@ -59,8 +60,9 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
       alarms.cancel(timeout)
       if (outcome.is === 'lost')
         return outcome.reason === 'revoked' ? lease.sendRelease() : lease.finishRelease(outcome)
-      // A withdrawal at `untilMs` wakes the next waiter on time. Some stores ignore `last` and never shorten an expiry.
-      // On those stores, the withdrawal is also what ends the lease.
+      // The claim is also withdrawn at `untilMs`, so that the store wakes the next waiter on time. Some stores ignore
+      // `last: true` and never shorten an expiry. On those stores, the key would stay taken too long without the
+      // withdrawal.
       alarms.set(untilMs, () => !context.closing && withdrawals.add(grant.key, grant.claim, settings), false)
       return lease.finishRelease({ is: 'released' })
     } catch (error) {

@@ -1,4 +1,4 @@
-// Tells the observer of `holdfast/otel` how a caller's wait ends.
+// Wraps the callbacks of a waiting caller, so that the end of the wait is also reported to telemetry (`holdfast/otel`).
 import { HoldfastError } from '../core/errors.js'
 import type { ObservedWait } from '../core/telemetry.js'
 import type { LeaseSettings } from './options.js'

@@ -1,4 +1,4 @@
-// One process of `holdfast ui --demo`. Its arguments are the URL of the store and its name.
+// One process of `holdfast ui --demo`. It takes two arguments: the URL of the store, and a name such as `web-1`.
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { createLeases, type Lease } from '../../index.js'
@@ -6,7 +6,7 @@ import { connect } from '../connect.js'
 
 const [url = '', name = ''] = process.argv.slice(2)
 process.on('disconnect', () => process.exit())
-process.removeAllListeners('warning') // The trouble is staged, and the page shows it.
+process.removeAllListeners('warning') // The demo causes failures on purpose, and the dashboard shows them.
 
 const { store } = await connect({ url, isDefault: false })
 const leases = createLeases({ store, holder: `${name}:${process.pid}`, ttlMs: 3_000, callTimeoutMs: 1_000 })
@@ -47,7 +47,7 @@ if (name.startsWith('worker')) {
     () => between(200, 1_500),
     () => leases.tryHold(`cart:${Math.floor(between(101, 104))}`, workFor(between(2_000, 5_000))),
   )
-  await sleep(systemClock, 500) // The worker gets the invoice first.
+  await sleep(systemClock, 500) // Lets the worker process lock `invoice:42` first.
   void repeat(
     () => 500,
     () => leases.hold('invoice:42', { waitMs: 600_000 }, workFor(1_000)),

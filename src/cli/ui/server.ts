@@ -1,4 +1,4 @@
-// The server of `holdfast ui`. It has no login, so it answers only to this computer.
+// The server of `holdfast ui`. It has no login, so it accepts only requests from the same computer.
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
