@@ -14,8 +14,9 @@ export interface VirtualClockOptions {
 const TIMERS_AT_ONCE_MAX = 100_000
 
 /**
- * A clock for tests. Time stands still until `advance` moves it; timers fire in the order of their time, and never early.
- * Between two timers all promise reactions run, so that code under test sees the same order as in real life.
+ * A clock for tests. Time stands still until `advance` moves it. Timers fire in the order in which they are due, and
+ * never early. After each timer, all pending promise callbacks run before the next timer fires, as they do on a real
+ * event loop.
  *
  * @example
  * ```ts
@@ -71,7 +72,7 @@ export class VirtualClock implements Clock {
     return this.#timers.some((timer) => timer.alive)
   }
 
-  /** Advances both clocks by `ms`. Each timer fires at its due time. */
+  /** Advances the monotonic clock and the time of day by `ms`. Each timer fires at its due time. */
   async advance(ms: number): Promise<void> {
     const endMs = this.#monoMs + ms
     await this.settle()
@@ -106,7 +107,10 @@ export class VirtualClock implements Clock {
     this.#wallMs += ms
   }
 
-  /** Simulates a blocked event loop: both clocks move, and overdue timers fire at the next `settle` or `advance`. */
+  /**
+   * Simulates a blocked event loop. The monotonic clock and the time of day advance, but no timer fires. The overdue
+   * timers fire at the next `settle` or `advance`.
+   */
   block(ms: number): void {
     this.#moveTo(this.#monoMs + ms)
   }
@@ -140,7 +144,7 @@ export class VirtualClock implements Clock {
     return true
   }
 
-  /** Moves forward only: a timer that called `block` may have moved the clock further already. */
+  /** Never moves the clock back. The clock can already be past `monoMs` if a timer has called `block`. */
   #moveTo(monoMs: number): void {
     const byMs = Math.max(0, monoMs - this.#monoMs)
     this.#monoMs += byMs

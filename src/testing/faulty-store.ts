@@ -27,7 +27,7 @@ export interface FaultyRequests {
   revoke: { readonly key: string; readonly force: boolean }
 }
 
-/** An operation of the store that can be given a fault. For `watch` there is `dropWakeUps`. */
+/** An operation of the store that can be given a fault. To disturb `watch`, set `dropWakeUps` instead. */
 export type FaultyOperation = keyof FaultyRequests
 
 /** The faults of one call. Fields can be combined. With no field set, the call succeeds. */
@@ -60,7 +60,7 @@ export interface FaultyCall<Operation extends FaultyOperation = FaultyOperation>
   /** When it was sent, on the monotonic clock. */
   readonly sentMs: number
   readonly fault: Fault
-  /** How often the store has applied it so far. */
+  /** How many times the request has reached the inner store so far. */
   readonly applied: number
   /** What the caller got: nothing yet, an answer, or an error. */
   readonly state: 'waiting' | 'answered' | 'failed'
@@ -71,8 +71,8 @@ export interface FaultyStoreOptions {
   /** The clock for delays and timeouts. Default: this machine's. */
   clock?: Clock
   /**
-   * Chooses the fault of a call. `count` is 1 for the first call of an operation. `next`, `always` and `hang` take
-   * precedence.
+   * Chooses the fault of a call. `count` numbers the calls of each operation, starting at 1. This function is not
+   * called if `next`, `always` or `hang` has already set a fault for the call.
    */
   faults?: (call: Pick<FaultyCall, 'operation' | 'verb' | 'request'> & { count: number }) => Fault | undefined
 }
@@ -98,10 +98,11 @@ export interface FaultyStore extends LeaseStore {
 }
 
 /**
- * Puts a faulty network in front of a store. The inner store is called without the caller's timeout and signal, because
- * a request in flight cannot be cancelled. A call whose reply is lost fails with the outcome `unknown`, either after
- * its timeout plus `lateMs` or when its signal aborts. If it has neither a timeout nor a signal, the call never ends.
- * `serverId`, `keptForMs` and `timeMs` pass through without faults.
+ * Puts a faulty network in front of a store. The inner store gets neither the caller's timeout nor the caller's signal,
+ * because a request in flight cannot be cancelled. If a reply is lost, the call waits until its `timeoutMs` plus its
+ * grace period `lateMs` have passed, or until its signal aborts. The call then fails with the outcome `unknown`.
+ * Without a timeout or a signal, the call waits forever. `serverId`, `keptForMs` and `timeMs` pass through without
+ * faults.
  *
  * @example
  * ```ts
@@ -215,7 +216,9 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
       const onAbort = () => giveUp('aborted while it was under way')
       const onTimeout = () => giveUp(`no answer within ${timeoutMs} ms`)
       const timer = timeoutMs === undefined ? undefined : clock.setTimer(timeoutMs, onTimeout)
-      if (call?.lateMs) timer?.keepAlive(false) // The client's own timers keep the process alive if needed.
+      // With `lateMs`, this timer can outlast the wait of the caller, and must not keep the process alive. While the
+      // caller is waiting, the client has a timer of its own for that purpose.
+      if (call?.lateMs) timer?.keepAlive(false)
       signal?.addEventListener('abort', onAbort)
       const tidy = () => {
         timer?.cancel()

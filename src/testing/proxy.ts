@@ -40,8 +40,8 @@ export interface TcpProxy {
   readonly port: number
   readonly counts: ProxyCounts
   /**
-   * Forwards neither data nor the closing of a connection. New connections are still accepted, and their data arrives
-   * after `heal`.
+   * Stops forwarding. If one side sends data or closes the connection, the other side does not notice. The proxy still
+   * accepts new connections, and forwards their data after `heal`.
    */
   hang(direction?: ProxyDirection): void
   /**
@@ -262,7 +262,10 @@ class Link {
     this.#proxy.remove(this, true)
   }
 
-  /** Handles a socket error. Resets the other side, unless that direction hangs or the link is already broken. */
+  /**
+   * Handles an error on one socket, normally by resetting both sockets. If the direction from the failed socket hangs,
+   * or the link is already broken, the other side must not notice the error. The reset is then left to `heal`.
+   */
   #failed(faults: Faults): void {
     if (faults.hung) this.broken = true
     if (!this.broken) this.reset()
@@ -273,7 +276,7 @@ class Link {
   }
 }
 
-/** One direction of a connection. Buffers chunks until the faults allow them to be written. */
+/** One direction of a connection. Buffers the chunks while this direction hangs or is delayed. */
 class Pipe {
   readonly #clock: Clock
   readonly #faults: Faults

@@ -19,13 +19,14 @@ export type ConformanceNeed =
 
 /** One requirement of the store contract. */
 export interface ConformanceCase {
-  /** A stable, unique id that starts with the guarantee's number, such as `G1`. */
+  /** A stable, unique id that starts with the label of the guarantee, such as `G1`. */
   readonly id: string
   readonly guarantee: Guarantee
   /** The requirement in words. */
   readonly title: string
   /**
-   * Whether the case targets a known kind of fault. Holdfast's tests check that a store with that fault fails the case.
+   * Whether the case is meant to catch a known kind of bug in stores. Holdfast's own tests run such a case on a store
+   * that has the bug, and check that the case fails.
    */
   readonly aboutFault: boolean
   /** The case is skipped if one of these features is missing. */
@@ -39,6 +40,6 @@ export interface CaseDefinition extends Pick<ConformanceCase, 'title' | 'needs'>
   readonly id: `${Guarantee}-${string}`
   /** Default true. */
   readonly aboutFault?: boolean
-  /** `claims` are new for each run. */
+  /** Runs the case. `claims` holds six random claims, which are generated anew for each run. */
   run(world: ConformanceWorld, claims: ReturnType<ConformanceWorld['claims']>): Promise<void>
 }

@@ -41,7 +41,10 @@ export const conformance: readonly ConformanceCase[] = [
   ...defineCases(failures),
 ]
 
-/** Completes the cases of one file. Each of them needs the features in `needs`, in addition to its own. */
+/**
+ * Turns the definitions of one file into cases. `needs` lists the features that every case of the file requires. A
+ * definition can require further features.
+ */
 function defineCases(definitions: readonly CaseDefinition[], needs?: readonly ConformanceNeed[]): ConformanceCase[] {
   return definitions.map((one) => ({
     aboutFault: true,

@@ -39,8 +39,9 @@ export const exclusion: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.freed(a)
       await w.granted(b)
-      // Some nodes of a quorum may not have received the release yet. The quorum may then find a majority neither for a
-      // grant nor for a refusal. In that case it ends the claim and answers `ended`.
+      // In a quorum store, some nodes may not have received the release of `a` yet. The nodes can then disagree about
+      // `c`, so that neither a grant nor a refusal has a majority. The quorum store then withdraws `c` and answers
+      // `ended`.
       await w.refused(c, w.store.name === 'quorum' ? ['held', 'ended'] : 'held')
     },
   },

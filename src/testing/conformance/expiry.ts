@@ -1,5 +1,5 @@
-// G4: expiry is final. An expired lease can be neither renewed nor released, and an attempt to do so does not affect
-// other claims.
+// G4: expiry is final. An expired lease can be neither renewed nor released. A renewal or release that comes too late
+// does not affect other claims.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import { grantAndExpire, risesAbove } from './steps.js'

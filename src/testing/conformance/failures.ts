@@ -1,4 +1,5 @@
-// G13: a held key is an answer, a failure is an error, and the error says whether the call may have been applied.
+// G13: how a store reports failures. If a key is held, the store returns a refusal and does not throw. If a call fails,
+// the store throws a `StoreError`, whose `outcome` says whether the call may have been applied.
 import { StoreError } from '../../core/errors.js'
 import type { CaseDefinition } from './case.js'
 import { check, equal, rejects } from './check.js'

@@ -1,5 +1,5 @@
-// Cases for an acquire with `replaces`, called a handover here: the key passes from one claim to another in one atomic
-// step.
+// Cases for handovers. A handover is an acquire whose field `replaces` names the claim that holds the key. The store
+// ends that claim and grants the key to the new claim in one atomic step.
 import type { CaseDefinition } from './case.js'
 import { equal, has } from './check.js'
 import { grantAndExpire, risesAbove } from './steps.js'

@@ -1,5 +1,5 @@
-// Cases for a "last renewal", which is a renewal with `last: true`. It keeps the key taken for exactly the requested
-// ttl, even if that shortens the lease.
+// Cases for a "last renewal", which is a renewal with `last: true`. An ordinary renewal never shortens a lease. After a
+// last renewal, the lease expires when the requested ttl is over, even if more time was left before.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import { grantAndExpire, outlast } from './steps.js'

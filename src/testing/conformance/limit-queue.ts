@@ -1,6 +1,7 @@
-// Cases for the queue of a key with `limit`, which several claims may hold at once. A request never takes the place
-// that an earlier waiter needs, and all waiters that could be granted are woken. A "reader" here is a request with a
-// high limit, and a "writer" is one with a limit of 1.
+// Cases for the queue of a key that several claims may hold at once (option `limit`). The store must not grant a
+// request if that would leave no room for an earlier waiter. When there is room for several waiters, the store must
+// wake them all. In this file, a "reader" is a request with a high limit, and a "writer" is a request with a limit of
+// 1.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import { outlast, patient, polling } from './steps.js'

@@ -1,4 +1,6 @@
-// Local handovers: a process passes its lease to its next waiter, and informs the store afterwards with a renewal.
+// Cases for local handovers. A process passes a lease directly to the next waiter in the same process. Afterwards the
+// process informs the store, with a renewal whose field `succeeds` names the previous claim. The new holder uses the
+// previous token plus 1, which the store has reserved for this purpose.
 import type { Granted } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'

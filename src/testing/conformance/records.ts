@@ -1,9 +1,9 @@
-// `inspect`, `list` and refusals describe a key correctly, and as plain data (G13).
+// G13: `inspect`, `list` and refusals describe the state of a key correctly. Every answer of the store is plain data.
 import type { CaseDefinition } from './case.js'
 import { check, equal, has } from './check.js'
 import { grantAndExpire, outlast, patient } from './steps.js'
 
-/** 4 KiB as JSON, with all that JSON can carry. */
+/** Metadata with every type of JSON value. `FULL_META` pads it to exactly 4 KiB of JSON. */
 const META = { text: 'ä "quoted" \u{1F600} \n', list: [1, -0.5, true, null, { deep: [[]] }], filler: '' }
 const FULL_META = { ...META, filler: 'm'.repeat(4_096 - new TextEncoder().encode(JSON.stringify(META)).length) }
 
@@ -54,8 +54,8 @@ export const records: readonly CaseDefinition[] = [
       const grant = await w.granted(a)
       await w.passMs(w.ttlMs / 2)
       const held = await w.refused(b, 'held')
-      // A quorum grants as soon as a majority has answered. Its other nodes may have started the lease a little later,
-      // so the bound allows some slack.
+      // Half of `w.ttlMs` has passed, but the bound subtracts only 0.4 of it. A quorum store needs this slack: it
+      // grants as soon as a majority has answered, and its other nodes may start the lease a little later.
       const most = grant.ttlMs - 0.4 * w.ttlMs + w.store.capabilities.ttlMsGrain
       check(held.remainingMs <= most, `remainingMs should be at most ${most}, but is ${held.remainingMs}`)
       await w.withdraw(a)

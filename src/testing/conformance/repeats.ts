@@ -1,5 +1,5 @@
-// G3: if the holder repeats its acquire, it gets the same token and the lease is never shortened. So it is safe to
-// retry after a lost reply, and a duplicated request does no harm.
+// G3: if the holder repeats its acquire, the store answers with the same token and never shortens the lease. A client
+// can therefore retry after a lost reply, and a duplicated request does no harm.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 

@@ -1,5 +1,5 @@
-// `revoke` refuses renewals and lets the lease expire, so that the holder can stop in time. `force` frees the key at
-// once.
+// Cases for `revoke`. The store refuses to renew a revoked lease, but keeps the key taken until the lease expires or is
+// released. This gives the holder time to stop. With the option `force`, the key is free at once.
 import type { CaseDefinition } from './case.js'
 import { equal, has } from './check.js'
 import { grantAndExpire, risesAbove } from './steps.js'

@@ -20,15 +20,16 @@ export interface RunConformanceOptions extends ConformanceRunner {
   /** Default: all. */
   readonly cases?: readonly ConformanceCase[]
   /**
-   * Fails a case that needs a missing feature instead of skipping it, so that the gap is noticed. Default false. Cases
-   * for the optional capabilities `successors`, `lastRenewal` and `limit` are still skipped.
+   * By default, a case is skipped if it needs a feature that the target lacks. With `true`, such a case fails, so that
+   * you notice the missing feature. The capabilities `successors`, `lastRenewal` and `limit` are optional: their
+   * absence never fails a case.
    */
   readonly complete?: boolean
 }
 
 /**
- * Registers one test for each case. If the result of `create` lacks a feature that a case needs, the case is marked as
- * skipped. This requires a runner that supports skipping.
+ * Registers one test for each case. If a case needs a feature that the result of `create` lacks, the test is marked as
+ * skipped. In a runner that gives its tests no `skip` function, the test passes instead.
  *
  * @example
  * ```ts

@@ -1,4 +1,5 @@
-// Waiters that crashed or gave up delay the others for a bounded time. Waiters that keep polling keep their place.
+// Cases for queued waiters that have crashed or given up. Such a waiter may delay the waiters behind it only for a
+// bounded time. A waiter that keeps polling must keep its place in the queue.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import { grantAndQueue, outlast, patient, polling } from './steps.js'
@@ -18,7 +19,8 @@ export const staleWaiters: readonly CaseDefinition[] = [
         `the reservation should be over within one poll, but remainingMs is ${held.remainingMs}`,
       )
       await w.passMs(w.ttlMs / 2)
-      await w.acquire(c, patient(w)) // this request must not extend the reservation of `b`
+      // The free key is reserved for `b`, the first waiter. A request from `c` must not extend that reservation.
+      await w.acquire(c, patient(w))
       await outlast(w, w.ttlMs / 2)
       await w.granted(c, patient(w))
       equal(await w.waiters(), [], 'the queue')

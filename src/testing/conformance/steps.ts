@@ -1,5 +1,5 @@
-// The requests, set-ups and checks that several files of cases share. They are not methods of `ConformanceWorld`,
-// because that class is public.
+// The requests, set-ups and checks that several files of cases share. As methods of `ConformanceWorld`, these helpers
+// would become part of the public API.
 import type { Granted } from '../../protocol/contract.js'
 import { check } from './check.js'
 import type { AcquireOverrides, ConformanceWorld } from './world.js'
@@ -7,10 +7,10 @@ import type { AcquireOverrides, ConformanceWorld } from './world.js'
 /** A request that stays in the queue for longer than any case takes. */
 export const patient = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.longMs } })
 
-/** A request that loses its place in the queue after two ttls without a poll. */
+/** A request that must be repeated to stay in the queue. The store drops it after `2 * w.ttlMs` without a repeat. */
 export const polling = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.ttlMs } })
 
-/** Lets time pass until the store must consider `ms` to be over, although it may round them up. */
+/** Waits until `ms` have passed for the store. A store may round durations up, so this waits `ttlMsGrain` longer. */
 export const outlast = (w: ConformanceWorld, ms: number): Promise<void> =>
   w.passMs(ms + w.store.capabilities.ttlMsGrain)
 

@@ -7,11 +7,12 @@ export interface ConformanceTarget {
   /** Lets at least `ms` pass on the clock that decides expiry: moves a virtual clock, or waits. */
   passMs(ms: number): Promise<void>
   /**
-   * The ttl of the leases that cases let expire, in ms. Default 10,000, for virtual clocks. On a real clock it must
-   * exceed the time between two commands on a busy machine: about 500.
+   * Some cases wait for a lease to expire. This is the ttl of such a lease, in ms. The default of 10,000 suits a
+   * virtual clock. With a real clock, use about 500: the ttl must exceed the time between two commands on a busy
+   * machine.
    */
   readonly ttlMs?: number
-  /** Another handle on the same data, as another process would have it. Closed after the case. */
+  /** Opens another store object on the same data, to act as a second process. The suite closes it after the case. */
   open?(): LeaseStore | Promise<LeaseStore>
   /** Deletes the records of all free keys that the store is allowed to forget. */
   prune?(): unknown

@@ -152,5 +152,5 @@ const outlive = async (w: ConformanceWorld) => {
   await outlast(w, w.ttlMs)
 }
 
-/** A token above those of any clock or counter, and well below 2^53. */
+/** Returns a token far higher than a store would derive from its clock or counter, but still well below 2^53. */
 const farAbove = async (w: ConformanceWorld) => ((await w.inspect())?.token ?? 0) + 2 ** 52

@@ -1,4 +1,5 @@
-// G8: a watch wakes a waiter when the key may be free for it, and does not wake the rest of the queue.
+// G8: a watch wakes a waiter when that waiter may be able to acquire the key. The waiters further back in the queue get
+// no wake-up.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import { grantAndQueue, outlast, patient, polling } from './steps.js'

@@ -1,5 +1,5 @@
-// G6: a withdrawn claim is refused, even if its acquire arrives later. So a caller that gives up leaves no orphaned
-// lease.
+// G6: a caller that gives up on an acquire withdraws its claim. The store refuses the claim from then on, even if the
+// acquire arrives after the withdrawal. Otherwise a late acquire would lock the key for a caller that has left.
 import type { CaseDefinition } from './case.js'
 import { check, equal } from './check.js'
 import { grantAndExpire } from './steps.js'

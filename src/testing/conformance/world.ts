@@ -19,12 +19,12 @@ import { check, equal, show } from './check.js'
 import type { ConformanceTarget } from './target.js'
 
 /**
- * Overrides the defaults of an acquire. The defaults are the case's key, a holder label made from the claim, and a long
- * ttl.
+ * The fields of an acquire that differ from the defaults. By default, an acquire uses the case's key, a long ttl, and a
+ * holder label that is derived from the claim.
  */
 export type AcquireOverrides = Partial<Omit<AcquireRequest, 'claim'>>
 
-/** The key and the store handle for an operation. Default: those of the case. */
+/** The key and the store handle for an operation. The defaults are the case's `key` and `store`. */
 export interface Where {
   readonly key?: string
   readonly on?: LeaseStore
@@ -91,7 +91,7 @@ export class ConformanceWorld {
     return answer
   }
 
-  /** An acquire that has to be refused, for one of these reasons. */
+  /** Sends an acquire, and checks that the store refuses it for one of the reasons in `because`. */
   async refused(
     claim: string,
     because: Refused['because'] | readonly Refused['because'][],
@@ -117,7 +117,7 @@ export class ConformanceWorld {
     return outcomes[0] as RenewOutcome
   }
 
-  /** A renewal that must answer `lost`, for one of these reasons if any are given. */
+  /** Sends a renewal, and checks that the answer is `lost`. A non-empty `reasons` lists the allowed reasons. */
   async lost(claim: string, reasons: readonly string[] = [], where: Renewed = {}): Promise<void> {
     isLost(await this.renew(claim, where), reasons, `the renewal of claim ${claim[0]}`)
   }
@@ -126,7 +126,7 @@ export class ConformanceWorld {
     return await on.release({ key, claim, token: this.#tokens.get(claim) ?? 1, holder: this.holder(claim) })
   }
 
-  /** A release that must answer `lost`, for one of these reasons if any are given. */
+  /** Sends a release, and checks that the answer is `lost`. A non-empty `reasons` lists the allowed reasons. */
   async releaseIsLost(claim: string, reasons: readonly string[] = []): Promise<void> {
     isLost(await this.release(claim), reasons, `the release of claim ${claim[0]}`)
   }
@@ -166,7 +166,7 @@ export class ConformanceWorld {
     for (const part of chunks(all, AT_ONCE)) await Promise.all(part.map(run))
   }
 
-  /** The labels of the clients in the store's queue. */
+  /** Returns the holder labels of the waiters that are queued for the case's key. */
   async waiters(): Promise<string[]> {
     return ((await this.inspect())?.waiters ?? []).map((waiter) => waiter.holder)
   }
@@ -185,7 +185,9 @@ export class ConformanceWorld {
 
   /** Lets a lease expire. */
   async expire(grant: Granted, where: Where = {}): Promise<void> {
-    await this.inspect(where) // a store without a clock counts the ttl from its first read of the record
+    // Some stores have no clock on the server. Such a store starts to count the ttl when it first reads the record, so
+    // the record must be read before the time passes.
+    await this.inspect(where)
     await this.passMs(grant.ttlMs + this.store.capabilities.ttlMsGrain)
   }
 
@@ -215,8 +217,8 @@ export class ConformanceWorld {
   }
 
   /**
-   * Waits until the watches are ready. A store that needs time to subscribe sends a wake-up when it is ready. Other
-   * stores send none, so the wait ends after about 1.5 ttls at the latest.
+   * Waits until the watches are ready. A store that needs time to subscribe signals that it is ready with a first
+   * wake-up. Other stores never send that wake-up, so this method returns after about 1.5 ttls even without it.
    */
   async subscribed(...watching: readonly Watching[]): Promise<void> {
     const stepMs = Math.max(1, Math.floor(this.ttlMs / 10))
@@ -230,7 +232,7 @@ export class ConformanceWorld {
     check(condition(), `${what} should have come within ${80 * stepMs} ms`)
   }
 
-  /** Ends the case's watches and handles, then closes the store. */
+  /** Stops the case's watches, and closes the handles from `open`, the store and the target. */
   async close(): Promise<void> {
     for (const watching of this.#watching) watching.stop()
     for (const store of this.#opened) await store.close()

@@ -1,6 +1,7 @@
-// G5: the holder stops in time. Whenever `lease.held` is true, the store still refuses other claims, so there are never
-// two holders at once. This is also true if the process freezes or its machine sleeps, as long as the margin covers the
-// drift of the clocks.
+// Checks that a holder stops in time (G5). Whenever a process reads `lease.held` as true, the lease must still be valid
+// in the store. Otherwise the store could grant the key again, and there would be two holders at once. The rule also
+// applies after a process has frozen or its machine has slept. It assumes that the margin covers the drift of the
+// clocks.
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf } from './store-view.js'
 

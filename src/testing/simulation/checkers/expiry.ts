@@ -14,7 +14,7 @@ export function expiry({ facts }: History): Violation | undefined {
     if (!isRenewal && !isRelease) return undefined
     const holder = view.holder(fact.key, fact.storeMs)
     const mine = holder?.claim === fact.claim && !(isRenewal && holder.revoked)
-    // Releasing twice answers `released` twice.
+    // A repeated release also answers `released`, although the claim does not hold the key. That is no violation.
     const again =
       isRelease && (released.has(fact.claim) || view.endOf(fact.key, fact.claim, fact.storeMs) !== undefined)
     if (isRelease) released.add(fact.claim)

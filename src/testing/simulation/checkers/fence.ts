@@ -1,6 +1,7 @@
-// G7: a fence refuses a token below the last admitted token, and the same token from another claim. Each write also
-// goes to a plain register, which has no fence and is the negative control. A batch of simulation runs has tested the
-// fence only if a former holder has overwritten newer data in the plain register.
+// Checks the fence (G7). A fence must refuse a write whose token is lower than the last admitted token. It must also
+// refuse an equal token that comes from another claim. The simulation sends each write to two registers: one with a
+// fence, and a plain one without. The plain register shows whether the fence had anything to refuse. If no former
+// holder overwrites newer data there in a batch of runs, that batch has not tested the fence.
 import type { Fact, History, Violation } from '../history.js'
 
 type Wrote = Extract<Fact, { is: 'wrote' }>
