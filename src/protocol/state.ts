@@ -15,19 +15,22 @@ export interface KeyState {
   readonly revoked: boolean
   readonly changes: number
   readonly meta: Json | null
-  /** The claim that released the key last. If an acquire of this claim arrives late, it is refused. */
+  /** The claim that was released most recently. A delayed acquire request with this claim is refused. */
   readonly lastEnded: string
   /** Withdrawn claims. Each is refused until its `untilMs`. */
   readonly ended: readonly Ended[]
   /** The waiting clients, in the order of their arrival. */
   readonly queue: readonly Waiter[]
-  /** Until when the free key is reserved for the first waiter; 0 without a reservation. */
+  /** A free key can be reserved for the first waiter. This is the time when the reservation ends, or 0. */
   readonly reservedUntilMs: number
-  /** The holders with a limit above 1, oldest first. While there are any, `claim` is empty. */
+  /**
+   * The holders that share the key, because they acquired it with a `limit` above 1. The oldest comes first. While the
+   * key is shared, `claim` is empty.
+   */
   readonly shared: readonly SharedHolder[]
 }
 
-/** A holder with a limit above 1. An expired holder counts as absent, so a store may delete it at any time. */
+/** One of the holders that share a key. An expired holder is ignored, so a store may delete it at any time. */
 export type SharedHolder = Pick<
   KeyState,
   'claim' | 'holder' | 'token' | 'grantedMs' | 'expiresMs' | 'revoked' | 'meta'
@@ -44,11 +47,11 @@ export interface Ended {
 export interface Waiter {
   readonly claim: string
   readonly holder: string
-  /** The `limit` of the waiter's last request; absent if that is 1. */
+  /** The `limit` in the waiter's latest request. A limit of 1 is not stored. */
   readonly limit?: number
   readonly sinceMs: number
   readonly pollMs: number
-  /** The waiter loses its place at this time, two poll intervals after its last request. */
+  /** The waiter loses its place in the queue at this time: two poll intervals after its latest request. */
   readonly freshUntilMs: number
 }
 
@@ -59,9 +62,9 @@ export interface Rules {
    * `tokenFloor` or 0.
    */
   nextToken(previous: number, floor: number, nowMs: number): number
-  /** A withdrawn claim is remembered for this time, or for two ttls of the key if that is longer. */
+  /** How long a withdrawn claim is remembered. If twice the key's ttl is longer, that time applies instead. */
   readonly endedRetentionMs: number
-  /** Whether the token after each grant is reserved for a local handover. */
+  /** If true, a grant of token N also reserves token N + 1 for a local handover. */
   readonly localHandover?: boolean
 }
 
@@ -101,9 +104,9 @@ export const unknownKey = (token = 0): KeyState => ({
 export const counterToken = (previous: number, floor: number): number => Math.max(previous + 1, floor)
 
 /**
- * The token rule `microseconds`: the clock's time, so that tokens keep rising if the record is lost. The token is
- * always above `previous`. If the request has a `floor`, it is used instead of the time, so that all nodes of a quorum
- * grant the same token.
+ * The token rule `microseconds`: the token is the clock's time, so tokens keep rising even if the record is lost. The
+ * nodes of a quorum have different clocks but must grant the same token. So a quorum sends a `floor`, which replaces
+ * the time. In both cases the token is above `previous`.
  */
 export const microsecondToken = (previous: number, floor: number, clockMicroseconds: number): number =>
   Math.max(previous + 1, floor > 0 ? floor : clockMicroseconds)
@@ -120,9 +123,9 @@ export const sharedHolders = (state: KeyState, nowMs: number): readonly SharedHo
   state.shared.length === 0 ? state.shared : state.shared.filter((holder) => holder.expiresMs > nowMs)
 
 /**
- * Returns the next fencing token. With `localHandover` it skips one value, because the previous holder's process may
- * have used that value in a handover that never reached the store. Requests with a `floor` skip nothing: they come from
- * a quorum, which has no local handovers.
+ * Returns the next fencing token. In a local handover, the holder's process gives the token `previous + 1` to its next
+ * waiter, and the store may never learn of that. So with `localHandover`, this function skips `previous + 1`. A request
+ * with a `floor` needs no skip, because it comes from a quorum, and a quorum has no local handovers.
  */
 export function nextToken(previous: number, floor: number, nowMs: number, rules: Rules): number {
   const left = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0

@@ -1,8 +1,10 @@
 // A compare-and-set register: a small JSON value that all processes share, kept as the `meta` of a ten-year lease.
 //
-// A write is an acquire that `replaces` the claim that was read, so the store refuses it if another process wrote in
-// between. This works only while the lease is held. The register therefore calls the store directly. If it used the
-// client, a lost reply would make the client withdraw the claim, which would free the lease.
+// A writer first reads the lease's current claim. It then sends an acquire request that `replaces` that claim. If
+// another process has written in between, a different claim holds the lease, and the store refuses the request.
+//
+// A free lease would be granted to any writer, so the lease must stay held. When a reply is lost, the lock client
+// withdraws its claim, which would free the lease. The register therefore bypasses the client and calls the store.
 
 import { awaitRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'
@@ -58,7 +60,8 @@ export class CasRegister {
         const repeats = new Repeats<Granted | Refused>(context, 'an acquire', this.#times)
         const { answer } = await askPatiently(repeats, (call) => context.store.acquire(request, call))
         if (answer.is === 'granted') return { value, claim: request.claim }
-        // `new`: Kubernetes grants a key only a moment after it has created the record.
+        // The refusal `new` is no conflict: the Kubernetes store has just created the key's record, and can grant the
+        // key after `remainingMs`.
         if (answer.because !== 'new' || !mayRetry()) return undefined
         await sleep(context.alarms, answer.remainingMs)
       } catch (error) {

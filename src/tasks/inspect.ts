@@ -15,8 +15,8 @@ export function progressKeyOf(key: string, keyBytesMax: number): string | undefi
 }
 
 /**
- * `lease` is the record of the job's own key. It shows whether a run without a recorded end is still going, or its
- * process has died.
+ * `register` holds the job's last run, and `lease` is the record of the job's own key. If the last run has no recorded
+ * end, then either it is still going or its process has died. It is still going if it still holds the lease.
  */
 export function scheduleOf(register: LeaseRecord | null, lease: LeaseRecord | null): ScheduleInfo | undefined {
   const progress = storedNumber(register, 'last') === undefined ? undefined : parseProgress(register?.meta ?? null)
@@ -51,17 +51,22 @@ export interface Listed {
   readonly key: string
   readonly record: LeaseRecord | null
   readonly schedule?: ScheduleInfo
-  /** Whether the key is a partition, or the list of members of a group of partitions. */
+  /**
+   * True for the key of a partition (`name#3`), and for the key that lists the participating processes
+   * (`name#members`).
+   */
   readonly isOfPartitions?: boolean
 }
 
 /**
- * Removes the registers from a sorted listing, and lists each schedule under its name if the name starts with `prefix`.
+ * Removes the registers from a sorted listing. The register of a schedule (`name#last`) is replaced by an entry for
+ * `name`, provided that `name` starts with `prefix`.
  */
 export async function* withoutRegisters(records: AsyncIterable<LeaseRecord>, prefix: string): AsyncIterable<Listed> {
-  // A task's keys (`name#...`) must be handled together with its key `name`. In the sorted listing, they are separated
-  // only by keys that continue the name with a character below `#`. So keys are grouped by their stem: the text before
-  // the first character that is `#` or lower.
+  // The keys of one task, such as `job` and `job#last`, must be handled together. Other keys can sort between them:
+  // `job 2` does, because a space sorts before `#`. So this function collects all keys that have the same stem. The
+  // stem ends before the first character that is `#` or sorts before `#`. In the example, all three keys have the stem
+  // `job`.
   const stemOf = (key: string): string => key.split(/[^$-\uffff]/, 1)[0] ?? ''
   let related = new Map<string, LeaseRecord>()
   let stem = ''

@@ -27,7 +27,9 @@ export interface TaskHost extends ClientInternals {
   readonly client: LockClient
   /** The tasks that `close` has to stop. */
   readonly tasks: Set<BackgroundTask>
-  /** Like the client's `inspect`, but it waits for a slow answer, and does not read the record of a schedule. */
+  /**
+   * Like the client's `inspect`, but it also accepts an answer after the call timeout, and does not look up schedules.
+   */
   inspect(key: string): Promise<LeaseInfo>
 }
 
@@ -52,13 +54,15 @@ export class BackgroundTask implements Task {
   readonly key: string
   /** Resolves when the loop has ended. Never rejects. */
   readonly done: Promise<void>
-  /** How long the `stop` or `close` that aborted the task waits for it. */
+  /** After `stop` or `close` has aborted this task, that call waits this long for the task to end. */
   drainMs: number
   readonly #host: TaskHost
   readonly #controller = new AbortController()
   #lease: Lease | undefined
 
-  /** Starts `loop` in a microtask, so that the application has the task before its function is called. */
+  /**
+   * Starts `loop` in a microtask. The application thus receives the task object before the application's function runs.
+   */
   constructor(host: TaskHost, key: string, loop: (task: BackgroundTask) => Promise<void>) {
     if (host.context.closing) throw new ClosedError()
     this.#host = host
@@ -111,10 +115,12 @@ export class BackgroundTask implements Task {
   }
 
   /**
-   * Runs the application's function. Returns its error, unless the abort of the lease's signal caused that error. A
-   * function that ignores its signal for `drainMs` is reported as overdue. With `abandonsOverdue`, this method then
-   * stops waiting for the function, so that the task goes on. Without `abandonsOverdue`, it keeps waiting until
-   * `maxHoldMs` is over too.
+   * Runs the application's function, `work`. If `work` throws, returns the error. An error that was caused by the abort
+   * of the lease's signal is ignored.
+   *
+   * Once the signal has aborted, `work` has `drainMs` to end. After that time it is reported as overdue. With
+   * `abandonsOverdue`, this method then returns and leaves `work` running. Without that option, it keeps waiting until
+   * `work` ends or the lease's `maxHoldMs` has passed.
    */
   async runWork(lease: Lease, work: () => unknown, abandonsOverdue = false): Promise<Failure | undefined> {
     const { context, drainMs } = this.#host
@@ -133,8 +139,8 @@ export class BackgroundTask implements Task {
         alarm = setAlarm(abortedMs + drainMs, onOverdue)
       }
     })
-    // Hung work may leave the event loop empty, and the process would then exit. So this alarm keeps the process alive,
-    // unless the task has been stopped.
+    // If `work` hangs on a promise, the event loop may become empty, and the process would exit before the alarm fires.
+    // So the alarm keeps the process alive for as long as the task has not been stopped.
     const setAlarm = (atMs: number, fire: () => void): Alarm => alarms.set(atMs, fire, !this.stopped)
     const onStop = (): void => {
       if (alarm === undefined || alarm.atMs <= timeline.now()) return

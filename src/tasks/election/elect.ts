@@ -15,7 +15,7 @@ import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } 
 export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLike<unknown>
 
 const POLL_MS = 1_000
-/** Candidates poll at multiples of this, so that a store can batch the requests of many elections. */
+/** Poll times are rounded to multiples of this value. Many elections then poll together, so a store can batch them. */
 const POLL_TICK_MS = 50
 /** A leader function that returns sooner than this has probably left its work running in the background. */
 const SHORTEST_TERM_MS = 1_000
@@ -33,7 +33,10 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
 interface CampaignOptions {
   /** Called after a failure, with the length of the pause before the retry. */
   onFailure?(pauseMs: number): void
-  /** Whether to release the lease even if `work` is still running `drainMs` after its signal aborted. */
+  /**
+   * `work` may ignore its abort signal. If this option is true, the lease is released anyway, `drainMs` after the
+   * abort.
+   */
   readonly abandonsOverdue?: boolean
 }
 
@@ -78,8 +81,8 @@ export async function campaign(
 }
 
 /**
- * Calls `work`, and throws if it returns at once. Such a function has probably left work running in the background,
- * which would outlive the lease.
+ * Calls `work`. If `work` returns at once, it has probably left something running in the background that would outlive
+ * the lease. This function then throws.
  */
 export async function lead<Held extends Lease>(host: TaskHost, lease: Held, work: LeaderWork<Held>): Promise<void> {
   const { timeline } = host.context
@@ -105,8 +108,8 @@ function keepPolling({ context, settings }: TaskHost, task: BackgroundTask, opti
     const nowMs = context.timeline.now()
     if (attempt === 1 || error === undefined) failingSinceMs = undefined
     if (error !== undefined) failingSinceMs ??= nowMs
-    // A request that has timed out may still be answered within `lateMs`. So it is not reported as a failure before
-    // then.
+    // After a request has timed out, its answer can still arrive during the next `lateMs`. So a timeout is reported
+    // only when requests have been failing for `lateMs`.
     const mayBeLate = mayHaveBeenApplied(error) && nowMs - (failingSinceMs ?? nowMs) < lateMs
     if (error !== undefined && !mayBeLate && nowMs - reportedMs >= PAUSE_MS_MAX) {
       reportedMs = nowMs

@@ -19,9 +19,11 @@ export interface Group {
   readonly settleMs: number
   readonly forceMoves: boolean
   readonly ttlMs: number
-  /** How often a process reads the plan and the list of members. */
+  /** How often a process reads the plan (the assignment of partitions to processes) and the list of live processes. */
   readonly pollMs: number
-  /** Every live process holds a shared lease on this key, so its holders are the list of members. */
+  /**
+   * Every live process holds a shared lease on this key. Reading the key's holders gives the list of live processes.
+   */
   readonly membersKey: string
   readonly planRegister: CasRegister
   readonly leaseOptions: LeaseOptions

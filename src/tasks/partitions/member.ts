@@ -1,5 +1,6 @@
-// The loop of one member of a group, which is the set of processes that share the partitions. The member joins the list
-// of members, follows the plan that assigns partitions to members, and leaves.
+// The processes that share a set of partitions are called members. This is the loop of one member. It joins the member
+// list by acquiring a shared lease, the membership. Then it follows the plan, a stored table that assigns each
+// partition to a member. When its task stops, it leaves the list.
 
 import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
@@ -15,7 +16,10 @@ export class Member {
   readonly #task: BackgroundTask
   readonly #planner: Planner
   readonly #backoff = new Backoff()
-  /** How long a leaving process keeps serving a partition, so that the next owner has time to notice the new plan. */
+  /**
+   * When this process leaves, the next owners need time to notice the new plan. This process keeps serving its
+   * partitions for up to this long.
+   */
   readonly #handoverMs: number
   #membership: Lease | undefined
   #workingSinceMs: number | undefined
@@ -52,20 +56,21 @@ export class Member {
     const { token } = await this.#join()
     const plan = await this.#planner.refresh()
     if (this.#task.stopped) return
-    // After a forced revoke or a data loss, the member list reveals a lost membership sooner than a renewal would.
+    // A forced revoke or a data loss in the store can remove this process from the member list. The membership lease
+    // would notice that only at its next renewal. Release the lease here, so that the next poll joins again.
     if (!this.#planner.members.includes(token)) await this.#membership?.release()
     const isOldest = this.#planner.members[0] === token
     for (const partition of this.#partitions) {
       const next = this.#planner.holders.get(plan[partition.number] ?? Number.NaN)
       if (plan[partition.number] === token) partition.assign()
       else if (plan.length === 0) void partition.leave(this.#handoverMs)
-      // A member that dies soon after joining stays listed for a ttl, and its partitions would have no owner for that
-      // long. So the oldest member watches the partitions of a new member, and takes them if they stay free.
+      // A new member may die soon after joining. It then stays listed for a ttl, and the plan keeps assigning
+      // partitions to it. To keep those partitions served, the oldest member watches them and takes any that stay free.
       else if (next !== undefined) void partition.yieldTo(next, isOldest && next.heldMs < 2 * ttlMs)
     }
 
-    // If the work fails in most of this process's partitions, the process leaves for a while, so that the plan moves
-    // them to other members.
+    // If the work fails in most of this process's partitions, this process leaves the member list for a while. The plan
+    // then assigns its partitions to other members.
     const assigned = this.#partitions.filter(({ number }) => plan[number] === token)
     if (assigned.length === 0) return
     const nowMs = host.context.timeline.now()
@@ -83,8 +88,8 @@ export class Member {
   async #join(): Promise<Lease> {
     const { host, membersKey, leaseOptions, count } = this.#group
     if (this.#membership?.signal.aborted === false) return this.#membership
-    // The assignments of the old membership are given up, because the group may have changed meanwhile. Even its
-    // `count` may differ.
+    // While this process was not a member, the other members may have changed the plan, or even the number of
+    // partitions. So this process gives up the partitions that it had before.
     for (const partition of this.#partitions) void partition.leave(this.#handoverMs)
     await this.#membership?.release()
     this.#membership = await host.client.acquire(membersKey, {
@@ -101,7 +106,7 @@ export class Member {
 
   async #leave(): Promise<void> {
     await this.#membership?.release()
-    // If this fails, the other members write the plan at their next poll.
+    // Write a plan without this process. If that fails, the other members write the plan at their next poll.
     const plan = this.#group.host.context.closing ? [] : await this.#planner.refresh().catch(() => [])
     await Promise.all(this.#partitions.map((partition) => partition.leave(plan.length > 0 ? this.#handoverMs : 0)))
   }

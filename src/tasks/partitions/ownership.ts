@@ -1,6 +1,9 @@
-// Serves one partition for as long as this process holds its lease. The lease is released only after the running calls
-// have ended. If they outlast `drainMs`, this process keeps the lease and starts a new term: a period of serving with a
-// fresh abort signal. That way a hung call does not block the calls for other ids.
+// Serves one partition for as long as this process holds its lease. Before the partition moves to another process, this
+// process aborts the application's running calls and waits for them to end. Only then is the lease released.
+//
+// If a call has not ended after `drainMs`, the move is cancelled. This process keeps the lease and starts a new term: a
+// period of serving with a fresh abort signal. One hung call therefore does not stop the partition from serving other
+// ids.
 import type { Lease } from '../../client/lease.js'
 import { describeDuration } from '../../core/durations.js'
 import { sleep } from '../../core/sleep.js'
@@ -12,8 +15,8 @@ import { Term } from './term.js'
 
 export class Ownership {
   /**
-   * The running calls of `partitions.run`, and the running writes of a cache. A call maps to a function that lets the
-   * next call for its id start without waiting for it.
+   * The keys are the running calls of `partitions.run` and the running writes of a cache. Calls for the same id run one
+   * at a time. The value of a call is a function that abandons the call, so that the next call for that id can start.
    */
   readonly #calls = new Map<Promise<unknown>, (() => void) | undefined>()
   readonly #group: Group
@@ -23,7 +26,7 @@ export class Ownership {
   #isPrepared = false
   /** When this process began to move the partition to another process. */
   #movingSinceMs: number | undefined
-  /** Set until the calls that outlasted the previous term have ended. */
+  /** Set when running calls have made this process cancel a move. Cleared when those calls have ended. */
   #blocked: { readonly sinceMs: number; reportedMs: number } | undefined
 
   constructor(group: Group, election: BackgroundTask, lease: Lease, partition: number) {
@@ -33,12 +36,14 @@ export class Ownership {
     this.#term = new Term(lease, partition)
   }
 
-  /** The application's lease, while new calls are accepted. */
+  /** The lease object that the application sees. Undefined while the partition accepts no new calls. */
   get accepting(): Term | undefined {
     return this.#isPrepared && !this.#term.signal.aborted ? this.#term : undefined
   }
 
-  /** Like `accepting`, but also defined while the lease is only held for calls that are still running. */
+  /**
+   * Like `accepting`, but also defined while the partition refuses new calls and waits for the running calls to end.
+   */
   get leaseOfCalls(): Term | undefined {
     return this.#calls.size > 0 && this.#lease.held ? this.#term : this.accepting
   }
@@ -67,8 +72,8 @@ export class Ownership {
   }
 
   /**
-   * Starts a move, unless the calls that blocked the previous move are still running. Called at each poll while the
-   * move is due.
+   * Starts to move the partition to another process. Called at each poll for as long as that process waits for the
+   * lease. If running calls blocked the previous move, the next move starts only after those calls have ended.
    */
   move(): void {
     const { host, forceMoves, pollMs } = this.#group
@@ -77,8 +82,9 @@ export class Ownership {
       return
     }
     this.#movingSinceMs ??= this.#now()
-    // If the move is still unfinished after `drainMs`, then `work` is ignoring its signal. Abort the election (the task
-    // that holds the lease), because that task reports overdue work.
+    // Running calls delay a move by `drainMs` at most. If the move takes longer, the application's `work` function is
+    // ignoring its signal. The election (the background task that holds the lease) reports such work, but only after an
+    // abort. So the election is aborted in this case too.
     const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
     if (this.#calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
     else this.#term.end()
@@ -102,8 +108,8 @@ export class Ownership {
   }
 
   /**
-   * Waits for the running calls. Returns false if they outlast `drainMs` and this process can go on as the owner.
-   * Calls under a lost lease are not awaited, since they fail in any case.
+   * Waits for the running calls. Returns false if the move must be cancelled: the calls have not ended after `drainMs`,
+   * and this process can remain the owner. If the lease is lost, the wait ends, because the calls will fail anyway.
    */
   async #drain(sinceMs: number): Promise<boolean> {
     const { host, forceMoves } = this.#group
@@ -124,8 +130,8 @@ export class Ownership {
   }
 
   /**
-   * With `forceMoves` or `maxHoldMs`: if a call ignores its signal for `drainMs`, the next call for the same id may
-   * start.
+   * A call that ignores its abort signal blocks all later calls for the same id. If `forceMoves` or `maxHoldMs` is set,
+   * this method abandons such a call after `drainMs`, so that the next call can start.
    */
   #abandonCalls(endedMs: number): void {
     const { host, forceMoves, leaseOptions } = this.#group

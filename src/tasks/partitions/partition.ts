@@ -1,7 +1,9 @@
-// One partition in this process. The plan says which member (process) should own each partition. While the plan names
-// this process, it runs an election: a background task that waits for the partition's lease. The plan can name a
-// process that has died. So an owner releases the lease only when the next owner is waiting for it. And if a partition
-// stays free, another member takes it regardless of the plan.
+// This process's view of one partition. A stored plan says which member (process) should own each partition. While the
+// plan names this process, this process runs an election: a background task that waits for the partition's lease.
+//
+// The plan can name a member that has died. Two rules keep the partition served in that case. First, the current owner
+// releases the lease only when the planned owner is waiting for it. Second, if the partition stays free, another member
+// takes it regardless of the plan.
 
 import { type Holder, inspect } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
@@ -12,9 +14,12 @@ import type { Group } from './group.js'
 import { Ownership } from './ownership.js'
 import type { PartitionLease } from './types.js'
 
-/** The planned owner learns of the plan within one poll. A partition that is free for this many polls is taken. */
+/**
+ * Another member may take a partition that has been free for this many poll intervals. A live planned owner would have
+ * acquired it within one interval.
+ */
 const FREE_POLLS = 1.5
-/** A partition that another process holds is inspected again after this many polls at most. */
+/** While this process watches a partition that is held elsewhere, it inspects it at least once in this many polls. */
 const HELD_POLLS = 5
 
 export class Partition {
@@ -43,8 +48,8 @@ export class Partition {
   }
 
   /**
-   * This process's most recent period as the owner. It may be over, unless `this.lease` or `ownership.leaseOfCalls` is
-   * defined.
+   * This process's most recent period as the owner. The object remains after that period has ended. The period is known
+   * to be current only while `this.lease` or `ownership.leaseOfCalls` is defined.
    */
   get ownership(): Ownership | undefined {
     return this.#ownership
@@ -55,16 +60,16 @@ export class Partition {
     return this.#now() < this.#failingUntilMs
   }
 
-  /** Starts to campaign for the lease. Does nothing while an earlier election is ending; the next poll calls again. */
+  /** Starts an election for the lease. If an earlier election is still ending, the call at the next poll starts it. */
   assign(): void {
     this.#role = 'assigned'
     this.#campaign()
   }
 
   /**
-   * Called at each poll while the plan assigns the partition to another member, `next`. If the partition stays free,
-   * its last owner takes it back. With `standsIn`, this process takes it even if it was not the last owner. Never
-   * rejects.
+   * Called at each poll while the plan assigns the partition to another member, `next`. If this process owns the
+   * partition, it hands the partition over once `next` waits for the lease. If the partition stays free, this process
+   * takes it in two cases: it owned the partition recently, or `standsIn` is true. Never rejects.
    */
   async yieldTo(next: Holder, standsIn: boolean): Promise<void> {
     this.#role = 'yielding'
@@ -74,17 +79,17 @@ export class Partition {
     try {
       if (election === undefined) await this.#takeIfFree(standsIn)
       else if (election.lease === undefined) election.abort()
-      // Move only to a member that has lived for `settleMs`. A process in a crash loop also waits briefly for the
-      // lease, and would otherwise get the partition.
+      // A process in a crash loop waits for the lease briefly after each start, and should not get the partition. So
+      // the partition moves only after `next` has been a member for `settleMs`.
       else if (next.heldMs >= this.#group.settleMs) await this.#moveIfAwaited(election, next)
     } catch {
-      // The member's own poll reports a failing store.
+      // The store failed. The loop in member.ts polls the same store and reports failures.
     } finally {
       this.#isInspecting = false
     }
   }
 
-  /** Gives the partition up once any process is queued for the lease, or after `waitMs`. Serves it until then. */
+  /** Keeps serving the partition until another process waits for the lease, for `waitMs` at most. Then gives it up. */
   async leave(waitMs: number): Promise<void> {
     this.#role = 'leaving'
     while (this.#election !== undefined && this.#role === 'leaving') {
@@ -95,13 +100,17 @@ export class Partition {
     }
   }
 
-  /** Looks up the other process that holds the lease. The result is cached, because every misrouted call needs it. */
+  /**
+   * Looks up which other process owns the partition. The result is cached, because every call that reaches the wrong
+   * process needs it for its `NotOwnerError`.
+   */
   otherOwner(): Promise<Holder | undefined> | undefined {
     const { host, keyOf, pollMs } = this.#group
     if (this.#election?.lease?.held === true) return undefined
     const nowMs = this.#now()
     if (this.#lookup === undefined || nowMs >= this.#lookup.untilMs) {
-      // A caller waits for this lookup, so `lateMs: 0` ends it at the call timeout.
+      // The application is waiting for this lookup. With `lateMs: 0`, the lookup gives up at the call timeout instead
+      // of waiting for a late answer.
       const owner = inspect(host.context, keyOf(this.number), { ...host.settings(undefined), lateMs: 0 }).then(
         ({ holders }) => {
           const other = holders.find(({ token }) => token !== this.#ownToken)
@@ -144,8 +153,8 @@ export class Partition {
   }
 
   /**
-   * Campaigns for a partition that stays free. The last owner keeps checking for two ttls, in case the next owner gets
-   * the lease and then dies.
+   * Starts an election if the partition stays free. After this process has handed a partition over, the new owner may
+   * die. So this process keeps watching the partition for two ttls.
    */
   async #takeIfFree(standsIn: boolean): Promise<void> {
     const { host, keyOf, pollMs, ttlMs } = this.#group

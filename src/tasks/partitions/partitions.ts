@@ -92,8 +92,9 @@ function reportBlocked({ host, keyOf }: Group, partition: number, id: string): v
 }
 
 /**
- * As in `hold`, the call fails if the lease was lost. The next owner may have written meanwhile, so a value that the
- * call read from memory may be stale.
+ * Runs `work`. If the lease is lost meanwhile, the outcome is an error even if `work` succeeded, as in `leases.hold`.
+ * The reason is that the next owner may already have changed the data, so a value that `work` read from memory may be
+ * stale.
  */
 async function outcomeUnder(lease: PartitionLease, work: Call<unknown>): Promise<Outcome> {
   let outcome: Outcome
@@ -106,7 +107,7 @@ async function outcomeUnder(lease: PartitionLease, work: Call<unknown>): Promise
     lease.assertHeld()
     return outcome
   } catch (lost) {
-    // Many calls share the lease, so each call gets a new error that carries its outcome.
+    // All calls in the partition share the lease and its error. Create a separate error to carry this call's outcome.
     const error = new LeaseLostError(lease.key, lease.token, (lost as LeaseLostError).reason)
     error.outcome = outcome
     return { is: 'threw', error }

@@ -2,20 +2,23 @@
 // so a late or wrong plan costs time and never gives a partition two owners. Everything here is a pure function.
 import type { Json } from '../../protocol/contract.js'
 
-/** For each partition, the member that should own it. A member is identified by its token on `<name>#members`. */
+/**
+ * For each partition, the member (process) that should own it. Every member holds a shared lease on one common key, and
+ * the fencing token of that lease serves as its id.
+ */
 export type Plan = readonly number[]
 
 /**
- * With these limits a plan fits into the 4 KiB of a lease's `meta`, where it is stored. Members beyond `OWNERS_MAX` get
- * no partitions.
+ * The plan is stored in a lease's `meta`, which holds 4 KiB. These two limits make the plan fit. If there are more than
+ * `OWNERS_MAX` members, the youngest get no partitions.
  */
 export const PARTITIONS_MAX = 1_024
 export const OWNERS_MAX = 100
 
 /**
  * Assigns each partition without a live owner to the member with the fewest partitions. With `rebalance`, it then moves
- * as few partitions as possible until all shares differ by at most one. `members` must be non-empty and sorted oldest
- * first.
+ * partitions until no member has two more than another, using as few moves as possible. `members` must be non-empty and
+ * sorted oldest first.
  */
 export function nextPlan(previous: Plan, count: number, members: readonly number[], rebalance: boolean): Plan {
   const shares = members.slice(0, OWNERS_MAX).map((member) => ({ member, partitions: [] as number[] }))
@@ -25,7 +28,7 @@ export function nextPlan(previous: Plan, count: number, members: readonly number
     const list = partitionsOf.get(previous[partition]) ?? unowned
     list.push(partition)
   }
-  // Among members with equally few partitions, the youngest gets the next one, because in a rolling restart the older
+  // If several members tie for the fewest partitions, `fewest` picks the youngest. In a rolling restart, the older
   // members are about to leave.
   const fewest = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
   const most = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
@@ -41,7 +44,10 @@ export function isSamePlan(a: Plan, b: Plan): boolean {
   return a.length === b.length && a.every((member, partition) => member === b[partition])
 }
 
-/** The stored format. `members` lists tokens in base 36. `owners` has a two-digit index into it for each partition. */
+/**
+ * Returns the stored format. `members` lists the members' tokens in base 36. `owners` has two digits for each
+ * partition: the position of the partition's owner in `members`.
+ */
 export function encodePlan(plan: Plan): Json {
   const members = [...new Set(plan)]
   return {

@@ -1,12 +1,12 @@
-// Keeps the stored plan, which assigns partitions to processes, up to date with the live processes (the members). Every
-// process runs a planner, so none has to be elected. Planners compute the same plan from the same members, and the
-// register's compare-and-set lets only one of them write.
+// The stored plan assigns partitions to the live processes, called members. A planner updates the plan when members
+// join or leave. Every process runs a planner, so no leader has to be elected. Given the same members, all planners
+// compute the same plan. They write it with compare-and-set, so only one write succeeds.
 import type { Holder } from '../../client/inspect.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { Group } from './group.js'
 import { decodePlan, encodePlan, isSamePlan, nextPlan, type Plan } from './plan.js'
 
-/** While processes keep joining and leaving, rebalancing is delayed by at most this multiple of `settleMs`. */
+/** Rebalancing waits for a stable member list. If the list keeps changing, the wait ends after this many `settleMs`. */
 const SETTLE_TIMES_MAX = 6
 
 const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count
@@ -24,10 +24,14 @@ export class Planner {
     this.#group = group
   }
 
-  /** Returns the current plan, after updating it if needed. It is empty while no process may own a partition. */
+  /**
+   * Updates the stored plan if needed, and returns it. An empty result means that this process must own no partition,
+   * for example while the number of partitions is being changed.
+   */
   async refresh(): Promise<Plan> {
     const { host, planRegister, membersKey, count } = this.#group
-    // Read the plan first, so that the member list is never older than the list that the plan was made from.
+    // Read the plan before the member list. In the opposite order, a member could join and get partitions between the
+    // two reads. This process would not see that member, and would take its partitions away.
     const version = await planRegister.read()
     const { holders } = await host.inspect(membersKey)
     const stored = decodePlan(version.value)
@@ -58,7 +62,10 @@ export class Planner {
     return balanced
   }
 
-  /** A new `count` maps ids to other partitions. So all old owners must be gone before the first new owner starts. */
+  /**
+   * When `count` changes, an id can belong to a different partition, so an old owner and a new owner could both serve
+   * it. The change is therefore allowed only after all old partitions are free.
+   */
   async #mayChangeCount(storedCount: number, members: readonly Holder[]): Promise<boolean> {
     const { host, count, name, keyOf } = this.#group
     const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])

@@ -1,6 +1,6 @@
-// The lease that the application sees for a partition. Its signal is separate from that of the underlying lease. So
-// before the partition moves to another process, the owner can ask running calls to stop, and can keep the lease if
-// they do not stop.
+// The lease object that the application sees for a partition. It wraps the real lease, but has its own abort signal.
+// Before the partition moves to another process, the owner aborts this signal to ask the running calls to stop. The
+// real lease is unaffected, so the owner can keep the partition if the calls do not stop.
 import type { Lease, Released } from '../../client/lease.js'
 import { ClosedError } from '../../core/errors.js'
 import type { Grant } from '../../protocol/contract.js'
@@ -24,7 +24,10 @@ export class Term implements PartitionLease {
     lease.signal.addEventListener('abort', this.#onAbort)
   }
 
-  /** Reading the signal of the lease checks its deadline, in case the process froze. */
+  /**
+   * If the process was frozen, the real lease's deadline may have passed unnoticed. Reading `#lease.signal` makes the
+   * real lease check its deadline.
+   */
   get signal(): AbortSignal {
     if (this.#lease.signal.aborted) this.#onAbort()
     return this.#controller.signal

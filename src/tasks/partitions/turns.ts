@@ -1,9 +1,10 @@
-// Gives the calls for one id their turns, one at a time and in order.
+// Makes calls for the same id run one at a time, in the order of their arrival. A turn is the time in which one call
+// runs.
 import { Fifo } from '../../core/fifo.js'
 import type { Alarm } from '../../core/timers.js'
 import type { TaskHost } from '../task.js'
 
-/** A call that keeps the next one waiting for this long is reported. */
+/** If a running call blocks the next call for this long, a warning is reported. */
 export const BLOCKED_MS = 60_000
 
 interface Queue {
@@ -26,7 +27,9 @@ export class Turns {
     return this.#queues.has(id)
   }
 
-  /** Waits for the earlier calls. Returns the function that ends the turn, which may be called more than once. */
+  /**
+   * Waits until the earlier calls for `id` have ended. Returns a function that ends the turn; extra calls do nothing.
+   */
   async take(id: string): Promise<() => void> {
     const busy = this.#queues.get(id)
     const queue = busy ?? { waiting: new Fifo<() => void>(), alarm: undefined }

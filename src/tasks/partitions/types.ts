@@ -56,8 +56,9 @@ export interface Partitions {
 /** The methods that a cache with `owners` needs, in addition to the public methods. */
 export interface KeyOwners extends Partitions {
   /**
-   * Like `leaseOf`, but also returns the lease during a handover, as long as a `run` for this id is in progress. If it
-   * returns a lease, a move waits for `ended` as it waits for a call of `run`.
+   * Returns the lease for a cache write. While a partition is moving to another process, `leaseOf` returns undefined.
+   * This method still returns the lease then, if a call of `run` for this id is in progress. Whenever it returns a
+   * lease, the partition does not move until `ended` resolves, with the same limits as for a call of `run`.
    */
   leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined
 }

@@ -1,18 +1,20 @@
-// The time of day by which the schedules of a client run. It comes from the machine's clock, or from the store's clock
-// if the two are far apart. A machine with a wrong clock would otherwise start runs early, or conclude that a correctly
-// recorded run lies in the future.
+// The wall clock for the schedules of one client. Normally this is the machine's clock. A machine with a wrong clock
+// would start runs early, or conclude that a correctly recorded run lies in the future. So if the machine's clock
+// differs greatly from the store's clock, the schedules use the store's clock.
 
 import type { Context } from '../../client/context.js'
 import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
 
-/** Smaller differences are left alone, so that runs normally follow the clock that the application reads. */
+/**
+ * If the two clocks differ by no more than this, schedules use the machine's clock, which the application reads too.
+ */
 const TOLERANCE_MS = 10_000
-/** One measurement serves all schedules for this long. */
+/** A reading of the store's clock is reused by all schedules for this long. */
 const MEASURED_FOR_MS = 10_000
 
 export class Calendar {
   readonly #context: Context
-  /** The store's time of day at `atMs` of the client's timeline. */
+  /** The store's clock showed `storeMs` when the client's `timeline.now()` was `atMs`, give or take `errorMs`. */
   #measured: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
   #measuring: Promise<void> | undefined
   /** When the store last answered, with a time or without one. */

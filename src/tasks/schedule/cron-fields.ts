@@ -1,4 +1,4 @@
-// Parses the fields of a cron pattern as croner does. Each function returns undefined for an invalid field.
+// Parses the fields of a cron pattern as the library croner does. Each parser returns undefined for an invalid field.
 
 export interface Field {
   readonly name: string
@@ -6,9 +6,9 @@ export interface Field {
   readonly max: number
   /** The highest value that an open range, such as `*` or `3/2`, reaches. Default `max`. */
   readonly last?: number
-  /** The names of the values, from `min` on. */
+  /** Names for the values, such as `jan`. The first name stands for `min`. */
   readonly names?: readonly string[]
-  /** The further forms of this field, for messages. */
+  /** The special syntax that this field also accepts, as text for error messages. */
   readonly extensions?: string
 }
 
@@ -39,7 +39,7 @@ export interface CalendarDay {
 
 export type DayTest = (date: CalendarDay) => boolean
 
-/** The values of a list of numbers, ranges and steps. `text` is in lower case. */
+/** Expands a list of numbers, ranges and steps: `1,10-14/2` gives 1, 10, 12 and 14. `text` must be in lower case. */
 export function valuesOf(text: string, { min, max, last = max, names }: Field): number[] | undefined {
   const numberOf = (word: string): number =>
     /^\d+$/.test(word) ? Number(word) : names?.includes(word) ? names.indexOf(word) + min : Number.NaN

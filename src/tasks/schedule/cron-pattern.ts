@@ -35,7 +35,7 @@ function isFromAws(pattern: string): boolean {
   return fields.length === 6 && (fields[2] === '?' || fields[4] === '?')
 }
 
-/** Describes a syntax error in words that follow the name of the pattern: "must have…" or "is invalid…". */
+/** Describes a syntax error. The result is the second half of an error message: "must have…" or "is invalid…". */
 export function syntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
   const fields = fieldsOf(pattern)
@@ -52,8 +52,9 @@ export function syntaxProblem(pattern: string): string | undefined {
   if (isDay === undefined) return invalid(DAY)
   if (months === undefined) return invalid(MONTH)
   if (isWeekday === undefined) return invalid(WEEKDAY)
-  // If either the day or the weekday may match, a date always exists: every valid weekday field, even `5#5`, matches in
-  // each month of some year.
+  // Normally a date matches if its day or its weekday matches. A matching date then always exists, because even `5#5`
+  // (the fifth Friday) occurs in any given month in some year. The search for a date is needed only if both fields must
+  // match: when the weekday is a wildcard or starts with `+`.
   const mustBothMatch = /^(\+|[*?](,|$))/.test(weekday)
   const hasDate = !mustBothMatch || hasDay(months, (date) => isDay(date) && isWeekday(date))
   return hasDate ? undefined : 'is invalid: no date matches it'
@@ -68,7 +69,9 @@ function hasDay(months: readonly number[], test: DayTest): boolean {
   return false
 }
 
-/** Finds a pattern that is valid here, but has other times in the system that it was probably copied from. */
+/**
+ * Detects a valid pattern that was probably copied from AWS, Quartz or crontab, and would run at different times here.
+ */
 export function dialectProblem(pattern: string): string | undefined {
   if (isFromAws(pattern)) return AWS
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []

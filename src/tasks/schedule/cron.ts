@@ -1,5 +1,5 @@
-// Cron patterns. croner computes their times, and is loaded at the first use. Loading is asynchronous, but `schedule`
-// must throw at once for a bad pattern. So this file checks patterns without croner.
+// Cron patterns. The library croner computes their times. It is imported asynchronously when it is first needed. But
+// `schedule` must throw synchronously for a bad pattern, so this file checks patterns without croner.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { dialectProblem, syntaxProblem } from './cron-pattern.js'
@@ -14,7 +14,7 @@ export interface ParsedCron {
 export const isCron = (when: Schedule): when is string | CronSchedule =>
   typeof when === 'string' || ('cron' in Object(when) && !('nextRun' in Object(when)))
 
-/** Throws unless the pattern is valid, has times, and means the same in all dialects of cron. */
+/** Throws if the pattern is invalid, if it matches no date, or if other dialects of cron read it differently. */
 export function parseCron(when: string | CronSchedule): ParsedCron {
   const parsed = parseCronSyntax(when)
   const problem = dialectProblem(parsed.pattern)
@@ -45,7 +45,7 @@ export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timet
   return { nextRun: (after) => cron.nextRun(after) }
 }
 
-/** The members of croner's `Cron` that tell how it was made. */
+/** The parts of croner's `Cron` object that expose its pattern and options. */
 interface CronObject extends Partial<Timetable> {
   getPattern?(): string | undefined
   readonly options?: Readonly<Record<string, unknown>>

@@ -8,7 +8,9 @@ export const PROGRESS_SUFFIX = '#last'
 /** A run: its scheduled time, and how many of its starts count towards `STARTS_MAX`. */
 export type Run = { readonly time: number; readonly starts: number }
 
-/** The latest start of the job. It has no `outcome` while it runs, and after its process has died. */
+/**
+ * The latest start of the job. `outcome` is missing if the run is still going, or if its process died during the run.
+ */
 export type RunRecord = {
   readonly time: number
   readonly startedAt: number
@@ -28,8 +30,9 @@ export type Progress = {
   /** With `restartInterrupted`: the run that was started and has not ended. */
   readonly unfinished?: Run
   /**
-   * The next time in the schedule of the process that wrote this. No run was due between `last` and this time, even if
-   * the schedule has since been changed to include times in between.
+   * The first scheduled time after `last`, as computed by the process that wrote this record. The schedule may be
+   * changed later, and the new schedule may have times between `last` and `next`. Those that passed before the change
+   * do not count as missed runs.
    */
   readonly next?: number
   readonly run?: RunRecord
@@ -51,16 +54,17 @@ export type Decision =
   | { readonly is: 'start' | 'restart'; readonly run: Run }
 
 export const STARTS_MAX = 3
-/** A process that was up at the scheduled time has this long to start the run, however small `maxLateMs` is. */
+/** If a process was up at the scheduled time, it may start the run this late, even if `maxLateMs` is smaller. */
 export const ON_TIME_MS = 5_000
 /**
- * The record does not tell when a process died, and runs can be long. So an interrupted run may be restarted for at
- * least this long, even if `maxLateMs` is shorter.
+ * An interrupted run is restarted only if it is recent. After a crash, its age is counted from its start, because the
+ * time of the crash is unknown. A long run could then exceed `maxLateMs` before it even crashed. So the age limit for a
+ * restart is at least this value.
  */
 const RESTART_LATE_MS_MIN = 86_400_000
 /**
- * Progress that lies more than this far in the future is ignored. Otherwise one fast clock could stop the job for
- * years.
+ * A process with a wrong clock can record a run far in the future, which could stop the job for years. So the stored
+ * progress is ignored if `last` is more than this far ahead.
  */
 export const AHEAD_MS_MAX = 3_600_000
 
@@ -76,14 +80,16 @@ export function parseProgress(value: Json): Progress | undefined {
   }
 }
 
-/** Whether the stored `next` was written for a different schedule: it is not one of the times of `rules`. */
+/**
+ * Whether the stored `next` comes from a different schedule, that is, this process's schedule has no run at that time.
+ */
 export function isForeign({ last, next }: Progress, rules: Rules): boolean {
   return next !== undefined && rules.next(last) !== next && rules.next(next - 1) !== next
 }
 
 /**
- * Returns the time after which runs can be due. If the schedule was changed, its times from before the change are not
- * due.
+ * Returns the time after which runs can be due. Normally that is `last`. After a change of the schedule it can be
+ * later. For example, if a daily job becomes hourly at noon, the hours of that morning are not missed runs.
  */
 export function dueAfter(progress: Progress, rules: Rules): number {
   const { last, next } = progress

@@ -61,7 +61,10 @@ export class Schedules {
   }
 }
 
-/** Checks `when` at once, so that a broken schedule throws to the caller. Only a cron pattern has to load anything. */
+/**
+ * Checks `when` synchronously, so that an invalid schedule throws to the caller. Returns a function that loads the
+ * timetable. That function is asynchronous only for a cron pattern, which needs the cron library to be imported.
+ */
 function timesOf(when: Schedule, nowMs: number): () => NextTime | Promise<NextTime> {
   if (isCron(when)) {
     const cron = parseCron(when)

@@ -53,7 +53,9 @@ interface Stored {
 
 /** The pause between checks while a run is due or running, and another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
-/** Timers stop during a suspension and ignore clock changes, so the wall clock is read at this interval. */
+/**
+ * Timers pause while the machine is suspended, and ignore clock changes. So a long sleep rereads the clock this often.
+ */
 const CLOCK_CHECK_MS = 30_000
 /** Stored progress that lies more than this far in the future is reported. */
 const AHEAD_MS_NORMAL = 60_000
@@ -65,17 +67,21 @@ export class Scheduler {
   readonly #task: BackgroundTask
   readonly #job: Job
   /**
-   * Its signal is passed to the job's leases. It aborts when the task is stopped. With `finishOnShutdown`, the abort is
-   * delayed while a run is going.
+   * Aborts the job's leases when the task is stopped. With `finishOnShutdown`, a run that is in progress first gets
+   * time to finish.
    */
   readonly #shutdown = new AbortController()
-  /** Rebuilt before each check, because a clock correction changes `upSinceMs` (when `schedule` was called). */
+  /**
+   * Rebuilt before each check. `upSinceMs` is the wall-clock time of the `schedule` call, so it shifts whenever the
+   * clock is corrected.
+   */
   #rules!: Rules
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number | undefined
   /**
-   * Whether this schedule's next time has been in the register. It stays true even if a process with a different
-   * schedule overwrites that time.
+   * True once this process has seen or written its own schedule's next time in the register. Another process with a
+   * different schedule may overwrite that time. The flag then stays true, so that the two processes do not keep
+   * overwriting each other.
    */
   #isAnnounced = false
   /** The reason for the next `run-skipped` events. */
@@ -148,13 +154,15 @@ export class Scheduler {
   /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
   async #check(): Promise<boolean> {
     const { reports, next, leaseOptions } = this.#job
-    // Read before acquiring. Otherwise a process with a slow clock could hold the lease when the next run is due.
+    // Read the register first, and acquire the lease only if there is something to do. A process with a slow clock
+    // checks late. If it always acquired the lease, it could block another process from starting the next run.
     const { stored, exists } = await this.#read()
     const { progress } = stored
     const afterMs = dueAfter(progress, this.#rules)
     const decision = decide(progress, this.#now(), this.#rules)
     if (decision.is === 'too-late') reports.skippedBetween(next, afterMs, decision.time, this.#missedBecause)
-    // A new or changed job records its next time. If no process is up at that time, the run can then be started late.
+    // A new or changed job must write its next time to the register, even if no run is due. If all processes are down
+    // at that time, a process that starts later can then see the missed run and start it.
     this.#isAnnounced ||= exists && (progress.next === undefined || progress.next === next(afterMs))
     if (exists && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
 
@@ -186,9 +194,10 @@ export class Scheduler {
   }
 
   /**
-   * Takes the next steps under the lease, and returns what `#check` returns. `stored` was read before the lease was
-   * granted. It may be out of date, in which case the write fails. So each step writes the register first, and acts
-   * only if the write succeeds.
+   * Takes the next steps under the lease. Returns true if nothing is left to do before the next scheduled time.
+   *
+   * `stored` was read before the lease was granted, so another process may have changed the register since. A write
+   * fails in that case. Each step therefore writes the register first, and acts only if the write succeeds.
    */
   async #advance(lease: LeaseHandle, stored: Stored, mustAnnounce: boolean): Promise<boolean> {
     const { reports } = this.#job
@@ -216,8 +225,8 @@ export class Scheduler {
   }
 
   /**
-   * Records the next time of this process's schedule. If the register held the next time of a different schedule, and
-   * that time was missed, reports it as skipped.
+   * Writes the next time of this process's schedule to the register. After a change of the schedule, this overwrites
+   * the old schedule's next time. If that time passed before this process came up, its run is reported as skipped.
    */
   async #announce(lease: Lease, stored: Stored): Promise<boolean> {
     const { progress } = stored
@@ -266,11 +275,12 @@ export class Scheduler {
     // This write is safe even if the lease is lost, because it fails if another process has written the register in the
     // meantime.
     const written = await this.#write(lease, withNext(ended, Math.max(passed, afterMs), this.#rules), started)
-    // A restart takes priority over other due runs. So after a restart, return false to check for them.
+    // An interrupted run is restarted before any newer run starts, so a newer run may still be due after a restart.
+    // Returning false makes the loop check again.
     return written !== undefined && !toRestart && !isRestart && lease.signal.aborted === false
   }
 
-  /** Calls the job's function. `passed` is the latest scheduled time that was skipped because the run was going. */
+  /** Calls the job's function. Scheduled times that pass while it runs are skipped; `passed` is the latest of them. */
   async #work(
     lease: LeaseHandle,
     time: number,

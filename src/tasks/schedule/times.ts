@@ -22,8 +22,8 @@ export type Schedule = string | CronSchedule | number | Timetable
 export type NextTime = (afterMs: number) => number
 
 /**
- * When daylight saving ends, a cron library can return a past time. The library is then asked again, each time for a
- * moment that is later by the next of these offsets.
+ * When daylight saving ends, a cron library that is asked for the next time after T can return a time before T. It is
+ * then asked again with T plus each of these offsets, until it returns a time after T.
  */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 

@@ -25,7 +25,10 @@ export interface ScheduledRun extends Lease {
   readonly scheduledFor: Date
 }
 
-/** The argument of a scheduled function. It is separate so that a test double of `ScheduledRun` can omit its method. */
+/**
+ * The argument of a scheduled function. `markDone` is declared here and not in `ScheduledRun`, so that a test double of
+ * `ScheduledRun` does not need that method.
+ */
 export interface CurrentRun extends ScheduledRun {
   /** Says that the run has done all its work. It then counts as finished, even if its signal has aborted. */
   markDone(): void
