@@ -95,8 +95,8 @@ class ClientWithTasks extends Client implements LeaseClient {
   }
 
   /**
-   * The base class aborts the tasks' leases and waits until they are released. So this override only has to end the
-   * tasks' loops.
+   * Each task runs a loop that acquires leases. `super.close` aborts the work under those leases and waits until they
+   * are released, but it does not know the loops. This override stops the loops.
    */
   override close(options?: { drainMs?: number | undefined }): Promise<void> {
     const closed = super.close(options)

@@ -1,11 +1,12 @@
-// The format of a grant in a header: a dictionary of strings (RFC 9651), such as
+// Writes a grant into an HTTP header and reads it back. The value is a structured-field dictionary (RFC 9651):
 //
 //   Fencing-Grant: token="1764543210123456", key="invoice%3A42", claim="sha256-N3t…"
 //
-// The token is a string because integers of structured fields have at most 15 digits. The key is percent-encoded
-// because strings of structured fields are ASCII. The claim is sent as a digest, because headers end up in logs, and a
-// reader of the claim could renew or release the lease. A fence only compares claims for equality, so a digest is
-// enough.
+// The token is a string, because RFC 9651 allows only 15 digits in an integer. The key is percent-encoded, because RFC
+// 9651 allows only ASCII in a string.
+//
+// Headers end up in logs, and the claim is enough to renew or release the lease. So the header carries only a digest of
+// the claim. A fence only compares claims for equality, and a digest serves that purpose.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkGrant } from '../fence/fence.js'
@@ -19,11 +20,14 @@ export const GRANT_HEADER = 'Fencing-Grant'
 export type ClaimForm = 'digest' | 'full'
 
 /**
- * Returns the header value for a grant. `full` sends the claim itself instead of its digest. It is needed only if the
- * holder also passes its grant directly to the same fence, which would take the claim and its digest for two claims.
- * Use `full` only on a trusted connection.
+ * Returns the header value for a grant. By default the value contains a digest of the claim.
  *
- * Throws InvalidArgumentError for an invalid grant, and for one with a `limit` above 1, which no fence can check.
+ * A holder may reach the same fence in two ways: through this header, and directly with its grant. The fence would then
+ * see the digest and the claim as two different claims. In that case pass `'full'`, which sends the claim itself. Use
+ * `'full'` only on a trusted connection.
+ *
+ * Throws InvalidArgumentError if the grant is invalid or has a `limit` above 1. No fence can check a grant with such a
+ * limit.
  *
  * @example
  * ```ts
@@ -37,7 +41,8 @@ export function formatGrant(grant: Grant, claim: ClaimForm = 'digest'): string {
 }
 
 /**
- * Parses a header value. The claim of the result is the one that was sent (`sha256-…`), and its holder is empty.
+ * Parses a header value into a grant. The grant's `claim` is a digest (`sha256-…`), unless the sender chose the form
+ * `'full'`. The grant's `holder` is empty.
  *
  * Throws InvalidArgumentError for a malformed value.
  *

@@ -13,8 +13,8 @@ export interface HonoContext {
 }
 
 /**
- * Handles `Idempotency-Key` for the routes that follow, as `idempotent` does. The handler gets the run from
- * `c.get('run')`.
+ * Returns a middleware that handles `Idempotency-Key` for the routes that follow. The rules are those of `idempotent`.
+ * In the handler, `c.get('run')` returns a `RunInfo`, which describes the current execution.
  *
  * @example
  * ```ts
@@ -51,7 +51,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       c.set('run' as never, run as never)
       await next()
       const { error } = c as { error?: Error }
-      const failed = error !== undefined && !('getResponse' in error) // an HTTPException is a deliberate response
+      const failed = error !== undefined && !('getResponse' in error) // an HTTPException is thrown on purpose
       return { ...(await capture(c.res, gate.responseBytesMax)), failed }
     })
     if (result === undefined) {

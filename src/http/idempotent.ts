@@ -7,20 +7,23 @@ import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.j
 import { readBounded, responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
 
-/** A web-standard handler. `run` is undefined where the request needs no key. */
+/** A web-standard handler. If the request needs no idempotency key, `run` is undefined. */
 export type IdempotentHandler = (request: Request, run: RunInfo | undefined) => Response | Promise<Response>
 
 /**
  * Handles the `Idempotency-Key` header for a web-standard handler, following draft-ietf-httpapi-idempotency-key-header.
- * A repeat gets the stored response with `Idempotency-Replayed: true`. A 5xx response is stored like a success. After a
- * 4xx response the handler runs again.
+ * The handler's response is stored, even if its status is 5xx. A repeated request gets the stored response, with
+ * `Idempotency-Replayed: true`. A 4xx response is not stored, so a repeated request runs the handler again.
  *
- * Errors are problem documents (RFC 9457): 400 for a missing or malformed key, 422 if the key was used for another
- * request, 409 with Retry-After while the first request runs, 500 if its outcome is unknown (its handler threw), and
- * 503 if the store is unreachable.
+ * Errors are sent as problem documents (RFC 9457):
+ * - 400: the key is missing or malformed.
+ * - 409, with Retry-After: the first request with this key is still running.
+ * - 422: the key was used for a different request.
+ * - 500: the outcome of the first request is unknown, for example because its handler threw.
+ * - 503: the store is unreachable.
  *
  * The handler's second argument, `run`, describes this execution. Pass `run.key` to other services as their idempotency
- * key. The request body is buffered first, up to `bodyBytesMax`.
+ * key. The request body is buffered before the handler runs, up to `bodyBytesMax`.
  *
  * @example
  * ```ts
@@ -93,7 +96,8 @@ export function incomingOf(
 /** Reads a handler's response up to the size limit. */
 export async function capture(response: Response, bytesMax: number): Promise<Captured> {
   const { bytes, rest } = await readBounded(response.body, bytesMax)
-  // The buffered response gets a `content-length`. Clients refuse a response that also has `transfer-encoding`.
+  // The server adds `content-length` when it sends a buffered body. Clients refuse a response that has both
+  // `content-length` and `transfer-encoding`.
   const headers = [...response.headers].filter(([name]) => name !== 'transfer-encoding')
   return { status: response.status, headers, body: bytes, rest }
 }

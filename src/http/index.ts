@@ -1,4 +1,5 @@
-// `holdfast/http`: grants in requests, guards before handlers, and the `Idempotency-Key` header.
+// The entry `holdfast/http`. It sends grants in HTTP requests, checks a received grant against a fence, and handles the
+// `Idempotency-Key` header.
 export { expressIdempotent } from './express.js'
 export type { ExpressRequest, ExpressResponse } from './express-types.js'
 export {

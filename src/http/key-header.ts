@@ -1,5 +1,5 @@
-// Parses the `Idempotency-Key` header, a structured-field string. Many clients omit the quotes, so a value gives the
-// same key with or without them.
+// Parses the `Idempotency-Key` header. The specification requires a string in double quotes, but many clients omit the
+// quotes. Both forms are accepted: `"abc"` and `abc` are the same key.
 
 const KEY_LENGTH_MAX = 255
 

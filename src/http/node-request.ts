@@ -1,5 +1,5 @@
-// Helpers for the Node requests and responses that Express and Fastify share: headers, and bodies that are still
-// unread.
+// Helpers for the Express and Fastify adapters. They convert Node's headers, and read a request body that no parser has
+// read yet.
 import { type Incoming, TOO_LARGE } from './gate.js'
 import { concat } from './problem.js'
 
@@ -32,7 +32,10 @@ export function nodeIncoming(
   }
 }
 
-/** An error with an HTTP status, such as those of `http-errors`, is a deliberate response. */
+/**
+ * Whether an error carries an HTTP status, as the errors of `http-errors` do. A handler throws such an error on
+ * purpose, in order to respond with that status. The handler has not failed then.
+ */
 export function hasStatus(error: unknown): boolean {
   const { status, statusCode }: { status?: unknown; statusCode?: unknown } = Object(error)
   return status !== undefined || statusCode !== undefined
@@ -94,8 +97,8 @@ export async function peek(request: NodeRequest, bytesMax: number): Promise<Uint
       if (!request.complete) return
       const body = concat(chunks, length)
       request.unshift(body) // must happen in this tick, before the stream emits 'end'
-      // `new Response(request)` refuses a stream that is marked as read. Node has no public way to clear the mark, so
-      // this resets a private field.
+      // The handler may read the body with `new Response(request)`, which refuses a stream that is marked as read. Node
+      // has no public way to clear the mark, so the next line resets a private field.
       if (request._readableState !== undefined) request._readableState.dataEmitted = false
       settle(() => resolve(body))
     }

@@ -1,5 +1,6 @@
-// The fingerprint that distinguishes a repeat from another request with the same key. It covers the method, path,
-// query, content type, body and uploaded files.
+// Computes the fingerprint of an HTTP request. If two requests have the same idempotency key, their fingerprints show
+// whether the second request repeats the first. The fingerprint covers the method, path, query, content type, body and
+// uploaded files.
 import { fingerprintOf, fingerprintOfJson } from '../idempotency/fingerprint.js'
 import { sha256, sha256OfFile } from '../idempotency/sha256.js'
 
@@ -28,7 +29,8 @@ export async function fingerprintOfRequest(
     target,
     type,
     body: fingerprintOfBody(parsed, type),
-    files: described.length === 0 ? undefined : described, // an empty list would not match stored fingerprints
+    // Stored fingerprints of requests without files were computed without this field. `[]` would give another hash.
+    files: described.length === 0 ? undefined : described,
   })
 }
 
@@ -46,9 +48,12 @@ function fingerprintOfBody(body: unknown, type: string): string {
   return isJson ? fingerprintOfParsed(body) : fingerprintOf(body)
 }
 
-const latin1 = new TextDecoder('latin1') // a character for each byte
+const latin1 = new TextDecoder('latin1') // one character per byte, so text offsets are byte offsets
 
-/** Hashes each part of a form with its headers. The boundary is left out, since clients choose a new one each time. */
+/**
+ * Hashes each part of a multipart form, including the headers of the part. The boundary is left out, because a client
+ * chooses a new boundary when it repeats a request.
+ */
 function digestsOfParts(body: Uint8Array): string[] | undefined {
   const text = latin1.decode(body)
   const boundary = /^--[^\r\n]{1,70}(?=\r\n)/.exec(text)?.[0]
@@ -62,8 +67,9 @@ function digestsOfParts(body: Uint8Array): string[] | undefined {
 }
 
 /**
- * Hashes parsed JSON. If `fingerprintOf` refuses the value, its JSON text is hashed instead. Throws for values that
- * JSON cannot represent.
+ * Hashes the result of a JSON parser. `fingerprintOf` throws for some values that a parser can return, such as a string
+ * with a lone surrogate. Such a value is converted back to JSON text, and the text is hashed. If the value is not plain
+ * data (a Map, for example), this function throws.
  */
 function fingerprintOfParsed(data: unknown): string {
   try {
@@ -123,14 +129,15 @@ export interface UploadedFile {
 export function filesIn(value: unknown, field = ''): UploadedFile[] {
   if (typeof value !== 'object' || value === null) return []
   if (Array.isArray(value)) return value.flatMap((file) => filesIn(file, field))
-  const isFile = Object.values(value).some((member) => typeof member !== 'object') // such as a file's name
+  // A file has primitive properties, such as its name. An object that groups files by field name contains only objects.
+  const isFile = Object.values(value).some((member) => typeof member !== 'object')
   if (isFile) return [{ fieldname: field, ...value }]
   return Object.entries(value).flatMap(([name, file]) => filesIn(file, name))
 }
 
 /**
- * Describes a file by its names, type and digest. If the middleware has sent the bytes elsewhere, the size replaces the
- * digest.
+ * Describes a file by its field name, file name, type and digest. Some middleware keeps the content neither in memory
+ * nor on disk, but streams it to remote storage. The description then has the file's size instead of a digest.
  */
 async function describe(file: UploadedFile): Promise<unknown> {
   const name = file.originalname ?? file.originalFilename ?? file.name ?? ''
@@ -166,7 +173,8 @@ async function plainField(value: unknown): Promise<unknown> {
     return [(value as { name?: string }).name ?? '', value.type, sha256(new Uint8Array(await value.arrayBuffer()))]
   }
   const part = value as Partial<Part> | null
-  // A client cannot send a function, so an object with `toBuffer` must come from the parser.
+  // @fastify/multipart represents a file as an object with the method `toBuffer`. A client cannot imitate such an
+  // object, because a request cannot contain a function.
   if (typeof part?.toBuffer === 'function') {
     const bytes = await part.toBuffer()
     const size = part.file?.bytesRead ?? 0

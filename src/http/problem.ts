@@ -10,7 +10,7 @@ export interface Answer {
 /** The content of a problem document. */
 export interface Problem {
   readonly status: number
-  /** For programs: the `code` of the document, and the end of its `type`. */
+  /** The machine-readable name of the problem, such as `KEY_MISSING`. The document's `type` is derived from it. */
   readonly code: string
   readonly title: string
   readonly detail: string
@@ -59,7 +59,7 @@ export function prependBytes(start: Uint8Array, rest: ReadableStream<Uint8Array>
   })
 }
 
-/** Reads a body until it ends or exceeds `bytesMax`. In the second case `rest` is the unread part. */
+/** Reads a body until it ends or exceeds `bytesMax`. If the body is too long, `rest` is its unread part. */
 export async function readBounded(
   body: ReadableStream<Uint8Array> | null,
   bytesMax: number,

@@ -1,5 +1,6 @@
-// The stored form of a response: status, headers and body. Hop-by-hop headers, the date and the length are left out,
-// because a replay is a new message. By default cookies are left out too, because their session may have ended.
+// Encodes a response (status, headers and body) so that it can be stored and replayed to a repeated request. A replay
+// is a new HTTP message, so `date`, `content-length` and hop-by-hop headers are not stored. By default cookies are not
+// stored either, because a cookie's session may have ended by the time of the replay.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Codec } from '../idempotency/codec.js'

@@ -1,4 +1,5 @@
-// Asks all clients and caches of the process for their current numbers, and adds them up by group.
+// Collects the current measurements of all clients and caches in the process. The measurements are added up by group:
+// for example, the locks `invoice:1` and `invoice:2` both count under `invoice`.
 
 import type { Attributes } from '@opentelemetry/api'
 import { getOrInsert } from '../core/maps.js'
@@ -8,11 +9,11 @@ import type { ObservedName, Point } from './instruments.js'
 
 const RESULTS = { memory: 'memoryHits', store: 'hits', stale: 'staleHits', miss: 'misses' } as const
 
-/** Numbers by metric and attributes. */
+/** Holds one value (a point) for each combination of metric and attributes. */
 export class Points {
   readonly #points = new Map<string, Point>()
 
-  /** The point starts at 0. */
+  /** Returns the point for this metric and these attributes. A missing point is created with the value 0. */
   at(name: ObservedName, attributes: Attributes): Point {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
     return getOrInsert(this.#points, id, () => ({ name, attributes, value: 0 }))
@@ -24,7 +25,10 @@ export class Points {
 }
 
 export class Collector {
-  /** The points that outlive a collection. Counters never fall, even if their cache is gone. */
+  /**
+   * The points are kept from one collection to the next. A counter therefore keeps its total after the cache that it
+   * counted has been garbage-collected.
+   */
   readonly totals = new Points()
   readonly #groups: Groups
   readonly #counted = new WeakMap<object, Record<CacheCounter, number>>()
@@ -34,8 +38,8 @@ export class Collector {
   }
 
   /**
-   * If a series is not reported, the OpenTelemetry SDK repeats its last value. So every series is always reported, with
-   * the value 0 if there is no current reading.
+   * Returns all points. If a time series were left out, the OpenTelemetry SDK would repeat its last value: a released
+   * lease would still count as held. So a series without a current measurement is reported as 0.
    */
   collect(): Iterable<Point> {
     for (const point of this.totals.all())
@@ -57,16 +61,19 @@ export class Collector {
     } else {
       const { is, name, kind } = reading
       const attributes = this.#groups.ofLease(name, kind)
+      // A process that shares in partitions announces itself with a lease on `<name>#members`. That lease is not a
+      // partition, so it is not counted.
       const isMembership = kind === 'partition' && name.endsWith('#members')
       totals.at('held', attributes).value += is === 'held' && !isMembership ? 1 : 0
-      // Prometheus sees the first skipped run only if the counter was 0 before.
+      // Prometheus detects an increase by comparing two samples. If the counter first appeared with the value 1,
+      // Prometheus would miss the first skipped run. So each schedule's counters are created in advance, at 0.
       if (kind === 'schedule')
         for (const because of ['too-late', 'still-running', 'store-failed'])
           totals.at('skips', { ...attributes, 'error.type': because })
     }
   }
 
-  /** Adds what a namespace has counted since the last collection. */
+  /** `stats` has the running totals of one cache namespace. Adds their increase since the previous collection. */
   #addStats(namespace: string, stats: Readonly<Record<CacheCounter, number>>): void {
     const { totals } = this
     const before = this.#counted.get(stats)

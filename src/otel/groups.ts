@@ -1,4 +1,5 @@
-// Names the group under which a key is counted. The number of groups is limited, and with it the number of time series.
+// Chooses the group under which a key is counted in metrics. Each group creates time series, so the number of groups is
+// limited. When the limit is reached, new names are counted under the group `other`.
 import { getOrInsert } from '../core/maps.js'
 import type { LeaseKind } from '../core/telemetry.js'
 
@@ -8,12 +9,18 @@ const GROUPS_MAX = 100
 export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
 
 export class Groups {
-  /** Each kind has its own limit, so that many locks cannot push an election into `other`. */
+  /**
+   * The group names in use. Each kind has its own limit, so an election gets its own group even if locks have reached
+   * their limit.
+   */
   readonly #known = new Map<LeaseKind | 'cache', Set<string>>()
 
   /**
-   * A lock is grouped by the prefix of its key, but a task (such as an election) keeps its whole name. Otherwise the
-   * sum over `mailer:eu` and `mailer:us` would hide that one of them has no leader.
+   * The group depends on the kind of lease:
+   * - A lock is grouped by the prefix of its key: `invoice:42` counts under `invoice`.
+   * - The keys of partitions lose their suffix: `orders#3` and `orders#members` count under `orders`.
+   * - An election or a schedule keeps its whole name. If the elections `mailer:eu` and `mailer:us` shared a group, the
+   *   sum would not show which election has no leader.
    */
   ofLease(key: string, kind: LeaseKind): LeaseAttributes {
     const end = kind === 'lease' ? key.search(/.[:/]/) + 1 : kind === 'partition' ? key.search(/#(\d+|members)$/) : 0

@@ -2,5 +2,6 @@
 import { telemetry } from '../core/telemetry.js'
 import { OtelObserver } from './observer.js'
 
-// A process that imports it both as an ES module and as CommonJS still counts everything once.
+// A process may load this module twice, as an ES module and as CommonJS. Only the first copy installs an observer, so
+// nothing is counted twice.
 telemetry.observer ??= new OtelObserver()

@@ -2,10 +2,13 @@
 import type { Attributes, Histogram, MeterProvider, Observable } from '@opentelemetry/api'
 
 const SECONDS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 2.5, 5, 10, 30, 120, 600, 3_600]
-/** Buckets for the share of the ttl left at a renewal. Keep 0.25: the alert for late renewals uses it. */
+/**
+ * Buckets for the fraction of the ttl that remains when a lease is renewed. Do not remove 0.25: the alert for late
+ * renewals uses that bucket.
+ */
 const SHARES = [0.1, 0.25, 0.4]
 
-/** The metrics that are read when they are collected: name, type, unit and description. */
+/** The observable metrics, whose values the SDK requests at each collection. Columns: name, type, unit, description. */
 const OBSERVED = {
   held: ['lease.held', 'UpDownCounter', '{lease}', 'Leases that this process holds'],
   waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers that wait for a key'],
@@ -33,7 +36,7 @@ export interface Histograms {
   readonly renewal: Histogram
 }
 
-/** Creates all metrics. `collect` supplies the points of those that are not histograms. */
+/** Creates all metrics and returns the histograms. The SDK gets the values of the other metrics from `collect`. */
 export function createInstruments(provider: MeterProvider, collect: () => Iterable<Point>): Histograms {
   const meter = provider.getMeter('holdfast')
   const observables = new Map<string, Observable>()

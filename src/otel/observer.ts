@@ -1,4 +1,5 @@
-// Turns the hooks of clients and caches into metrics and spans.
+// Clients and caches call this observer when something happens, such as a wait, a renewal or the end of a lease. The
+// observer turns those calls into OpenTelemetry metrics and spans.
 import { context, type MeterProvider, metrics, type Span, SpanStatusCode, trace } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
 import type { LeaseKind, ObservedLease, ObservedWait, Observer } from '../core/telemetry.js'
@@ -16,8 +17,9 @@ export class OtelObserver implements Observer {
   #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
 
   /**
-   * Checks regularly for a new meter provider. The hooks check too, but a process that only waits as a standby or only
-   * uses the cache may never call a hook.
+   * The application may set its meter provider after it has imported this module. `#histograms` notices the new
+   * provider when a duration is recorded. But a process that only uses the cache, or only waits to become leader, may
+   * never record a duration. So a timer calls `#histograms` too.
    */
   constructor() {
     const check = (nextMs: number): void => {
@@ -30,7 +32,8 @@ export class OtelObserver implements Observer {
   waitBegan(key: string, kind: LeaseKind): ObservedWait {
     const attributes = this.#groups.ofLease(key, kind)
     const waiting = this.#collector.totals.at('waiting', attributes)
-    // Calls share round trips, so the answer may arrive in the async context of another request.
+    // The parent of the spans is captured here, in the caller's async context. Several callers can share one round trip
+    // to the store, so the answer may arrive in the context of another caller.
     const parent = context.active()
     const startMs = systemClock.monoMs()
     let previousHolder: string | undefined
@@ -40,7 +43,8 @@ export class OtelObserver implements Observer {
       if (!isOver) waiting.value--
       isOver = true
     }
-    // Tasks get no spans, and their waits are not timed: a standby waits for days.
+    // Only ordinary locks get spans and a recorded wait time. Elections, schedules and partitions get neither, because
+    // a standby process can wait for days.
     const end = (lease: ObservedLease | undefined, error?: string): void => {
       finish()
       if (kind !== 'lease') return

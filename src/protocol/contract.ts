@@ -9,13 +9,13 @@
 //   G6  A withdrawn claim is refused, even if its acquire arrives later.
 //   G8  Wake-ups only shorten the wait. Waiting clients get the key without them too.
 //   G11 Two different keys never share a lease, and a key is returned exactly as it was sent.
-//   G13 Held, unreachable, unknown and lost are four different answers.
+//   G13 The caller can tell four cases apart: key held by others, store unreachable, outcome unknown, lease lost.
 
 import type { CallOptions } from '../core/store-call.js'
 
 export type { CallOptions }
 
-/** The highest `limit`. Most stores read all holders of a key in each operation, so their number is bounded. */
+/** The highest allowed `limit`. A maximum is needed because most stores read all holders of a key in each operation. */
 export const LIMIT_MAX = 1_000
 
 /** A value that JSON can carry. */
@@ -34,8 +34,8 @@ export interface Grant {
   /** A label for people. Never compared. */
   readonly holder: string
   /**
-   * The request's `limit`, if above 1. Fences refuse such a grant, because they would admit only the newest of its
-   * holders.
+   * The request's `limit`, if above 1. The key can then have several holders at once, each with a different token. A
+   * fence would admit only the holder with the highest token, so fences refuse every grant that has a `limit`.
    */
   readonly limit?: number
 }
@@ -48,9 +48,12 @@ export interface AcquireRequest {
   /** Whole ms, at least 1. */
   readonly ttlMs: number
   /**
-   * How many claims may hold the key while this one does: 1 to 1,000. Default 1. The holders, the waiters ahead of this
-   * claim and the claim itself are counted. The claim is granted if that number does not exceed the smallest of their
-   * limits. Needs the capability `limit`, and cannot be combined with `tokenFloor` or a local handover.
+   * The most holders that the key may have while this claim holds it, including this claim: 1 to 1,000. Default 1.
+   *
+   * The store counts the current holders, the waiters ahead of this claim, and this claim. Each of them has a limit.
+   * The store grants the request if the count does not exceed the smallest of those limits.
+   *
+   * Needs the capability `limit`. Cannot be combined with `tokenFloor` or a local handover.
    */
   readonly limit?: number
   /**
@@ -64,8 +67,9 @@ export interface AcquireRequest {
    */
   readonly tokenFloor?: number
   /**
-   * Set by a quorum if its other nodes have already granted the token `tokenFloor` to this claim. No other claim can
-   * then have had that token.
+   * A quorum sets this flag when it copies an existing lease to a node that lacks the lease. Other nodes have already
+   * granted this claim the token in `tokenFloor`. The node can therefore be sure that the token never belonged to
+   * another claim.
    */
   readonly restores?: boolean
   /** Shown by `inspect`. At most 4 KiB as JSON. */
@@ -79,8 +83,8 @@ export interface AcquireRequest {
 /** A place in the key's queue. */
 export interface QueueRequest {
   /**
-   * The client repeats its request within this many ms. If twice that time passes without a request, the client loses
-   * its place.
+   * The longest time between two acquire requests of the waiting client, in ms. If the store receives no request for
+   * twice that time, the client loses its place.
    */
   readonly pollMs: number
   /** @deprecated The client never sets it: a waiter that is woken sends another acquire. */
@@ -105,25 +109,29 @@ export interface Refused {
    * - `reserved`: the key is free, but reserved for the first waiter in the queue.
    * - `ended`: this claim was withdrawn or released, and will never be granted again.
    * - `revoked`: this claim holds the key, but its lease was revoked.
-   * - `new`: the store has just created the key's record and can grant it after `remainingMs`, which is longer than
-   *   the call's timeout allows. Repeat the request then, as part of the same attempt.
+   * - `new`: the store has just created the key's record, and must wait `remainingMs` before it can grant the key.
+   *   That wait would exceed the call's timeout. So the client waits and repeats the request, without counting a retry.
    */
   readonly because: 'held' | 'reserved' | 'ended' | 'revoked' | 'new'
   /** The label of the oldest holder, or of the waiter for which the key is reserved. Empty if there is neither. */
   readonly holder: string
   /** The highest token granted so far. */
   readonly token: number
-  /** The time until the first holder expires (unless it renews), or until the reservation ends. An upper bound. */
+  /**
+   * If the key is held, the time until the earliest expiry of a holder's lease, assuming no renewal. If the key is
+   * reserved, the time until the reservation ends. The true time may be shorter.
+   */
   readonly remainingMs: number
   /**
-   * Set only by a store without a clock, if the holder seems to have sent no heartbeat for a whole ttl. This is only a
-   * guess from wall clocks. The client then keeps repeating its request during `remainingMs`, as part of the same
-   * attempt.
+   * The holder seems to have stopped: judged by wall clocks, it has not renewed for a whole ttl. Only a store without
+   * its own clock sets this flag. Wall clocks can be wrong, so such a store must still watch the lease for
+   * `remainingMs` before it grants the key. The client keeps repeating its request during that time, without counting
+   * retries.
    */
   readonly looksAbandoned?: boolean
   /**
-   * With `replaces`: whether the replaced claim still held the key. That claim has ended, although the request was
-   * refused.
+   * With `replaces`: whether the replaced claim held the key when the request arrived. The store ends the replaced
+   * claim even though it refuses the request.
    */
   readonly replaced?: boolean
 }
@@ -139,27 +147,31 @@ export interface RenewRequest {
    * ttl.
    */
   readonly shares?: boolean
-  /** Reports a local handover to this claim. Needs the capability `successors`. */
+  /**
+   * Set if `claim` has received the lease in a local handover that the store has yet to record. Needs the capability
+   * `successors`.
+   */
   readonly succeeds?: HandoverRequest
   /**
-   * No further renewal of this claim will follow. The lease expires `ttlMs` from now, even if that shortens the lease.
-   * The client uses this to keep a key taken after the work has ended. Without the capability `lastRenewal` a store
-   * renews as usual.
+   * Marks the final renewal of this claim. The lease then expires `ttlMs` from now, even if its previous expiry was
+   * later. The client sets this flag when the work has ended but the key must stay locked for a while. A store without
+   * the capability `lastRenewal` ignores the flag.
    */
   readonly last?: boolean
 }
 
 /**
- * A local handover: a process has passed its lease to its next waiter, and informs the store afterwards with a renewal.
- * The store swaps the claims in one atomic step, or answers `lost` if the previous claim has lost the key. A repeated
- * request is an ordinary renewal.
+ * Describes a local handover. A process first passes its lease to the next waiter in the same process. Afterwards it
+ * informs the store, by sending this object with a renewal. The store replaces the previous claim with the new claim in
+ * one atomic step. If the previous claim has lost the key, the store answers `lost`. If the same request arrives again,
+ * the store treats it as an ordinary renewal.
  */
 export interface HandoverRequest {
   /** The claim of the previous holder. */
   readonly claim: string
   /**
-   * The token of the new holder: one above the previous token. The store skips this value in its own grants, so no
-   * other holder can get it (G2).
+   * The token of the new holder: the previous token plus one. The store never grants this value in an acquire, so no
+   * other holder can have the same token (G2).
    */
   readonly token: number
 }
@@ -219,7 +231,7 @@ export interface HolderRecord {
 
 /** Selects the keys that `list` returns. They are sorted by code point. */
 export interface ListOptions {
-  /** Only keys that start with this. */
+  /** Lists only the keys that start with this prefix. */
   readonly prefix?: string
   /** Also lists free keys without waiters, as long as their record exists. Default false. */
   readonly free?: boolean
@@ -230,7 +242,7 @@ export type WakeUps = AsyncIterable<{ readonly token: number } | undefined> | As
 
 /** Says which waiter a watch is for, and when the watch ends. */
 export interface WatchOptions {
-  /** The waiting claim. A store with a queue wakes it only when its turn has come. */
+  /** The claim of the waiting client. A store with a queue wakes the client only when this claim's turn has come. */
   readonly claim: string
   /** Ends the watch. */
   readonly signal: AbortSignal
@@ -259,9 +271,10 @@ export interface StoreCapabilities {
   /** @deprecated Whether `queue.told` is honoured. It has no effect. */
   readonly tellsTurns?: boolean
   /**
-   * Whether the store supports local handovers (`succeeds`). Such a store skips one token after each grant. The
-   * holder's process may give that token to its next waiter. Default false. This field and `succeeds` cannot be
-   * renamed, because stores and wrappers written by users refer to both names.
+   * Whether the store supports local handovers (`RenewRequest.succeeds`). Default false. After granting token n, such a
+   * store never grants n + 1: the holder's process may give n + 1 to its next waiter.
+   *
+   * Do not rename `successors` or `succeeds`. Stores and wrappers written by users refer to both names.
    */
   readonly successors?: boolean
   /** Whether `last` of a renewal is honoured. Default false. */
@@ -293,8 +306,9 @@ export interface LeaseStore {
   inspect(key: string, call?: CallOptions): Promise<LeaseRecord | null>
   list(options?: ListOptions): AsyncIterable<LeaseRecord>
   /**
-   * Refuses further renewals, so that the lease expires. `force` frees the key at once: two processes may then consider
-   * themselves the holder, but fences still work. Returns the record as it was before, or null if the key was free.
+   * Makes the store refuse further renewals, so that the lease expires. With `force`, the key is free at once. The old
+   * and the new holder may then run at the same time, but fences still work. Returns the key's record from before the
+   * revocation, or null if the key was free.
    */
   revoke(key: string, options?: { readonly force?: boolean }, call?: CallOptions): Promise<LeaseRecord | null>
   /**
@@ -303,20 +317,22 @@ export interface LeaseStore {
    */
   watch?(key: string, options: WatchOptions): WakeUps
   /**
-   * Identifies the server and its data. Two stores on one server, or on a server and its replica, return the same id. A
-   * quorum refuses two nodes with the same id.
+   * Returns an id for the server and its data. Two stores return the same id if they use the same server, or if one
+   * store uses a replica of the other's server. A quorum needs independent nodes, so it refuses two nodes with the same
+   * id.
    */
   serverId?(call?: CallOptions): Promise<string>
   /**
-   * For how many ms, counted back from now, the server has certainly lost no write. If a restart can lose data, this is
-   * the uptime. A quorum checks this value after a grant.
+   * Returns a duration in ms: the server is certain to have all writes that it accepted during that most recent period.
+   * For a server that can lose data in a restart, the duration is the uptime. A quorum uses the value to ignore the
+   * vote of a node that may have forgotten a lease.
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /**
-   * The time of day of the server that keeps `key`, in ms since 1970, or NaN if the server does not tell it. The time
-   * may be wrong by a second. Schedules use it if their own machine's clock is far off.
+   * Returns the wall-clock time of the server that keeps `key`, in ms since 1970, or NaN if the server does not report
+   * its time. The result may be off by a second. A schedule uses this time if the clock of its own machine is far off.
    */
   timeMs?(key: string, call?: CallOptions): Promise<number>
-  /** Closes the connections that the store opened itself, never a client that was passed to it. */
+  /** Closes the connections that the store opened itself. A database client that the user passed in stays open. */
   close(): Promise<void>
 }

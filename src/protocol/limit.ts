@@ -1,11 +1,12 @@
-// The rule of `limit`: which requests may hold one key together. With the same limit in all requests the key is a
-// semaphore. With a high limit for readers and a limit of 1 for writers, it is a read/write lock.
+// Decides which requests may hold one key together. Each request has a `limit`: the most holders that it tolerates,
+// including itself. If all requests use the same limit, the key is a semaphore. If readers use a high limit and writers
+// use 1, the key is a read/write lock.
 import { isHeldExclusively, type KeyState, sharedHolders } from './state.js'
 
 /**
- * Whether the claim can be granted. Counts the holders, the waiters ahead of the claim and the claim itself. That
- * number must not exceed the smallest of their limits. Waiters are counted so that a request never takes the place of
- * an earlier waiter.
+ * Whether the claim can be granted. Counts the holders, the waiters ahead of the claim and the claim itself. Each of
+ * them has a limit, and the count must not exceed the smallest of those limits. Waiters are counted so that a request
+ * never takes the place of an earlier waiter.
  */
 export function hasRoom(state: KeyState, claim: string, limit: number, nowMs: number): boolean {
   if (isHeldExclusively(state, nowMs)) return false

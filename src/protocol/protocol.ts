@@ -1,7 +1,7 @@
 // The operations on one key, as pure functions. Each takes the key's state, a request and the store's time, and returns
 // the new state and the answer. The memory, SQLite, NATS and Kubernetes stores call these functions. The Redis,
-// Postgres and MySQL stores implement the same rules in Lua and SQL, and tests compare their answers with those of
-// these functions.
+// Postgres and MySQL stores implement the same rules in Lua and SQL. Tests check that those stores give the same
+// answers as these functions.
 import type {
   AcquireRequest,
   Granted,
@@ -46,8 +46,8 @@ export function acquire(
     const replaced = leaseOf(before, replaces, nowMs) !== undefined || wasReleased(before, replaces)
     return { state, answer: { ...answer, replaced }, wake: waitersWithRoom(state, nowMs) }
   }
-  // This request may be the first to notice that a lease or a reservation has expired. The key is then reserved for the
-  // next waiter, which has to be woken.
+  // No timer runs when a lease or a reservation expires, so this request may be the first to notice the expiry. In that
+  // case `passTurn` has just reserved the key for the next waiter, and that waiter has to be woken.
   const turnPassed = current.reservedUntilMs !== before.reservedUntilMs
   return turnPassed ? { state, answer, wake: waitersWithRoom(state, nowMs) } : { state, answer }
 }
@@ -111,7 +111,7 @@ export function renew(
     state: updateLease({ ...state, ttlMs }, claim, { expiresMs }),
     answer: { is: 'renewed', ttlMs },
   }
-  // If the lease was shortened, the first waiter has to learn the new expiry.
+  // A renewal with `last` can shorten the lease. The first waiter may be sleeping until the old expiry, so it is woken.
   return expiresMs < lease.expiresMs ? { ...renewed, wake: [state.queue[0]?.claim ?? ''] } : renewed
 }
 
@@ -140,8 +140,8 @@ export function revoke(state: KeyState, force: boolean, nowMs: number, rules: Ru
 }
 
 /**
- * Whether the key's record can be deleted: it has no holder, no waiter and no withdrawn claim to remember. The store
- * must still keep later tokens above the record's token.
+ * Whether the key's record can be deleted: it has no holder, no waiter and no withdrawn claim to remember. A store that
+ * deletes the record must ensure that the key's future tokens are higher than the token in the record.
  */
 export function isForgettable(state: KeyState, nowMs: number): boolean {
   return (
@@ -178,7 +178,10 @@ function updateLease(state: KeyState, claim: string, change: Partial<Lease>): Ke
   }
 }
 
-/** Whether this claim was the last to release the key. A repeated release or handover then gets the same answer. */
+/**
+ * Whether this claim is the one that most recently released the key. A client may repeat its release, or its acquire
+ * with `replaces`. This check lets the repeated request get the same answer as the original.
+ */
 const wasReleased = (state: KeyState, claim: string) =>
   state.lastEnded === claim && !state.ended.some((entry) => entry.claim === claim && entry.revoked)
 
@@ -202,8 +205,8 @@ function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
 }
 
 /**
- * Ends a claim and remembers it for `endedRetentionMs` or longer. If an acquire of the claim arrives late, it is then
- * refused (G6).
+ * Ends a claim, and lists it in `ended` for at least `endedRetentionMs`. An acquire of this claim may still be on its
+ * way to the store. The entry makes the store refuse that acquire (G6).
  */
 function forget(state: KeyState, claim: string, nowMs: number, rules: Rules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
@@ -219,8 +222,9 @@ function leaveQueue(state: KeyState, claim: string): KeyState {
 }
 
 /**
- * Reserves a free key for the first waiter, for one poll interval. Drops the first waiter if its reservation has
- * expired, and drops all waiters that have stopped polling.
+ * Advances the queue while the key is free. Drops every waiter that has stopped polling. Also drops the first waiter if
+ * the key was reserved for that waiter and the reservation has expired. Then reserves the key for the waiter at the
+ * front, for one poll interval. A reservation that is still running is not extended.
  */
 function passTurn(state: KeyState, nowMs: number): KeyState {
   if (state.queue.length === 0 || isHeld(state, nowMs)) return state
@@ -234,8 +238,9 @@ function passTurn(state: KeyState, nowMs: number): KeyState {
 }
 
 /**
- * Applies a local handover. The new holder skips the store's queue. So when a process gets the key, the callers already
- * waiting in that process are served before the next process.
+ * Records a local handover: the holder has passed its lease directly to a waiter in the same process. That waiter
+ * bypasses the store's queue. So once a process has the key, the callers already waiting in that process are served
+ * before other processes.
  */
 function handOver(state: KeyState, claim: string, handover: HandoverRequest, nowMs: number): KeyState {
   if (state.claim !== handover.claim || !isHeldExclusively(state, nowMs) || state.revoked) return state
@@ -268,7 +273,8 @@ function refusal(state: KeyState, because: Refused['because'], nowMs: number): R
 }
 
 /**
- * Appends a claim to the queue. If the claim is already in the queue, it keeps its place for two more poll intervals.
+ * Appends a claim to the queue. A claim that is already queued keeps its place. In both cases the entry expires two
+ * poll intervals from now.
  */
 function joinQueue(state: KeyState, request: AcquireRequest, { pollMs }: QueueRequest, nowMs: number): KeyState {
   const { claim, holder, limit = 1 } = request
