@@ -1,7 +1,9 @@
-// Random numbers for the simulation. Each user of them has its own stream, seeded by a name. So the faults of a message
-// depend only on the seed, the sender, the operation and the message's number. With one shared stream, removing a call
-// or a fault from a run would change everything after it, and a failing run could not be shortened. Only integer
-// arithmetic is used, so that every JavaScript engine gives the same numbers.
+// Random numbers for the simulation. A failing run is shortened by removing calls and faults from it. If the whole run
+// drew from one stream of numbers, each removal would change all later numbers, and the failure would vanish. So there
+// are many small streams, each seeded by a name. For example, the name for a message consists of the run's seed, the
+// sender, the operation, the key and a counter.
+//
+// The generator uses only integer arithmetic, so that every JavaScript engine gives the same numbers.
 
 /** A short stream of random numbers that belongs to one name. */
 export class Draws {

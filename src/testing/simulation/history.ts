@@ -24,13 +24,13 @@ export interface Served {
   readonly node?: number
   readonly ttlMs?: number
   readonly limit?: number
-  /** The poll interval of an acquire that joins the queue if it is refused. */
+  /** Set if the acquire asks for a place in the queue in case of a refusal: the interval at which the caller polls. */
   readonly pollMs?: number
-  /** Whether this renewal sets the expiry even if that shortens the lease. */
+  /** Whether this is the claim's final renewal, which sets the expiry to `ttlMs` from now even if that is earlier. */
   readonly last?: boolean
   readonly replaces?: string
   readonly force?: boolean
-  /** The grant comes from a local handover, which the store has just recorded. */
+  /** True if no acquire was sent. A renewal has reported a local handover, and the history records that as a grant. */
   readonly told?: boolean
   readonly answer: Granted | Refused | RenewOutcome | ReleaseOutcome | LeaseRecord | null | undefined
 }
@@ -59,7 +59,7 @@ export type Fact =
       readonly fault: string
       readonly process: string
       readonly about: string
-      /** Until when a process stands still, or the store is down. */
+      /** When the fault ends, for example a pause of a process or an outage of the store. */
       readonly untilMs?: number
       /** The index of the affected node, in a quorum. */
       readonly node?: number
@@ -82,7 +82,10 @@ export type Fact =
       readonly marginMs: number
       readonly listens: boolean
     })
-  /** The process sends the renewal that reports a local handover from the claim `before` to this claim. */
+  /**
+   * The claim `before` has handed its lease over locally to `claim`. The process is sending the renewal that tells the
+   * store about the handover.
+   */
   | (OfLease & { readonly is: 'succeeds'; readonly before: string })
   /** The holder has detached the lease and passed its grant to another process. */
   | (OfLease & { readonly is: 'passed' })
@@ -94,7 +97,10 @@ export type Fact =
   | (OfLease & { readonly is: 'renewed-late' })
   /** The work under the lease has ended, so the claim should be released. */
   | (OfLease & { readonly is: 'worked'; readonly call: string; readonly threw: boolean; readonly lost: string })
-  /** A call has ended; `outcome` describes its work: `returned NAME`, `threw NAME` or nothing. */
+  /**
+   * A call has ended. `outcome` is `returned NAME` or `threw NAME`, where NAME is the call whose work ran. `outcome` is
+   * empty if the caller got no outcome of any work.
+   */
   | {
       readonly is: 'settled'
       readonly atMs: number
@@ -144,7 +150,10 @@ export interface History {
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
-  /** What decides when a lease expires: the store's clock, a majority of nodes, or each waiting client's clock. */
+  /**
+   * What decides when a lease expires: the store's clock, or a majority of nodes. With `observers`, the store has no
+   * clock, and each waiting client measures the ttl itself.
+   */
   readonly decides: 'store' | 'majority' | 'observers'
   /** With a quorum: how fast the clock of each node runs, relative to true time. */
   readonly nodeRates?: readonly number[]
@@ -164,7 +173,8 @@ export interface Allowances {
   /** An orphaned lease may stay for a ttl: the store loses its data, or its clock jumps back. */
   readonly ghostsStay?: boolean
   /**
-   * Nodes of a quorum lose their data: a claim may hold the key without a majority, as long as it is the only holder.
+   * Nodes of a quorum lose their data. A holder may then be left with fewer than a majority of the nodes. Two holders
+   * at once are still a violation.
    */
   readonly forgets?: boolean
 }

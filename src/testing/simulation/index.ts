@@ -34,12 +34,14 @@ export interface SimulationOptions {
   readonly seed: number
   /** Default: chosen by the seed, so that consecutive seeds go through all scenarios. */
   readonly scenario?: ScenarioName
-  /** The names of the plan's parts to run, as `shrink` reports them. Default: all. */
+  /**
+   * Runs only the calls and faults with these names. `shrink` reports the names that reproduce a failure. Default: all.
+   */
   readonly keep?: readonly string[]
 }
 
 /**
- * Runs the library in a simulated world and checks the history against the guarantees G1 to G10.
+ * Runs the library in a simulated world and checks the history against G1 to G10 of docs/guarantees.md.
  *
  * @example
  * ```ts

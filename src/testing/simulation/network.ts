@@ -24,23 +24,28 @@ export interface NetworkFaults {
 /** A good network. */
 export const CALM: NetworkFaults = { lost: 0, replyLost: 0, twice: 0, late: 0, replyLate: 0, lateMsMax: 0 }
 
-/** The delays of one message and its reply. Undefined means that it never arrives. */
+/** The delays of one request, of its duplicate and of its reply. Undefined means that this message never arrives. */
 interface Fate {
   readonly requestMs: number | undefined
   readonly copyMs: number | undefined
   readonly replyMs: number | undefined
-  /** The sender learns of a loss by a connection reset, instead of waiting for its timeout. */
+  /**
+   * If true, a lost message resets the connection, so the call fails early. If false, the sender waits for its timeout.
+   */
   readonly resets: boolean
 }
 
 export class Network {
   weather: NetworkFaults = CALM
   /**
-   * Until when the replies to a process are dropped, while its requests still arrive. The key is the slot: the index of
-   * the process, which stays the same after a restart.
+   * The processes whose requests arrive but whose replies are dropped, and the time at which that ends. The map key is
+   * the slot: the index of the process, which stays the same after a restart.
    */
   readonly mutes = new Map<number, number>()
-  /** Until when a slot is cut off from the store. Its messages are held back until then, or dropped. */
+  /**
+   * The processes that are cut off from the store, by slot. With `vanish` their messages are dropped. Otherwise the
+   * messages are held back until `untilMs`.
+   */
   readonly cuts = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
   readonly #schedule: Schedule
   readonly #server: Server
@@ -52,7 +57,9 @@ export class Network {
   /** The unanswered calls and open watches. A restart of the store resets their connections. */
   readonly #open = new Set<(error: StoreError) => void>()
 
-  /** `name` identifies the node in a quorum, and is otherwise empty. */
+  /**
+   * In a quorum, each node has its own network, and `name` identifies the node. With a single store, `name` is empty.
+   */
   constructor(schedule: Schedule, server: Server, seed: string, record: (fact: Fact) => void, name = '') {
     this.#schedule = schedule
     this.#server = server

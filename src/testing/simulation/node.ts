@@ -1,5 +1,5 @@
-// A simulated process from its start until it crashes or closes: its client, its leases, and the callers that use them.
-// A `Node` here is not a node of a quorum. The history records what the callers see.
+// A `Node` is one simulated process, from its start until it crashes or closes. It has a client, runs the callers that
+// use the client, and records in the history what those callers see. It is unrelated to the nodes of a quorum.
 
 import { createLeases, type LockClient } from '../../client/create-leases.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
@@ -21,7 +21,9 @@ export interface Surroundings {
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void
   record(fact: Fact): void
   now(): number
-  /** Reports that the process has reached a moment at which a planned fault may be injected. */
+  /**
+   * Reports a step of a call, such as getting the lease. The plan of the run may have a fault that waits for this step.
+   */
   reached(node: Node, moment: Moment): void
   /** Returns another running process, which can adopt a lease. */
   neighbour(node: Node): Node | undefined
@@ -68,8 +70,8 @@ export class Node {
   /** Starts the callers of a task. */
   start(task: Task): void {
     for (let i = 0; i < task.callers; i++) {
-      // In a `tryHold` task, only the first caller uses `tryHold`. The others wait with `hold`, so that one of them may
-      // be the first to notice an expired lease.
+      // In a `tryHold` task, only the first caller uses `tryHold`, and the other callers wait with `hold`. This covers
+      // the case that a waiting caller notices an expired lease before the holder does.
       const program = task.program === 'tryHold' && i > 0 ? 'hold' : task.program
       void this.#call({ ...task, program }, `${task.name}.${this.process.name}.${++this.#calls}`)
     }
@@ -95,7 +97,7 @@ export class Node {
     const caller = task.abortAfterMs > 0 ? new AbortController() : undefined
     if (caller !== undefined)
       this.process.clock.setTimer(task.abortAfterMs, () => caller.abort(new Error(`${call} was aborted`)))
-    // A process that passes its lease to another one must not renew it.
+    // In an `adopt` task, this process only acquires the lease. Another process adopts the lease and renews it.
     const options = {
       ...optionsOf(task),
       signal: caller?.signal,
@@ -137,7 +139,7 @@ export class Node {
       const grant = lease.detach()
       this.#record({ is: 'passed', ...this.#ofLease(lease) })
       other.adopt(task, call, grant)
-      return '' // The adopting process continues, and this handle is never used again.
+      return '' // The adopting process does the work and releases the lease.
     }
     try {
       return await this.#work(task, call, lease)
@@ -165,8 +167,8 @@ export class Node {
   }
 
   /**
-   * The work under a lease: check `held`, wait, write. If the process freezes between the check and the write, the
-   * write may come after the lease has ended.
+   * The work under a lease. Each step checks `held`, waits for `gapMs`, and writes. If the process freezes between the
+   * check and the write, the write may come after the lease has ended.
    */
   async #work(task: Task, call: string, lease: Lease): Promise<string> {
     const { process } = this
@@ -194,7 +196,7 @@ export class Node {
         if (!task.forgetful && !this.#readHeld(lease)) break
         this.#world.reached(this, 'looked')
         if (task.gapMs > 0) await process.wait(task.gapMs)
-        if (lease.grant.limit !== undefined) continue // fences refuse such grants
+        if (lease.grant.limit !== undefined) continue // a fence refuses every grant that has a `limit`
         for (const register of ['plain', 'fenced'] as const) this.#world.write(process, register, lease.grant)
       }
       if (task.throws) throw new WorkFailed(call)

@@ -7,7 +7,7 @@ import type { NetworkFaults } from './network.js'
 import type { Rates } from './process.js'
 import { type Scenario, type ScenarioName, scenarios } from './scenarios.js'
 
-/** One call, or several at once, of one process. */
+/** One or more calls that a process starts at the same time, with the same options. */
 export interface Task {
   readonly is: 'task'
   readonly name: string
@@ -19,7 +19,7 @@ export interface Task {
   readonly callers: number
   readonly ttlMs: number
   readonly marginMs: number
-  /** 0: the default. */
+  /** 0 means that the client uses its default. */
   readonly callTimeoutMs: number
   readonly waitMs: number
   readonly workMs: number
@@ -50,13 +50,13 @@ export interface PlannedFault {
   readonly name: string
   readonly atMs: number
   /**
-   * If set, `atMs` is ignored. The fault happens when the process with the index `slot` reaches `moment` for the nth
-   * time.
+   * If set, the fault is triggered by a step of a call, and `atMs` is ignored. For example, `{ moment: 'holds', nth: 3
+   * }` injects the fault when the process with the index `slot` gets its third lease.
    */
   readonly after: { readonly moment: Moment; readonly nth: number } | undefined
   readonly slot: number
   readonly key: string
-  /** How long the fault lasts, or by how much it sets a clock forward or back. */
+  /** How long the fault lasts. For a fault that sets a clock, this is the size of the jump, which may be negative. */
   readonly ms: number
   readonly variant: boolean
 }
@@ -123,8 +123,8 @@ export function drawPlan(seed: number, name: ScenarioName): Plan {
 }
 
 /**
- * How fast the clocks of a machine run. Depending on the scenario, the drift stays within the lease's margin or exceeds
- * it.
+ * Draws how fast the clocks of a machine run. Some scenarios choose a drift that is more than a lease's margin can
+ * absorb.
  */
 function drawRates(draws: Draws, { drift, wallsDiffer }: Scenario): Rates {
   const mono = 1 + draws.between(-drift, drift)
@@ -149,7 +149,7 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
     key,
     callers: program === 'coalesce' ? draws.whole(1, 4) : draws.chance(scenario.crowds) ? draws.whole(2, 5) : 1,
     ttlMs,
-    // The margin must cover the time that a slow clock loses during one ttl.
+    // A slow clock makes the holder stop late. The margin must be larger than that delay, which builds up over one ttl.
     marginMs: scenario.drift > 0 || draws.chance(0.5) ? ttlMs / 10 : Math.max(40, ttlMs / 20),
     callTimeoutMs: !renew && draws.chance(scenario.patience) ? draws.between(0.3, 2) * ttlMs : 0,
     waitMs: draws.pick([200, 1_000, 5_000, 20_000]),

@@ -1,9 +1,10 @@
 // A simulated process: the clocks of its machine, and whether it runs at all. The library runs in it unmodified. That
 // is possible because the library depends only on a clock, timers and a store, which are all simulated.
 //
-//   running ──pause──▶ paused: both clocks go on, nothing is delivered; afterwards all of it comes in a burst
-//           ──sleep──▶ asleep: the same, and the monotonic clock stands still (the whole machine sleeps)
-//           ──crash──▶ dead: nothing is ever delivered again
+// A process can stop running in three ways:
+// - Paused: its wall clock and its monotonic clock keep running. Timers and messages are held back until it resumes.
+// - Asleep: the whole machine is suspended. This is like a pause, but the monotonic clock stops too.
+// - Dead: the process has crashed, and never receives a timer or a message again.
 import type { Clock, Timer } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { Draws } from './draws.js'
@@ -13,7 +14,7 @@ import type { Schedule } from './schedule.js'
 export interface Rates {
   readonly mono: number
   readonly wall: number
-  /** Whether its time of day may differ from that of other machines from the start. */
+  /** Whether the machine's wall clock starts with a random offset. */
   readonly wallsDiffer: boolean
 }
 
@@ -25,7 +26,7 @@ interface Due {
 export class SimulatedProcess {
   /** The index of the process, which stays the same after a restart. */
   readonly slot: number
-  /** A unique name such as `B2`: a letter for the slot, and how often a process has been started in that slot. */
+  /** A unique name. `B2` is the second process that was started in slot B (index 1). */
   readonly name: string
   readonly clock: Clock
   state: 'running' | 'paused' | 'asleep' | 'dead' = 'running'
@@ -129,8 +130,8 @@ export class SimulatedProcess {
     const handle = { alive: true }
     this.#timers.add(handle)
     const dueMs = this.#read()[0] + Math.max(0, delayMs)
-    // The monotonic clock stops while the machine sleeps, so after a sleep the timer may not be due yet. It is then set
-    // again.
+    // The monotonic clock stops while the machine sleeps. After a sleep, `fire` may therefore run before the timer is
+    // due by that clock. In that case `fire` schedules itself again for the remaining time.
     const fire = () => {
       if (!this.#timers.has(handle)) return
       const leftMs = dueMs - this.#read()[0]

@@ -1,5 +1,6 @@
 // The scenarios of the simulation, as data. A scenario says what callers do, how bad the network is, and which faults
-// occur how often. It also lists the assumptions of the guarantees that it breaks on purpose.
+// occur how often. The guarantees rest on assumptions, such as limited clock drift. Some scenarios break an assumption
+// on purpose, and declare that in `allows`.
 import type { Allowances } from './history.js'
 import type { FaultKind, Program } from './kinds.js'
 import { CALM, type NetworkFaults } from './network.js'
@@ -10,28 +11,31 @@ export interface Scenario {
   readonly tasks: number
   /** How often callers use each method of the client, relative to the other methods. */
   readonly programs: Partial<Record<Program, number>>
-  /** The probabilities that a task has several callers at once, and that it is aborted. */
+  /**
+   * A task is a planned call. `crowds` is the probability that several callers make the call at once. `aborts` is the
+   * probability that the call is aborted.
+   */
   readonly crowds: number
   readonly aborts: number
   /** The probability that the work lasts about a ttl or longer. */
   readonly longWork: number
-  /** Long work lasts up to three times this value or three ttls, whichever is less. */
+  /** Limits the duration of long work, which is at most `3 * Math.min(longMs, ttlMs)`. */
   readonly longMs: number
   /**
-   * The probability that a task without automatic renewal has a call timeout near its ttl. A grant can then arrive
-   * after the lease's deadline.
+   * Applies to tasks without automatic renewal: the probability that the call timeout is about as long as the ttl. With
+   * such a long timeout, a grant can arrive after the lease's deadline.
    */
   readonly patience: number
   readonly weather: NetworkFaults
   /** The network after the faults have stopped. Replies may still be late, but every request arrives. */
   readonly healed: NetworkFaults
   readonly ttls: readonly number[]
-  /** `safetyMs` is how long faults occur. `lateMs` is for how long new calls still start after that. */
+  /** Faults occur during the first `safetyMs` of a run. After that, new calls keep starting for another `lateMs`. */
   readonly safetyMs: readonly [least: number, most: number]
   readonly lateMs: number
-  /** The largest number of faults of each kind. A run has at least half as many. */
+  /** The maximum number of faults of each kind. A run plans between half of that number and the full number. */
   readonly blows: Partial<Record<FaultKind, number>>
-  /** By what share the clocks of processes may run fast or slow. The margin of a lease covers up to 0.1. */
+  /** How much the clock of a process may run fast or slow: 0.05 means 5 %. The margin of a lease absorbs up to 0.1. */
   readonly drift: number
   /** Whether the wall clocks of processes start at different times and drift too. Otherwise they are all exact. */
   readonly wallsDiffer: boolean
@@ -40,9 +44,9 @@ export interface Scenario {
   readonly gapMsMax: number
   /** The number of independent stores. With several stores, each process uses a quorum. */
   readonly nodes: number
-  /** By what share the clocks of a quorum's nodes may run fast or slow. These clocks also start hours apart. */
+  /** Like `drift`, for the clocks of a quorum's nodes. These clocks also start hours apart. */
   readonly nodeDrift: number
-  /** The quorum's option of this name. */
+  /** Passed to `quorumStore`: for how long a node has no vote after it has lost its data. */
   readonly waitAfterLossMs: number
   /** Whether the store supports local handovers. */
   readonly successors: boolean
@@ -61,7 +65,7 @@ export interface Scenario {
   readonly minorityDown?: boolean
   /** The number of processes. Default: 3 or 4. */
   readonly processes?: number
-  /** The quorum's option of this name. Default: 150. */
+  /** Passed to `quorumStore`: the timeout of one request to a node. Default: 150. */
   readonly nodeTimeoutMs?: number
 }
 
@@ -94,7 +98,10 @@ const basic: Scenario = {
 
 const LOSSY: NetworkFaults = { lost: 0.05, replyLost: 0.06, twice: 0.06, late: 0.06, replyLate: 0.06, lateMsMax: 8_000 }
 
-/** Ttls long enough for the checkers to notice an orphaned lease. */
+/**
+ * With a short ttl, an orphaned lease expires before its withdrawal is overdue, and no checker notices the orphan.
+ * These ttls are long enough.
+ */
 const LONG_TTLS = [15_000, 30_000, 30_000]
 
 /** The shared settings of scenarios with a quorum. */
@@ -108,7 +115,10 @@ const QUORUM: Partial<Scenario> = {
   gapMsMax: 60_000,
 }
 
-/** Callers compete all the time while a minority of the nodes is down, so that often no claim gets a majority. */
+/**
+ * A minority of the nodes is down, and callers compete all the time. The remaining nodes often grant a key to different
+ * claims, so that no claim gets a majority.
+ */
 const MINORITY_DOWN: Partial<Scenario> = {
   ...QUORUM,
   minorityDown: true,
@@ -262,7 +272,9 @@ export const scenarios = {
     ...QUORUM,
     nodes: 3,
     waitAfterLossMs: 6_000,
-    wallsDiffer: false, // when all nodes lose their data in turn, only the clients' clocks keep tokens rising
+    // If all nodes lose their data one after another, no node remembers the highest token. Tokens then keep rising
+    // only because they are based on the clients' wall clocks, so those clocks must agree.
+    wallsDiffer: false,
     blows: { 'store-amnesia': 16, pause: 10, cut: 8 },
     allows: { forgets: true },
   }),

@@ -1,5 +1,6 @@
-// The simulation's own time, called true time. One queue of events drives the whole simulation. Between two events all
-// promise reactions run. So the code under test sees the same order as in real life, and the same order in every run.
+// The simulation's own time, called true time. One queue of events drives the whole simulation. After an event, the
+// schedule lets all pending promise callbacks run before it starts the next event, as a real event loop does. The code
+// under test therefore runs in a realistic order, and in the same order in every run.
 
 /** A scheduled event. */
 export interface Happening {
@@ -7,7 +8,7 @@ export interface Happening {
   readonly order: number
   /** Undefined once the event is cancelled. */
   run: (() => void) | undefined
-  /** Whether the event runs no code of the library. The schedule then need not wait for promise reactions after it. */
+  /** True if the event runs no code of the library. The schedule then skips the wait for promise callbacks. */
   readonly isQuiet: boolean
 }
 
@@ -89,8 +90,8 @@ export class Schedule {
 const isBefore = (a: Happening, b: Happening) => a.atMs < b.atMs || (a.atMs === b.atMs && a.order < b.order)
 
 /**
- * Waits for the next turn of the real event loop, by which all pending promise reactions have run. Uses a message
- * channel, because timers and immediates cost several times as much.
+ * Waits for the next turn of the real event loop. By then, all pending promise callbacks have run. Uses a message
+ * channel, because `setTimeout` and `setImmediate` cost several times as much.
  */
 class Turns {
   readonly #channel = new MessageChannel()

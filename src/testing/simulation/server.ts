@@ -1,5 +1,6 @@
-// The simulated server: a store, and the resource that the leases protect. Each key has a plain register, which accepts
-// any write, and a fenced register, which compares tokens. Every operation is recorded in the history.
+// The simulated server: a store, and the data that the leases protect. The data consists of two registers for each key.
+// The plain register accepts any write. The fenced register refuses a write with an outdated token. Every operation is
+// recorded in the history.
 import type { Clock } from '../../core/clock.js'
 import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../protocol/contract.js'
 import { type MemoryStore, memoryStore } from '../../stores/memory/leases/store.js'
@@ -178,7 +179,10 @@ export class Server {
     })
   }
 
-  /** Records a grant if the renewal just applied has completed a local handover. */
+  /**
+   * A client reports a local handover in a renewal. If the store has accepted the handover, the key has a new holder
+   * and token. This method records that change as a grant, so that the checkers see the new holder.
+   */
   async #recordHandover(key: string, at: At, replaces: string): Promise<void> {
     const record = await this.#store.inspect(key)
     if (record?.state !== 'held' || this.#tokens.get(key) === record.token) return

@@ -1,4 +1,5 @@
-// The checkers. Each takes a history and returns the first violation of its guarantee.
+// The checkers of the simulation. Each checker reads the recorded history of a run, and returns the first violation of
+// one guarantee.
 import type { History, Violation } from '../history.js'
 import { deadlines } from './deadlines.js'
 import { exclusion } from './exclusion.js'
@@ -50,7 +51,10 @@ export const checkers = {
   contenders: oneRequester,
 } as const
 
-/** The checkers that also work for a quorum, for a store without a clock, and for keys with several holders. */
+/**
+ * Most checkers assume that the clock of a single store decides expiry, and that a key has one holder. The checkers in
+ * this list do not. Only they are applied to runs with a quorum, a store without a clock, `limit` or lists of keys.
+ */
 const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'fence',
   'order',

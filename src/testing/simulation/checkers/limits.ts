@@ -28,8 +28,8 @@ export function limits({ facts, shared }: History): Violation | undefined {
 }
 
 /**
- * The holders and waiters of one key, derived from the store's answers. In these runs the store's clock equals the
- * simulation's time, `atMs`.
+ * The holders and waiters of one key, derived from the store's answers. Expiry is computed from `atMs`, the
+ * simulation's time. That is exact, because the scenarios with `limit` or lists of keys never change the store's clock.
  */
 class KeyView {
   lastGrant: Served | undefined
@@ -80,7 +80,8 @@ class KeyView {
     const holders = [...this.#holders.values()].map(({ since }) => since)
     if (!fitTogether(holders)) return ['G1', `${key} has ${holders.length} holders, more than their limits allow`]
 
-    // Only a claim that was never queued is checked, because it is known to come after every waiter.
+    // A new request must not take a place that a waiter needs. If the granted claim was itself a waiter, this checker
+    // does not know its position in the queue, and skips the check.
     if (this.#waiters.delete(claim)) return undefined
     const ahead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
     return fitTogether([...holders, ...ahead]) ? undefined : ['G8', `a new request takes a waiter's place in ${key}`]

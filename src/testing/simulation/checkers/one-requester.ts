@@ -1,9 +1,10 @@
-// Checks that a process asks the store for a key with one claim at a time. Callers of a process wait in a local queue,
-// and only the first of them sends requests. So all acquires of one claim are sent before any of the next claim.
+// Checks that a process asks the store for a key with one claim at a time. The callers of a process wait in a local
+// queue, and only the caller at the front sends requests. Once a process has sent an acquire with a new claim, it must
+// send no more acquires with the previous claim.
 import type { History, Served, Violation } from '../history.js'
 
 export function oneRequester({ facts }: History): Violation | undefined {
-  /** The first and the last acquire that each claim has sent, by process, key and claim. */
+  /** The first and the last acquire that was sent for each claim. The map key is `<process> <key> <claim>`. */
   const first = new Map<string, Served>()
   const last = new Map<string, Served>()
   for (const fact of facts) {

@@ -4,8 +4,8 @@ import type { Fact, History, Violation } from '../history.js'
 type Asked = Extract<Fact, { is: 'asked' }>
 
 /**
- * A caller leaves the queue as soon as its wait is over. It gets its LeaseHeldError up to this much later, because the
- * client first inspects the key.
+ * When a caller's `waitMs` is over, the caller leaves the queue at once. The client then inspects the key, and only
+ * afterwards throws LeaseHeldError. This is the longest time that the inspection may take.
  */
 const INSPECT_MS = 250
 
@@ -17,8 +17,9 @@ function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean
   )
   const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
   if (end?.is !== 'settled') return endsSoon
-  // Either of two signs is enough. `waitedMs` is wrong if the clock of the process has jumped. `endsSoon` is wrong if
-  // the process was frozen.
+  // The history does not record when the caller left the queue, so there are two estimates, and either is accepted. The
+  // estimate from `waitedMs` is wrong if the clock of the process has jumped. `endsSoon` is wrong if the process was
+  // frozen.
   return end.waitedMs !== undefined && (asked.atMs + end.waitedMs <= atMs || endsSoon)
 }
 

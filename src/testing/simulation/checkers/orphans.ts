@@ -1,6 +1,8 @@
-// G6: no orphaned leases. An ended claim is never granted again. After the faults have stopped, an abandoned claim
-// holds its key only for as long as its withdrawal takes. There are two exceptions, which only the ttl ends: grants
-// caused by a duplicated request, and claims of a process that crashed or whose `close()` timed out.
+// Checks that no lease is left behind without a caller that uses it (G6). A claim that has ended is never granted
+// again. After the faults have stopped, an abandoned claim holds its key only until the client has withdrawn the claim.
+//
+// An abandoned lease may stay until it expires if a duplicated request granted or extended it. The same applies to the
+// leases of a process that cannot withdraw them, for example because it crashed or its `close()` timed out.
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf, type Hold, isGrant, type StoreView } from './store-view.js'
 
@@ -16,8 +18,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const healedMs = facts.find((fact) => fact.is === 'phase' && fact.phase === 'liveness')?.atMs ?? 0
 
   /**
-   * The open calls and the newest claim of each process and key. If a process has an open call for a key, its newest
-   * claim may still be acquiring that key.
+   * For each process and key: the calls that have not ended, and the newest claim. While such a call exists, the
+   * process may still be trying to acquire the key with the newest claim, so that claim does not count as abandoned.
    */
   const open = new Map<string, Set<string>>()
   const newest = new Map<string, string>()
@@ -28,7 +30,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
 
   const judge = (hold: Hold | undefined, endMs: number, second: Fact): Violation | undefined => {
     if (hold === undefined || hold.byCopy || excused.has(hold.process) || allows.ghostsStay === true) return undefined
-    // A caller whose claim was revoked before the grant reached it goes on with a new claim.
+    // A grant whose reply has not reached the waiting caller yet is not an orphan, unless it was revoked. After a
+    // revocation the caller switches to a new claim, and the old claim must be withdrawn.
     if (!wanted.has(hold.claim) && isAcquiring(hold) && !hold.revoked) return undefined
     const fromMs = Math.max(
       healedMs,
@@ -99,7 +102,7 @@ function wantedUntil(facts: readonly Fact[]): Map<string, number> {
   const least = new Map<string, number>()
   const claimOf = new Map<string, string>()
   for (const fact of facts) {
-    // A detached lease is not withdrawn by the process that acquired it.
+    // After `detach()`, the lease belongs to another process, so the process that acquired it must not withdraw it.
     if (fact.is === 'passed') least.set(fact.claim, Number.POSITIVE_INFINITY)
     // The factor 1.5 allows for a process whose clock runs slow.
     if (fact.is === 'holds')
@@ -109,7 +112,8 @@ function wantedUntil(facts: readonly Fact[]): Map<string, number> {
       claimOf.set(fact.call, fact.claim)
     }
     if (fact.is === 'worked') until.set(fact.claim, Math.max(fact.atMs, least.get(fact.claim) ?? 0))
-    // The release may take as long as the caller's timeout.
+    // After the work, the call waits for its release, at worst until the timeout. The claim is in use until the call
+    // ends.
     const claim = fact.is === 'settled' ? claimOf.get(fact.call) : undefined
     if (claim !== undefined) until.set(claim, Math.max(fact.atMs, until.get(claim) ?? 0))
     if (fact.is === 'passed') until.set(fact.claim, Number.POSITIVE_INFINITY)
@@ -120,8 +124,8 @@ function wantedUntil(facts: readonly Fact[]): Map<string, number> {
 function excusedProcesses(facts: readonly Fact[]): Set<string> {
   const excused = new Set<string>()
   for (const fact of facts) {
-    // A `step` sets the clock of a process. If it is set forward, the process considers its leases expired while the
-    // store still keeps them.
+    // The fault `step` changes the wall clock of a process. If the clock jumps forward, the process considers its
+    // leases expired while the store still keeps them.
     const isGone = fact.is === 'fault' && (fact.fault === 'crash' || fact.fault === 'step')
     const hasGivenUp = fact.is === 'event' && fact.type === 'withdrawal-failed'
     const ranOut = fact.is === 'closed' && fact.about !== 'drained'

@@ -1,6 +1,6 @@
-// G10: outcomes reach the caller. A call ends with the result or error of its work, or with a LeaseLostError that
-// carries that result or error. A loss noticed before the release is always reported. A result of `coalesce` comes from
-// work that began after the call.
+// Checks that the outcome of the work reaches the caller (G10). A call ends with the result or error of its work, or
+// with a LeaseLostError that carries that result or error. If the client notices before the release that the lease was
+// lost, the call must report the loss. A caller of `coalesce` must get the result of work that began after its call.
 import type { Fact, History, Violation } from '../history.js'
 
 type Worked = Extract<Fact, { is: 'worked' }>
@@ -46,7 +46,7 @@ function faultOf(
   if (work === undefined) return `${call} ended with the outcome of ${name}, which has not ended`
   if (ask?.program !== 'coalesce' && name !== call) return `${call} ended with the outcome of ${name}`
   if ((how === 'threw') !== work.threw) return `${call} says ${outcome}, but the work did not`
-  // Callers of `acquire` check their lease themselves.
+  // Only `hold` and `tryHold` must report a lost lease. A caller of `acquire` has to check the lease itself.
   const isScope = ask?.program === 'hold' || ask?.program === 'tryHold'
   if (isScope && work.lost !== '' && ending !== 'lost')
     return `${call} kept quiet that its lease was lost: ${work.lost}`

@@ -1,12 +1,12 @@
 // Checks exclusion, rising tokens, deadlines and progress (G1, G2, G5, G8) for quorums and for stores without a clock.
-// In both, no single clock decides when a lease expires. "True time" is the simulation's own time, from which the
-// clocks of the nodes drift.
+// With these stores, no single clock decides when a lease expires. "True time" is the simulation's own time. The clock
+// of each quorum node runs a little faster or slower than true time.
 import type { Fact, History, Violation } from '../history.js'
 import { type Hold, StoreView } from './store-view.js'
 
 /**
- * While `lease.held` is true, a majority of the nodes has the lease. This is not checked if nodes lose data. The
- * checker `turns` below covers that case.
+ * While `lease.held` is true, a majority of the nodes must have the lease. If nodes lose their data, a rightful holder
+ * can lose its majority. Such scenarios skip this check, and rely on the checker `turns` below.
  */
 export function majority({ facts, allows, nodeRates }: History): Violation | undefined {
   if (nodeRates === undefined || allows.twoBelieve === true || allows.forgets === true) return undefined
@@ -35,9 +35,9 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
 const trueEndMs = ({ untilMs, extended }: Hold, rate: number) => extended.atMs + (untilMs - extended.storeMs) / rate
 
 /**
- * While callers wait for a key, the key has no holder for at most `gapMsMax`. If the nodes have granted the key to
- * different claims and none has a majority, that counts as no holder. The bound applies after the faults have stopped.
- * If only a minority of the nodes is down, it applies all the time.
+ * While callers wait for a key, the key must get a holder within `gapMsMax`. A claim counts as a holder only if a
+ * majority of the nodes has granted it. Normally this is checked only after the faults have stopped. In scenarios with
+ * `minorityDown`, it is checked during the whole run.
  */
 export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History): Violation | undefined {
   if (nodeRates === undefined) return undefined
@@ -79,8 +79,8 @@ interface Demand {
 }
 
 /**
- * The true time at which the claim that has a majority of the nodes will lose that majority. Undefined if no claim has
- * a majority.
+ * Finds the claim that holds the key on a majority of the nodes. Returns the true time at which expiry ends that
+ * majority, or undefined if there is no such claim.
  */
 function majorityEndMs(views: readonly StoreView[], rates: readonly number[], key: string): number | undefined {
   const endsByClaim = new Map<string, number[]>()
@@ -117,7 +117,7 @@ export function turns({ facts, allows, decides }: History): Violation | undefine
   return undefined
 }
 
-/** If a caller asks for a key after another caller has acquired it, the later caller gets a higher token. */
+/** If caller A has acquired a key, and caller B asks for that key afterwards, B must get a higher token than A. */
 export function rising({ facts, decides }: History): Violation | undefined {
   if (decides === 'store') return undefined
   const askedAt = new Map<string, number>()

@@ -3,7 +3,10 @@
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf } from './store-view.js'
 
-/** The longest interval between two clock readings of the client, with room for a slow clock. */
+/**
+ * The client reads its clocks periodically to notice a missed deadline. This is the longest interval between two
+ * readings, plus slack for a clock that runs slow.
+ */
 const intervalMs = ({ marginMs }: Holds) => Math.min(250, marginMs / 2) * 1.2 + 20
 
 type Holds = Extract<Fact, { is: 'holds' }>

@@ -16,7 +16,7 @@ export interface Hold {
   readonly revoked: boolean
   /** Whether a duplicated request granted or extended the lease. */
   readonly byCopy: boolean
-  /** How it ended before its expiry, if it did. */
+  /** The request that ended the lease before its expiry, if any. */
   readonly ended: Served | undefined
   /**
    * Whether the store has served a request for the key after the expiry. From then on the lease must stay expired, even
@@ -25,7 +25,7 @@ export interface Hold {
   readonly expired: boolean
 }
 
-/** A token, and whether it came from the store or from a local handover. */
+/** The highest token of a key, and the fact that issued it: a grant by the store, or a local handover. */
 interface Biggest {
   readonly token: number
   readonly fact: Served | Extract<Fact, { is: 'succeeds' }>
@@ -36,7 +36,7 @@ export const ENDED_RETENTION_MS = 60_000
 
 export class StoreView {
   readonly #holds = new Map<string, Hold>()
-  /** For each claim that got its lease by a local handover: the previous claim. */
+  /** Maps the claim that received a lease by a local handover to the claim that handed the lease over. */
   readonly #before = new Map<string, string>()
   readonly #biggest = new Map<string, Biggest>()
   readonly #withdrawn = new Map<string, Served>()
@@ -48,8 +48,9 @@ export class StoreView {
   }
 
   /**
-   * The key's latest lease. If that lease was handed over locally to `claim` and the store has not recorded the
-   * handover yet, the lease is returned as the lease of `claim`.
+   * The key's latest lease. A local handover happens in the process first, and the store learns of it later. In
+   * between, the store still lists the previous claim. If `claim` has received the lease in this way, the result names
+   * `claim` as the holder.
    */
   holdFor(key: string, claim: string): Hold | undefined {
     const hold = this.#holds.get(key)
@@ -68,7 +69,10 @@ export class StoreView {
     return this.#biggest.get(key)
   }
 
-  /** The request that ended this claim, if the store must still refuse the claim. */
+  /**
+   * After a claim has ended, the store must refuse the claim for a while. During that time, this returns the request
+   * that ended the claim.
+   */
   endOf(key: string, claim: string, storeMs: number): Served | undefined {
     const last = this.#lastEnded.get(key)
     if (last?.claim === claim) return last.fact
@@ -78,7 +82,8 @@ export class StoreView {
 
   apply(fact: Fact): void {
     if (fact.is === 'fault' && fact.fault === 'store-amnesia') this.#forgetAll()
-    // Pruning may forget the last holder of a free key, but must keep withdrawn claims.
+    // When the store prunes old records, it may forget which claim last held a free key. It must still remember
+    // withdrawn claims.
     if (fact.is === 'fault' && fact.fault === 'prune') this.#lastEnded.clear()
     if (fact.is === 'succeeds') {
       this.#before.set(fact.claim, fact.before)

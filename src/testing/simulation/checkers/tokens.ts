@@ -18,8 +18,8 @@ export function tokens({ facts }: History): Violation | undefined {
       }
     const biggest = view.biggest(fact.key)
     if (isRepeat || biggest === undefined || token > biggest.token) return undefined
-    // This grant only records a local handover. The process has already used the token, so it is expected to equal the
-    // highest token.
+    // In a local handover, the process starts to use the new token and tells the store afterwards. The history records
+    // the store's confirmation as a grant, which repeats that token.
     if (biggest.fact.is === 'succeeds' && biggest.fact.claim === fact.claim && token === biggest.token) return undefined
     return {
       guarantee: 'G2',

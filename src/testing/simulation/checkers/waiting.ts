@@ -1,5 +1,6 @@
-// G8: waiting is bounded. After the faults have stopped, a key with waiters stays free for at most the scenario's
-// `gapMsMax`. A lost wake-up or a crashed first waiter delays the grant by one or two poll intervals.
+// Checks that waiting is bounded (G8). After the faults have stopped, a key with waiters stays free for at most the
+// scenario's `gapMsMax`. The bound is not zero, because a wake-up may be lost or the first waiter may have crashed. The
+// next grant then comes one or two poll intervals late.
 import type { History, Violation } from '../history.js'
 import { firstOf, isGrant } from './store-view.js'
 
@@ -7,7 +8,10 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   let healedMs = Number.POSITIVE_INFINITY
   /** The waiting calls of each key. */
   const queues = new Map<string, Map<string, { process: string; sinceMs: number }>>()
-  /** Callers in a process that has detached a lease may wait until that lease's deadline. */
+  /**
+   * Each process and key for which the process has called `lease.detach()`. The check ignores the callers that wait for
+   * that key in that process.
+   */
   const passed = new Set<string>()
   const leave = (key: string, call: string) => queues.get(key)?.delete(call)
 
