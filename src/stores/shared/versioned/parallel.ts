@@ -1,6 +1,9 @@
 // Runs requests with bounded concurrency, so that a large batch does not flood the server.
 
-/** Maps `items` through `work`, at most `atOnce` at a time, and keeps their order. `work` must not reject. */
+/**
+ * Maps `items` through `work`, at most `atOnce` at a time, and keeps their order.
+ * If `work` rejects, the call rejects at once, and the other requests go on.
+ */
 export async function inParallel<Item, Outcome>(
   items: readonly Item[],
   atOnce: number,
