@@ -36,32 +36,31 @@ const rows: readonly Row[] = [
     id: 'sqlite',
     title: 'SQLite',
     can: sqliteCapabilities,
-    costs: 'a transaction on the local disk each',
+    costs: 'one transaction on the local disk',
   },
   {
     id: 'redis',
     title: 'Redis',
     can: redisCapabilities,
-    costs: 'one script call each; 128 renewals a call',
+    costs: 'one script call, shared by up to 128 renewals',
   },
   {
     id: 'postgres',
     title: 'Postgres',
     can: postgresCapabilities,
-    costs: 'one statement for a batch of concurrent operations; 500 renewals a statement',
+    costs: 'one statement, shared by concurrent operations (up to 500 renewals)',
   },
   {
     id: 'mysql',
     title: 'MySQL',
     can: mysqlCapabilities,
-    costs: 'one call for a batch of concurrent operations; 500 renewals a call',
+    costs: 'one call, shared by concurrent operations (up to 500 renewals)',
   },
   {
     id: 'etcd',
     title: 'etcd',
     can: etcdCapabilities,
-    costs:
-      'one transaction each, written to the disks of a majority; 32 share a request. Renewals need one keep-alive per 1,000 and one read per 128',
+    costs: 'one transaction, written to the disks of a majority. Renewals are batched',
     serverTtlMsMin: 2_000,
   },
   {
