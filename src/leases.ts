@@ -16,8 +16,8 @@ import type { Task, TaskHost } from './tasks/task.js'
 /** The client that `createLeases` returns. Code that only takes locks can ask for the smaller type `Leases`. */
 export interface LeaseClient extends LockClient {
   /**
-   * Runs `work` in one process at a time. When `work` ends there, another process can take over. This process stays a
-   * candidate until the task is stopped. Errors are reported as the event `work-failed`.
+   * Runs `work` in one process at a time. When `work` ends, another process can take over. This process stays a
+   * candidate until you stop the returned `Task`. Errors are reported as the event `work-failed`.
    */
   elect(name: string, work: LeaderWork): Task
   elect(name: string, options: LeaseOptions, work: LeaderWork): Task
@@ -28,8 +28,8 @@ export interface LeaseClient extends LockClient {
   schedule(name: string, when: Schedule, work: (run: CurrentRun) => unknown): Task
   schedule(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task
   /**
-   * Shares out the partitions 0 to `count - 1` over all processes that call this, and runs `work` for each partition
-   * that this process owns. Needs a store that supports `limit`.
+   * Divides the partitions 0 to `count - 1` among all calling processes, and runs `work` for each partition that this
+   * process owns. Needs a store that supports `limit`.
    */
   partition(name: string, options: PartitionOptions, work?: LeaderWork<PartitionLease>): Partitions
 }

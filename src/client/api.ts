@@ -19,14 +19,14 @@ export type TryHeld<T> =
  */
 export interface Leases {
   /**
-   * Makes one attempt to take the key. Returns null if it is held, by this process or by another one.
-   * Rejects with `StoreError` if the store did not answer, and with `ClosedError` once the client is closing.
+   * Makes one attempt to take the key. Returns null if any process holds it, even this one. Rejects with `StoreError`
+   * if the store did not answer, and with `ClosedError` after `close`.
    */
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
   /**
-   * Waits for the key. The callers of one client get it in the order of their calls. After `waitMs` it rejects with
-   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, it rejects with the signal's
-   * reason.
+   * Waits for the key. Callers of one client are served in order. After `waitMs`, the call rejects with
+   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, the call rejects with the
+   * signal's reason.
    */
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
   /**
@@ -39,20 +39,20 @@ export interface Leases {
   tryHold<T>(key: string, work: Work<T>): Promise<TryHeld<T>>
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /**
-   * Like `hold`, but all callers of this client that are waiting when `work` starts share its result. A later caller
-   * gets the next run. A caller's `waitMs`, `retry` and `signal` end only its own wait.
+   * Like `hold`, but one run of `work` serves all callers of this client that are waiting when it starts. A later
+   * caller gets the next run. A caller's `waitMs`, `retry` and `signal` end only its own wait.
    */
   coalesce<T>(key: string, work: Work<T>): Promise<T>
   coalesce<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
   /**
-   * Takes over a lease from the grant that `lease.detach()` returned, in this process or in another one.
-   * Renews the lease at once, and rejects with `LeaseLostError` if it has ended.
+   * Takes over a lease, given the grant from `lease.detach()` in any process. Renews the lease at once, and rejects
+   * with `LeaseLostError` if it has ended.
    */
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
-   * Aborts the signals of all leases, keeps renewing them until they are released, and closes the store. If work still
-   * runs after `drainMs`, it rejects with `DrainTimeoutError`. That work's leases count as lost, and expire after their
-   * ttl.
+   * Aborts the signals of all leases, renews the leases until they are released, and closes the store. If work is still
+   * running after `drainMs`, `close` rejects with `DrainTimeoutError`. The remaining leases count as lost, and expire
+   * after their ttl.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */
@@ -83,6 +83,6 @@ export interface LockClient extends Leases {
   inspect(key: string): Promise<LeaseInfo>
   /** Lists every key that is held or waited for, and every schedule, sorted by UTF-8 bytes. */
   list(options?: ListLeasesOptions): AsyncIterable<LeaseInfo>
-  /** Asks the holders of a key to stop, and returns them. They learn of it at their next renewal. */
+  /** Asks the holders of a key to stop, and returns them. They notice at their next renewal. */
   revoke(key: string, options?: RevokeOptions): Promise<readonly Holder[]>
 }

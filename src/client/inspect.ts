@@ -64,7 +64,7 @@ export interface Holder {
 
 /** Options of `leases.list`. */
 export interface ListLeasesOptions {
-  /** Lists only the keys that start with this. The client's own prefix is put in front of it. */
+  /** Lists only the keys that start with this text. Leave out the client's own prefix. */
   prefix?: string | undefined
 }
 

@@ -42,7 +42,7 @@ export interface Lease {
   readonly held: boolean
   /** How long the lease stays valid without another renewal. 0 once it has ended. */
   readonly remainingMs: number
-  /** Aborts when the lease is lost, revoked or released, when the client closes, and with the caller's own signal. */
+  /** Aborts when the lease is lost, revoked or released, when the client closes, or when your own `signal` aborts. */
   readonly signal: AbortSignal
   /** Throws `LeaseLostError` if the lease has ended. No I/O. */
   assertHeld(): void
@@ -54,8 +54,8 @@ export interface Lease {
   /** Releases the lease. It has a timeout, never rejects, and may be called more than once. */
   release(): Promise<Released>
   /**
-   * Ends this object but leaves the key taken, and returns the grant for `adopt`. The lease is not renewed until it is
-   * adopted, in this process or another. Throws `LeaseLostError` if the lease has ended.
+   * Returns the grant for `adopt`, and ends this `Lease` object. The key stays locked, but is not renewed until a
+   * process adopts the lease. Throws `LeaseLostError` if the lease has ended.
    *
    * @example
    * ```ts
@@ -75,7 +75,7 @@ export interface LeaseSet {
   readonly keys: readonly string[]
   /** One grant for each key, in the same order. Fences accept the whole list. */
   readonly grants: readonly Grant[]
-  /** Aborts as soon as the signal of any of the leases aborts. */
+  /** Aborts when any lease's signal aborts. */
   readonly signal: AbortSignal
   /** True while all leases are valid by the local clock. No I/O. */
   readonly held: boolean

@@ -23,18 +23,19 @@ export interface LeaseOptions {
   marginMs?: number | undefined
   /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the ttl. */
   renewEveryMs?: number | undefined
-  /** Whether the client renews by itself. Default true. */
+  /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a call is repeated. By default, a later answer still counts for half of the
-   * ttl (at most 15 s). If you set this option, it does not. Default: an eighth of the ttl, at most 2,000.
+   * How long to wait for the store before a request is repeated. If you set this option, late answers are ignored.
+   * Otherwise they are accepted until half of the ttl (at most 15 s) has passed. Default: an eighth of the ttl, at most
+   * 2,000.
    */
   callTimeoutMs?: number | undefined
   /** A lease held for longer is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
   /**
-   * Keeps the key taken for this long after the grant, even if the work ends and the process exits earlier. After a
-   * crash the ttl applies. Default none.
+   * The minimum time for which the key stays locked, even if the work ends and the process exits earlier. After a
+   * crash, the ttl applies instead. Default none.
    */
   minHoldMs?: number | undefined
   /** Small JSON that `inspect` shows, at most 4 KiB. */
@@ -44,15 +45,16 @@ export interface LeaseOptions {
 /** How long, and how, to wait for a lease. */
 export interface WaitOptions {
   /**
-   * How long to wait for the key. 0 means one attempt, `Infinity` no limit. On NATS and Kubernetes, one attempt can
-   * last a whole ttl, because it waits for a dead holder's lease to expire. Default 10,000.
+   * How long to wait for the key. 0 means one attempt, and `Infinity` means no limit. On NATS and Kubernetes, one
+   * attempt can last a whole ttl if the holder has crashed. Default 10,000.
    */
   waitMs?: number | undefined
   /** Ends the wait, and aborts `lease.signal` once the lease is held. */
   signal?: AbortSignal | undefined
+  // The longer interval applies only while wake-ups work: see `watchedRetry`.
   /**
-   * When a waiting caller asks the store again. Default: after each wake-up, and about once a second (on NATS and
-   * Kubernetes, every 2 to 4 s while wake-ups work).
+   * When a waiting caller asks the store again. Default: after each wake-up, and about once a second (NATS and
+   * Kubernetes: every 2 to 4 s).
    */
   retry?: RetryPolicy | undefined
 }
@@ -60,8 +62,8 @@ export interface WaitOptions {
 /** The option that turns a lock into a semaphore, or into a read/write lock. */
 export interface Limit {
   /**
-   * How many callers may hold the key at the same time, in all processes and including this caller. A whole number up
-   * to 1,000; `Infinity` stands for 1,000. Default 1.
+   * The most holders that the key may have at once, counted across all processes. At most 1,000; `Infinity` stands for
+   * 1,000. Default 1.
    */
   limit?: number | undefined
 }

@@ -9,10 +9,8 @@ import type { QueueRequest } from '../protocol/contract.js'
 
 /** The input of a retry policy. */
 export interface Situation {
-  /**
-   * The number of attempts so far, at least 1. An attempt also counts if it only waited behind another caller of this
-   * client. Extra requests after wake-ups do not count.
-   */
+  // A caller that waits behind another caller of this client sends no request, but its attempts are counted too.
+  /** The number of attempts so far, at least 1. Extra requests after wake-ups do not count. */
   readonly attempt: number
   /** How long the caller has waited. */
   readonly elapsedMs: number

@@ -8,16 +8,19 @@ import { HoldfastError, registerError } from '../../core/errors.js'
 export interface PartitionOptions extends LeaseOptions {
   /** The number of partitions, from 1 to 1,024. It must be the same in every process. */
   count: number
-  /** Runs when this process becomes the owner, before `work` starts and before `run` accepts calls. Default none. */
+  /**
+   * Your function that sets up a newly owned partition. It finishes before `work` starts and before `Partitions.run`
+   * accepts calls. Default none.
+   */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * Rebalancing waits until no process has joined or left for this long. It waits at most six times `settleMs`. Default
-   * 10,000.
+   * How long the set of processes must stay the same before partitions are rebalanced. The total delay is at most six
+   * times `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
-   * If true, a partition that should move waits at most `drainMs` for `work` and for calls of `run`. Set it only if
-   * your writes are fenced. Default false.
+   * If true, a move to another process waits at most `drainMs` for the partition's running work. Set it only if your
+   * writes are fenced. Default false.
    */
   forceMoves?: boolean | undefined
 }
@@ -35,18 +38,18 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition if `run` would accept a call, else undefined. It does no I/O, so it can guard reads
-   * from memory. It returns the same object until this process loses the partition.
+   * The lease of the id's partition, or undefined if `run` would refuse the id. It does no I/O, so you can check it
+   * before each read from memory. The object stays the same until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
-   * Runs `work` if this process owns the id's partition, one call per id at a time. Rejects with `NotOwnerError` if it
-   * does not, and with `LeaseLostError` if the lease is lost while `work` runs.
+   * Runs `work`, one call per id at a time. Rejects with `NotOwnerError` if this process does not own the id's
+   * partition, and with `LeaseLostError` if the lease is lost during `work`.
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. This process serves each partition until the next owner is ready, for
-   * up to two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. This process keeps serving each partition for up to two seconds,
+   * until the next owner is ready. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

@@ -4,15 +4,15 @@ import type { LeaseOptions } from '../../client/options.js'
 
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
+  // Two minimums apply: see `ON_TIME_MS` and `RESTART_LATE_MS_MIN` in progress.ts.
   /**
-   * How late a run may start. With 0, runs missed while all processes were down are skipped. If a process was up, a
-   * delay of 5 seconds is always allowed. Restarts by `restartInterrupted` may be a day late. Default 3,600,000 (an
-   * hour).
+   * How late a run may start. With 0, a run is skipped if all processes were down at its scheduled time. Default
+   * 3,600,000 (an hour).
    */
   maxLateMs?: number | undefined
   /**
-   * If true, a run starts again after a crash, or after its signal aborted it. It is given up after three starts.
-   * Starts that `stop` or `close` interrupted do not count. Default false.
+   * If true, a run that crashed or was aborted starts again. A run gets three attempts, not counting those ended by
+   * `stop` or `close`. Default false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
