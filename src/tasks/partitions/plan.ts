@@ -1,5 +1,6 @@
 // The plan says which process should own each partition. It is advice: only the partition's lease decides who owns it,
 // so a late or wrong plan costs time and never gives a partition two owners. Everything here is a pure function.
+import { mixedHash } from '../../core/hash.js'
 import type { Json } from '../../protocol/contract.js'
 
 /**
@@ -65,11 +66,5 @@ export function decodePlan(value: Json): Plan {
   return (owners.match(/../g) ?? []).map((index) => tokens[Number(index)] ?? Number.NaN)
 }
 
-/** FNV-1a over UTF-16 code units, then MurmurHash3's finalizer. Applications store the result: never change it. */
-export function partitionOf(id: string, count: number): number {
-  let hash = 0x811c9dc5
-  for (let i = 0; i < id.length; i++) hash = Math.imul(hash ^ id.charCodeAt(i), 0x01000193)
-  hash = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b)
-  hash = Math.imul(hash ^ (hash >>> 13), 0xc2b2ae35)
-  return ((hash ^ (hash >>> 16)) >>> 0) % count
-}
+/** Applications store the result: never change it. */
+export const partitionOf = (id: string, count: number): number => mixedHash(id) % count

@@ -4,13 +4,14 @@
 // sender, the operation, the key and a counter.
 //
 // The generator uses only integer arithmetic, so that every JavaScript engine gives the same numbers.
+import { mixedHash } from '../../core/hash.js'
 
 /** A short stream of random numbers that belongs to one name. */
 export class Draws {
   #state: number
 
   constructor(...name: readonly (string | number)[]) {
-    this.#state = hash(name.join('|'))
+    this.#state = mixedHash(name.join('|'))
   }
 
   /** From 0 to just below 1 (the generator mulberry32). */
@@ -53,13 +54,4 @@ export class Draws {
     if (last === undefined) throw new Error('nothing to pick from')
     return last[0]
   }
-}
-
-/** FNV-1a over the text, then mixed so that similar names give unrelated numbers. */
-export function hash(text: string): number {
-  let value = 0x811c9dc5
-  for (let i = 0; i < text.length; i++) value = Math.imul(value ^ text.charCodeAt(i), 0x01000193)
-  value = Math.imul(value ^ (value >>> 16), 0x85ebca6b)
-  value = Math.imul(value ^ (value >>> 13), 0xc2b2ae35)
-  return (value ^ (value >>> 16)) | 0
 }

@@ -5,9 +5,9 @@ import { createLeases, type LockClient } from '../../client/create-leases.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
 import type { AcquireOptions } from '../../client/options.js'
 import { ClosedError, LeaseHeldError, LeaseLostError, StoreError } from '../../core/errors.js'
+import { mixedHash } from '../../core/hash.js'
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { seededRandom } from '../random.js'
-import { hash } from './draws.js'
 import type { Ending, Fact } from './history.js'
 import type { Moment, Task } from './plan.js'
 import type { SimulatedProcess } from './process.js'
@@ -55,7 +55,7 @@ export class Node {
     this.leases = createLeases({
       store: this.store,
       clock: process.clock,
-      random: seededRandom(hash(`${world.seed} ${process.name}`)),
+      random: seededRandom(mixedHash(`${world.seed} ${process.name}`)),
       holder: process.name,
       onEvent: (event) => {
         const about = 'reason' in event ? event.reason : 'attempt' in event ? String(event.attempt) : ''

@@ -2,6 +2,7 @@
 // expires leases by its own clock. The second is a single server that only keeps versioned records, so the clients must
 // decide when a lease has expired. The third is a quorum of servers whose clocks are far apart. Each server has its own
 // simulated network.
+import { mixedHash } from '../../core/hash.js'
 import type { Grant, LeaseRecord, LeaseStore } from '../../protocol/contract.js'
 import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
 import { memoryCapabilities } from '../../stores/memory/leases/store.js'
@@ -9,7 +10,7 @@ import { quorumStore } from '../../stores/quorum/leases/store.js'
 import { majorityOf } from '../../stores/quorum/leases/vote.js'
 import { observedStore } from '../../stores/shared/versioned/store.js'
 import { seededRandom } from '../random.js'
-import { Draws, hash } from './draws.js'
+import { Draws } from './draws.js'
 import type { Fact, History } from './history.js'
 import { Network, type NetworkFaults } from './network.js'
 import type { PlannedFault } from './plan.js'
@@ -69,7 +70,7 @@ export class Stores {
     const nodes = this.all.map(({ network }) => network.storeFor(process, () => {}))
     const quorum = quorumStore(nodes, {
       clock: process.clock,
-      random: seededRandom(hash(`${this.#seed} ${process.name} quorum`)),
+      random: seededRandom(mixedHash(`${this.#seed} ${process.name} quorum`)),
       nodeTimeoutMs: this.#scenario.nodeTimeoutMs ?? NODE_TIMEOUT_MS,
       waitAfterLossMs: this.#scenario.waitAfterLossMs,
     })
@@ -77,7 +78,7 @@ export class Stores {
   }
 
   #observed(network: Network, process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
-    const random = seededRandom(hash(`${this.#seed} ${process.name} observed`))
+    const random = seededRandom(mixedHash(`${this.#seed} ${process.name} observed`))
     if (this.#scenario.kubernetes) {
       const { clock } = process
       return reportingRenewals(
