@@ -1,5 +1,6 @@
 // Holds a Node response back until the idempotency middleware has stored it for replay, or until it exceeds the size
 // limit. To handlers, the response behaves as if it were being sent: after `end`, nothing can change it.
+import { deferred } from '../core/deferred.js'
 import { groupBy } from '../core/lists.js'
 import type { ExpressResponse } from './express-types.js'
 import { headerPairs } from './node-request.js'
@@ -23,7 +24,8 @@ const METHODS = ['write', 'end', 'writeHead', 'flushHeaders', 'setHeader', 'appe
 type Methods = Pick<NodeResponse, (typeof METHODS)[number]>
 
 export class BufferedResponse {
-  readonly captured: Promise<Captured>
+  readonly #capture = deferred<Captured>()
+  readonly captured: Promise<Captured> = this.#capture.promise
   readonly #res: NodeResponse
   readonly #bytesMax: number
   /** The original methods, including the wrappers of earlier middlewares. */
@@ -33,7 +35,6 @@ export class BufferedResponse {
   #chunks: Uint8Array[] = []
   #length = 0
   #begun = false
-  #capture: (response: Captured) => void = () => {}
   #response: Captured | undefined
   #send: (() => void) | undefined
   #freeSocket: (() => void) | undefined
@@ -45,9 +46,6 @@ export class BufferedResponse {
     this.#bytesMax = bytesMax
     this.#real = Object.fromEntries(METHODS.map((name) => [name, this.#res[name]])) as Methods
     this.#outer = { ...res.getHeaders() }
-    this.captured = new Promise((resolve) => {
-      this.#capture = resolve
-    })
     Object.assign(res, {
       flushHeaders: () => this.#begin(),
       writeHead: (status: number, ...rest: unknown[]) => this.#writeHead(status, rest),
@@ -148,7 +146,7 @@ export class BufferedResponse {
       ;(this.#real.end as (...args: unknown[]) => unknown).call(this.#res, body, callback)
     }
     this.#response = { status: statusCode, headers: headerPairs(this.#res.getHeaders()), body, failed: this.#failed }
-    this.#capture(this.#response)
+    this.#capture.resolve(this.#response)
     return this.#res
   }
 
@@ -183,7 +181,7 @@ export class BufferedResponse {
     for (const chunk of this.#chunks) (this.#real.write as (chunk: Uint8Array) => boolean).call(this.#res, chunk)
     this.#chunks = []
     this.#response = { status: this.#res.statusCode, headers: [], body: new Uint8Array(), overflow: true }
-    this.#capture(this.#response)
+    this.#capture.resolve(this.#response)
   }
 
   #keep(chunk: unknown, encoding: unknown): void {

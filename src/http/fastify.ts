@@ -1,6 +1,7 @@
 // The `Idempotency-Key` hooks for Fastify 5. The `onSend` hook holds the handler's response back until the response is
 // recorded. The types are structural: Fastify is not imported.
 
+import { deferred } from '../core/deferred.js'
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 
@@ -81,10 +82,7 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
       // `gate.handle` waits for the handler's response, but Fastify runs the handler only after this hook returns.
       // Awaiting `gate.handle` here would deadlock. So the hook returns as soon as the gate asks for the handler to
       // run.
-      let begin: () => void = () => {}
-      const begun = new Promise<undefined>((resolve) => {
-        begin = () => resolve(undefined)
-      })
+      const begun = deferred<undefined>()
       const result = gate.handle(incoming, (run) => {
         runs.set(request, run)
         const captured = new Promise<Captured>((resolve) => {
@@ -96,10 +94,10 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
             failed: watchAnswers(request, reply, () => inFlight.get(request)?.answered === true),
           })
         })
-        begin()
+        begun.resolve(undefined)
         return captured
       })
-      const first = await Promise.race([result, begun])
+      const first = await Promise.race([result, begun.promise])
       return first === undefined ? undefined : send(reply, first)
     },
 

@@ -2,6 +2,7 @@
 // more browsers do not put more load on the store.
 import type { Context } from '../client/context.js'
 import { describeCauses } from '../core/causes.js'
+import { deferred } from '../core/deferred.js'
 import { hidePasswords } from '../core/passwords.js'
 import { singleFlight } from '../core/single-flight.js'
 import { sleep } from '../core/sleep.js'
@@ -44,11 +45,8 @@ export class Poller {
    * The `inspect` calls that are running or ended within the last second, by key. Requests for one key share a call.
    */
   readonly #inspections = new Map<string, Promise<LeaseRecord | undefined>>()
-  #endFirstWait = (): void => {}
   /** Resolves when the first poll has ended, or has read enough keys to show. */
-  readonly #firstWait = new Promise<void>((resolve) => {
-    this.#endFirstWait = resolve
-  })
+  readonly #firstWait = deferred()
 
   /** Polling starts with the first visit, and stops `lingerMs` after the last. */
   constructor(context: Context, lingerMs: number) {
@@ -68,8 +66,8 @@ export class Poller {
     this.sinceMs ??= this.now()
     this.#visitedMs = this.#context.timeline.now()
     if (this.#visitedMs < this.#dueMs) return
-    const poll = this.#poll().then(this.#endFirstWait)
-    await this.#briefly(this.polledMs === undefined ? this.#firstWait : poll)
+    const poll = this.#poll().then(this.#firstWait.resolve)
+    await this.#briefly(this.polledMs === undefined ? this.#firstWait.promise : poll)
   }
 
   /**
@@ -136,7 +134,7 @@ export class Poller {
       if (key === '') continue
       listed.add(key)
       this.history.see(key, record, this.now())
-      if (listed.size === FIRST_KEYS) this.#endFirstWait()
+      if (listed.size === FIRST_KEYS) this.#firstWait.resolve()
     }
     this.history.finishListing(listed, startMs)
     this.polledMs = startMs

@@ -4,6 +4,7 @@
 //
 // A copy is valid only under the lease that the process held before it loaded the value. If the process loses that
 // lease and acquires the partition again, the copy stays invalid. Another owner may have written the row in between.
+import { deferred } from '../../core/deferred.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
@@ -95,10 +96,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
    * row just before the write commits.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
-    let end = (): void => {}
-    const ended = new Promise<void>((resolve) => {
-      end = resolve
-    })
+    const { promise: ended, resolve: end } = deferred()
     const signals = new Set<AbortSignal>()
     try {
       for (const id of keys.map(idOf)) {

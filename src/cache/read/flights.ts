@@ -7,6 +7,7 @@
 // store confirmed that the value is current. Likewise, a load's error is valid only for reads that began before the
 // load.
 
+import { deferred } from '../../core/deferred.js'
 import { sleep } from '../../core/sleep.js'
 import { type ClaimAnswer, ticketOf } from '../backend/contract.js'
 import { startOf } from '../backend/entry.js'
@@ -85,14 +86,10 @@ export class Flights<Key extends CacheKey, Value> {
 
   #create(miss: Miss<Key>, started: Flight<Key>[]): SharedLoad {
     const { flights } = this.#context
-    let hurry = (): void => {}
-    const hurried = new Promise<void>((resolve) => {
-      hurry = resolve
-    })
+    const { promise: hurried, resolve: hurry } = deferred()
     const close = () => void (flights.get(miss.name) === shared && flights.delete(miss.name))
-    const outcome = new Promise<Outcome>((resolve) => {
-      started.push({ ...miss, otherTickets: new Set(), unusableTexts: 0, hurried, close, resolve })
-    })
+    const { promise: outcome, resolve } = deferred<Outcome>()
+    started.push({ ...miss, otherTickets: new Set(), unusableTexts: 0, hurried, close, resolve })
     const shared: SharedLoad = { outcome, hurry }
     void outcome.then(close)
     flights.set(miss.name, shared)

@@ -3,6 +3,7 @@
 // only one writer can have at a time. The writers of one process queue for a lock in memory, and only the first writer
 // in the queue asks the store.
 import { backoffMs } from '../../core/backoff.js'
+import { deferred } from '../../core/deferred.js'
 import { StoreError } from '../../core/errors.js'
 import type { Random } from '../../core/random.js'
 import { sleep } from '../../core/sleep.js'
@@ -111,10 +112,7 @@ export class WriteLocks {
   /** Waits for the earlier writers of this process. Returns a function that lets the next writer proceed. */
   async #queue(name: string): Promise<() => void> {
     const earlier = this.#queues.get(name)
-    let admitNext: () => void
-    const left = new Promise<void>((resolve) => {
-      admitNext = resolve
-    })
+    const { promise: left, resolve: admitNext } = deferred()
     this.#queues.set(name, left)
     await earlier
     return () => {
