@@ -6,14 +6,13 @@
 // lease and acquires the partition again, the copy stays invalid. Another owner may have written the row in between.
 import { deferred } from '../../core/deferred.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import { chunks } from '../../core/lists.js'
 import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { Epoch } from '../read/epoch.js'
 import type { Payload } from '../read/outcome.js'
 import type { Answer } from '../read/reader.js'
-import type { Loader, Source, Target } from '../read/source.js'
+import { type Loader, perLoad, perRound, type Source, type Target } from '../read/source.js'
 import type { Cached } from '../read/verifier.js'
 import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
@@ -23,8 +22,6 @@ import { bytesFor, type Item } from './memory-budget.js'
  * risk lasts until the database ends the transaction. `fence.transaction` sets an idle timeout for that purpose.
  */
 const FAILED_WRITE_MS = 30_000
-/** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
-const SINGLE_LOADS_MAX = 100
 
 interface Copy {
   readonly item: Item
@@ -74,7 +71,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const { verifier } = this.#source
     if (verifier !== undefined)
       for (const { key, name } of targets) if (payloads.get(name) !== undefined) verifier.onHit(key)
-    for (const part of chunks(misses, loader.takesMany ? misses.length : SINGLE_LOADS_MAX)) {
+    for (const part of perRound(loader, misses)) {
       const loaded = await this.#resolve(part, loader, status?.epoch)
       for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
     }
@@ -151,7 +148,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const payloads = new Map(misses.map((miss) => [miss.name, this.#cached(miss, epoch) ?? this.#loads.get(miss.name)]))
     const distinct = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
     const left = distinct.filter(({ name }) => payloads.get(name) === undefined)
-    for (const part of chunks(left, loader.takesMany ? left.length : 1)) {
+    for (const part of perLoad(loader, left)) {
       const loading = this.#load(part, loader, epoch)
       for (const [i, { name }] of part.entries()) {
         const payload = loading.then((all) => all[i] as Payload)

@@ -17,7 +17,7 @@ import type { CacheKey } from '../types.js'
 import { type Before, type Loaded, storeLoaded } from './fill.js'
 import type { Lookup } from './lookup.js'
 import type { Outcome, SharedLoad } from './outcome.js'
-import type { Loader, Source, Target } from './source.js'
+import { type Loader, perLoad, type Source, type Target } from './source.js'
 
 /** Most loads are short, so a flight polls for another process's load more often during the first `EARLY_MS`. */
 const EARLY_MS = 200
@@ -148,10 +148,7 @@ export class Flights<Key extends CacheKey, Value> {
   }
 
   #startLoads(flights: readonly Flight<Key>[], group: Group<Key, Value>, before: Before | undefined): void {
-    if (flights.length === 0) return
-    for (const part of group.loader.takesMany ? [flights] : flights.map((flight) => [flight])) {
-      void this.#load(part, group, before)
-    }
+    for (const part of perLoad(group.loader, flights)) void this.#load(part, group, before)
   }
 
   async #load(flights: readonly Flight<Key>[], group: Group<Key, Value>, before: Before | undefined): Promise<void> {

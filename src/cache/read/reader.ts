@@ -2,7 +2,6 @@
 // Applies stale-while-revalidate and stale-if-error.
 
 import { HoldfastError } from '../../core/errors.js'
-import { chunks } from '../../core/lists.js'
 import { type Entry, startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { epochName, tagName } from '../names.js'
@@ -10,11 +9,9 @@ import type { CacheKey } from '../types.js'
 import { Flights, type Miss, type Starter } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
 import type { Failure, Outcome, Payload, Success } from './outcome.js'
-import type { Loader, Source, Target } from './source.js'
+import { type Loader, perLoad, perRound, type Source, type Target } from './source.js'
 import type { Cached } from './verifier.js'
 
-/** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
-const SINGLE_LOADS_MAX = 100
 /** With `staleIfErrorMs`, the loader counts as failing for this long plus `loadTimeoutMs` after a failed load. */
 const FAILING_MS = 10_000
 /** While the loader is failing, expired values are reloaded at most once in this interval. */
@@ -104,7 +101,7 @@ export class Reader<Key extends CacheKey, Value> {
     const misses = targets.map((target, index) => ({ ...target, index })).filter(({ index }) => !answers[index])
     source.stats.hits += targets.length - misses.length
     source.stats.misses += misses.length
-    for (const part of chunks(misses, loader.takesMany ? misses.length : 1)) {
+    for (const part of perLoad(loader, misses)) {
       const values = await source.load(part, loader)
       // Each value is encoded and decoded, so that the caller gets the same result as from a cache hit.
       for (const [i, { key, index }] of part.entries()) {
@@ -144,7 +141,7 @@ export class Reader<Key extends CacheKey, Value> {
     stats.staleHits += expired.length
     stats.misses += misses.length
     if (expired.length > 0) this.#revalidate(expired, read)
-    for (const part of partsFor(loader, misses)) await this.#resolve(part, read)
+    for (const part of perRound(loader, misses)) await this.#resolve(part, read)
     return read.answers
   }
 
@@ -239,7 +236,7 @@ export class Reader<Key extends CacheKey, Value> {
   #revalidate(expired: readonly Miss<Key>[], read: Read<Key, Value>): void {
     const { flights, time } = this.#context
     // Only one batch is revalidated. Later reads revalidate the other keys.
-    const [misses] = partsFor(
+    const [misses] = perRound(
       read.loader,
       expired.filter(({ name }) => !flights.has(name)),
     )
@@ -273,6 +270,3 @@ function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean
 }
 
 const isFresh = <Value>(hit: Hit<Value> | undefined): hit is Hit<Value> => hit !== undefined && hit.expiredMs < 0
-
-const partsFor = <Item>({ takesMany }: { readonly takesMany: boolean }, items: readonly Item[]) =>
-  chunks(items, takesMany ? items.length : SINGLE_LOADS_MAX)

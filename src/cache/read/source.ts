@@ -4,6 +4,7 @@
 import { Buffer } from 'node:buffer'
 import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { chunks } from '../../core/lists.js'
 import { addReadable, type Reading } from '../../core/telemetry.js'
 import { warn } from '../../core/warnings.js'
 import { runAsLoader } from '../async-slot.js'
@@ -21,6 +22,8 @@ const TTL_MS = 60_000
 const NOT_FOUND_TTL_MS = 10_000
 const LARGE_BYTES = 2 ** 20
 const VALUE_BYTES_MAX = 16 * 2 ** 20
+/** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
+const SINGLE_LOADS_MAX = 100
 
 /** A key, and the name of its entry in the store. */
 export interface Target<Key> {
@@ -252,6 +255,14 @@ export class Source<Key extends CacheKey, Value> {
     return targets.map(({ name }) => values.get(name) as Value)
   }
 }
+
+/** Splits keys into the parts that one call of the loader takes. */
+export const perLoad = <Item>({ takesMany }: { takesMany: boolean }, keys: readonly Item[]): (readonly Item[])[] =>
+  chunks(keys, takesMany ? keys.length : 1)
+
+/** Splits keys into the parts that one read loads at the same time. */
+export const perRound = <Item>({ takesMany }: { takesMany: boolean }, keys: readonly Item[]): (readonly Item[])[] =>
+  chunks(keys, takesMany ? keys.length : SINGLE_LOADS_MAX)
 
 const isFound = <Value>(value: Value): value is NonNullable<Value> => value !== null && value !== undefined
 
