@@ -2,6 +2,7 @@
 import { systemClock } from '../core/clock.js'
 import { ClosedError } from '../core/errors.js'
 import { Events } from '../core/events.js'
+import { getOrInsert } from '../core/maps.js'
 import { type Random, systemRandom } from '../core/random.js'
 import { addReadable, type Reading } from '../core/telemetry.js'
 import { Connection } from './backend/connection.js'
@@ -89,9 +90,7 @@ export class Context {
   }
 
   epochOf(namespace: string): Epoch {
-    const epoch = this.#epochs.get(namespace) ?? new Epoch(this, epochName(namespace))
-    this.#epochs.set(namespace, epoch)
-    return epoch
+    return getOrInsert(this.#epochs, namespace, () => new Epoch(this, epochName(namespace)))
   }
 
   forgetEpochs(): void {

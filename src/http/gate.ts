@@ -4,7 +4,7 @@
 import { checkFunction, checkInteger } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
-import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
+import { checkKey, KEY_BYTES_MAX, utf8Bytes } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import type { Records } from '../idempotency/contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from '../idempotency/errors.js'
@@ -368,7 +368,7 @@ function checkScope(scope: unknown): asserts scope is string {
     )
   }
   checkKey('scope', scope)
-  const bytes = new TextEncoder().encode(scope).length + 2 * (scope.match(/[%:]/g)?.length ?? 0)
+  const bytes = utf8Bytes(scope) + 2 * (scope.match(/[%:]/g)?.length ?? 0)
   if (bytes <= SCOPE_BYTES_MAX) return
   const expected = `must give at most ${SCOPE_BYTES_MAX} bytes of UTF-8, of which % and : count three each: give an id`
   throw new InvalidArgumentError('scope', scope, expected)

@@ -1,6 +1,7 @@
 // Computes the fingerprint of an HTTP request. If two requests have the same idempotency key, their fingerprints show
 // whether the second request repeats the first. The fingerprint covers the method, path, query, content type, body and
 // uploaded files.
+import { isPlainObject } from '../core/options.js'
 import { fingerprintOf, fingerprintOfJson } from '../idempotency/fingerprint.js'
 import { sha256, sha256OfFile } from '../idempotency/sha256.js'
 
@@ -91,8 +92,7 @@ function fingerprintOfParsed(data: unknown): string {
  */
 function plainOnly(this: Record<string, unknown>, name: string, value: unknown): unknown {
   const given = this[name]
-  const prototype: unknown = typeof given === 'object' && given !== null ? Object.getPrototypeOf(given) : null
-  const isPlain = prototype === null || Array.isArray(given) || Object.getPrototypeOf(prototype) === null
+  const isPlain = typeof given !== 'object' || given === null || Array.isArray(given) || isPlainObject(given)
   if (isPlain && ['string', 'number', 'boolean', 'object'].includes(typeof given)) return value
   throw new TypeError(`${name} is no JSON`)
 }

@@ -3,7 +3,7 @@
 import type { Context } from '../client/context.js'
 import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
 import { storedNumber } from '../client/task-kinds.js'
-import { byText, KEY_BYTES_MAX } from '../core/keys.js'
+import { byText, KEY_BYTES_MAX, utf8Bytes } from '../core/keys.js'
 import type { CallTimes } from '../core/repeats.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { PROGRESS_SUFFIX, parseProgress } from './schedule/progress.js'
@@ -11,7 +11,7 @@ import { PROGRESS_SUFFIX, parseProgress } from './schedule/progress.js'
 /** Returns the key of the schedule's register, or undefined if `key` is too long to be the name of a schedule. */
 export function progressKeyOf(key: string, keyBytesMax: number): string | undefined {
   const progressKey = key + PROGRESS_SUFFIX
-  return new TextEncoder().encode(progressKey).length <= Math.min(KEY_BYTES_MAX, keyBytesMax) ? progressKey : undefined
+  return utf8Bytes(progressKey) <= Math.min(KEY_BYTES_MAX, keyBytesMax) ? progressKey : undefined
 }
 
 /**

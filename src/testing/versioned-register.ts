@@ -4,6 +4,7 @@
 //
 // A write succeeds only if it names the record's current version. The database numbers all writes. When a write grants
 // a lease, the number of that write becomes the lease's fencing token.
+import { getOrInsert } from '../core/maps.js'
 import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
 
 /** The database. Several stores can share it: each store calls `connect()`. */
@@ -36,8 +37,7 @@ export class VersionedRegister {
 
   /** Calls `wake` after each write of the key, until the returned function is called. */
   onWrite(key: string, wake: () => void): () => void {
-    const watchers = this.#watchers.get(key) ?? new Set()
-    this.#watchers.set(key, watchers.add(wake))
+    const watchers = getOrInsert(this.#watchers, key, () => new Set()).add(wake)
     return () => watchers.delete(wake)
   }
 

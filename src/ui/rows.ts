@@ -1,5 +1,6 @@
 // Turns the store's keys into the rows of the page. A schedule or a partitioned job has several keys and one row.
 import type { TaskKinds } from '../client/task-kinds.js'
+import { getOrInsert } from '../core/maps.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { scheduleOf } from '../tasks/inspect.js'
 import { PARTITIONS_MAX } from '../tasks/partitions/plan.js'
@@ -162,7 +163,7 @@ function ownersOf(histories: readonly (KeyHistory | undefined)[]): Partitions {
   for (const [partition, history] of histories.entries()) {
     const record = history?.record
     if (record?.state !== 'held') moving.push(partition)
-    else if (owned.get(record.holder)?.push(partition) === undefined) owned.set(record.holder, [partition])
+    else getOrInsert(owned, record.holder, () => []).push(partition)
   }
   const owners = [...owned].map(([holder, partitions]) => ({ holder, partitions }))
   return { count: histories.length, owners: owners.sort((a, b) => (a.holder < b.holder ? -1 : 1)), moving }

@@ -1,5 +1,6 @@
 // Checks the guarantees in simulation runs where callers share a key (`limit`) or lock several keys in one call. The
 // other checkers assume one holder per key and one key per call. This checker tracks each claim separately.
+import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Served, Violation } from '../history.js'
 import { ENDED_RETENTION_MS, isAnswer } from './store-view.js'
 
@@ -18,8 +19,7 @@ export function limits({ facts, shared }: History): Violation | undefined {
   const keys = new Map<string, KeyView>()
   for (const fact of facts) {
     if (!('key' in fact)) continue
-    const view = keys.get(fact.key) ?? new KeyView()
-    keys.set(fact.key, view)
+    const view = getOrInsert(keys, fact.key, () => new KeyView())
     const first = view.lastGrant
     const broken = view.apply(fact)
     if (broken !== undefined) return { guarantee: broken[0], what: broken[1], first, second: fact }

@@ -3,6 +3,7 @@
 //
 // An abandoned lease may stay until it expires if a duplicated request granted or extended it. The same applies to the
 // leases of a process that cannot withdraw them, for example because it crashed or its `close()` timed out.
+import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf, type Hold, isGrant, type StoreView } from './store-view.js'
 
@@ -47,11 +48,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   }
 
   const ends = new Map<string, Hold>()
-  const found = firstOf(facts, (fact, view) => {
-    if (fact.is === 'asked') {
-      const name = `${fact.process} ${fact.key}`
-      open.set(name, (open.get(name) ?? new Set()).add(fact.call))
-    }
+  return firstOf(facts, (fact, view) => {
+    if (fact.is === 'asked') getOrInsert(open, `${fact.process} ${fact.key}`, () => new Set()).add(fact.call)
     if (fact.is === 'settled') {
       const name = `${fact.process} ${fact.key}`
       open.get(name)?.delete(fact.call)
@@ -79,7 +77,6 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     // compared.
     return hold.ended === undefined ? judge(hold, Math.min(hold.untilMs, fact.atMs), fact) : undefined
   })
-  return found
 }
 
 function lastHolds(

@@ -1,6 +1,7 @@
 // Checks exclusion, rising tokens, deadlines and progress (G1, G2, G5, G8) for quorums and for stores without a clock.
 // With these stores, no single clock decides when a lease expires. "True time" is the simulation's own time. The clock
 // of each quorum node runs a little faster or slower than true time.
+import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
 import { type Hold, StoreView } from './store-view.js'
 
@@ -51,8 +52,7 @@ export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History):
       for (const { waiting } of keys.values())
         for (const [call, process] of waiting) if (process === fact.process) waiting.delete(call)
     if (!('key' in fact)) continue
-    const demand = keys.get(fact.key) ?? { waiting: new Map(), since: fact, heldUntilMs: 0 }
-    keys.set(fact.key, demand)
+    const demand = getOrInsert(keys, fact.key, () => ({ waiting: new Map(), since: fact, heldUntilMs: 0 }))
     const gapMs = fact.atMs - Math.max(fromMs, demand.since.atMs, demand.heldUntilMs)
     if (demand.waiting.size > 0 && gapMs > gapMsMax) {
       const what = `${fact.key} had no holder for ${Math.round(gapMs)} ms although callers waited for it`
@@ -87,7 +87,7 @@ function majorityEndMs(views: readonly StoreView[], rates: readonly number[], ke
   for (const [node, view] of views.entries()) {
     const hold = view.hold(key)
     if (hold === undefined || hold.ended !== undefined) continue
-    endsByClaim.set(hold.claim, [...(endsByClaim.get(hold.claim) ?? []), trueEndMs(hold, rates[node] ?? 1)])
+    getOrInsert(endsByClaim, hold.claim, () => []).push(trueEndMs(hold, rates[node] ?? 1))
   }
   const endsMs = [...endsByClaim.values()].find(({ length }) => length > views.length / 2)
   return endsMs?.sort((a, b) => b - a)[Math.floor(views.length / 2)]

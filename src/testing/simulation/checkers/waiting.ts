@@ -1,6 +1,7 @@
 // Checks that waiting is bounded (G8). After the faults have stopped, a key with waiters stays free for at most the
 // scenario's `gapMsMax`. The bound is not zero, because a wake-up may be lost or the first waiter may have crashed. The
 // next grant then comes one or two poll intervals late.
+import { getOrInsert } from '../../../core/maps.js'
 import type { History, Violation } from '../history.js'
 import { firstOf, isGrant } from './store-view.js'
 
@@ -19,8 +20,8 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
     if (fact.is === 'phase' && fact.phase === 'liveness') healedMs = fact.atMs
     // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') {
-      const queue = queues.get(fact.key) ?? new Map()
-      queues.set(fact.key, queue.set(fact.call, { process: fact.process, sinceMs: fact.atMs }))
+      const queue = getOrInsert(queues, fact.key, () => new Map())
+      queue.set(fact.call, { process: fact.process, sinceMs: fact.atMs })
     }
     if (fact.is === 'passed') passed.add(`${fact.process} ${fact.key}`)
     if (fact.is === 'settled' || fact.is === 'holds') leave(fact.key, fact.call)
