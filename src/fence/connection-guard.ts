@@ -11,7 +11,7 @@ export async function withGuardedConnection<Connection, Result>(
   connection: Connection,
   work: (connection: Connection) => Result | PromiseLike<Result>,
 ): Promise<Result> {
-  // The `tx` of postgres.js is a function, and has its own guard.
+  // With postgres.js, the connection is a function. Holdfast's Postgres driver guards that kind of connection.
   if (typeof connection !== 'object' || connection === null) return work(connection)
   let isOpen = true
   const guarded = new Proxy(connection, {

@@ -1,13 +1,13 @@
-// The rule of all fences (G7). Beside the data, a fence stores the token and the claim of the newest holder that has
-// written to a resource. It refuses writes with a lower token. The fence of each database applies this rule in the same
-// atomic step as the write.
+// The rule that every fence applies (G7). For each resource, a fence stores the token and the claim of the newest
+// holder that has written to it. The fence refuses a write with a lower token. The fence is kept in the same database
+// as the data, so that the check and the write are one atomic step.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
 import { listOf } from '../core/lists.js'
 import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'
 
-/** The token and claim of a write. A fence stores those of the last write that it admitted. */
+/** The token and claim of a write. A fence remembers the token and claim of the last write that it admitted. */
 export interface Admission {
   readonly token: number
   readonly claim: string
@@ -16,8 +16,8 @@ export interface Admission {
 /** The options of `admit`. */
 export interface AdmitOptions {
   /**
-   * The name of the protected data. Default: the key of the lease. Always protect a resource with the same key in the
-   * same store, since the tokens of two keys cannot be compared.
+   * The name of the protected data. Default: the key of the lease. All writers of a resource must lock the same key in
+   * the same store, because tokens of different keys or stores cannot be compared.
    */
   readonly resource?: string
 }
@@ -33,8 +33,8 @@ export function admits(admitted: Admission | undefined, asked: Admission): boole
 }
 
 /**
- * Throws InvalidArgumentError for an invalid grant. Otherwise a token that is missing, rounded or a string could pass
- * the fence's comparison.
+ * Throws InvalidArgumentError for an invalid grant. Without this check, a token that is missing, rounded or a string
+ * could pass the fence's comparison.
  */
 export function checkGrant(grant: unknown): asserts grant is Grant {
   if (typeof grant !== 'object' || grant === null) {

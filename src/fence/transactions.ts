@@ -23,7 +23,10 @@ export interface FencedDatabase<Tx> {
 const ATTEMPTS_MAX = 5
 
 export class FencedTransactions {
-  /** For each set of grants being admitted: callbacks that start the other transactions with the same grants. */
+  /**
+   * While one transaction checks its grants against the fence, other transactions with the same grants wait. For each
+   * set of grants, this map holds the callbacks that start the waiting transactions.
+   */
   readonly #followers = new Map<string, (() => void)[]>()
 
   async run<Tx, Result>(
@@ -32,9 +35,10 @@ export class FencedTransactions {
     work: ((tx: Tx) => Result | PromiseLike<Result>) | undefined,
   ): Promise<Result> {
     const grants = inKeyOrder(grant)
-    // If several transactions with a new token started together, all would find the old token and would take the
-    // exclusive lock one after another. So the others wait for the first transaction. If any are waiting, the first one
-    // only raises the token and commits, without running `work`. Then all of them run under the shared lock.
+    // Suppose a new holder starts several transactions at once. Each would find the old token in the fence and take the
+    // exclusive lock, so they would run one after another. To avoid that, only the first transaction starts, and the
+    // others wait. If others are waiting, the first transaction raises the token and commits without running `work`. It
+    // then starts again, and all the transactions run their `work` under the shared lock.
     const id = JSON.stringify(grants.map(({ key, token }) => [key, token]))
     const followers: (() => void)[] = []
     const earlier = this.#followers.get(id)

@@ -1,5 +1,5 @@
-// Serializes results. The default codec accepts only plain data, because a Date replayed as a string, or a Map as {},
-// would make a repeat differ from the first result.
+// Serializes results, so that they can be replayed when a request is repeated. The default codec accepts only plain
+// data. JSON would turn a Date into a string and a Map into {}, so the replayed result would differ from the original.
 import { type Failure, RecordedFailureError } from './errors.js'
 import { toPlainJson } from './plain-data.js'
 
@@ -10,8 +10,9 @@ export interface Codec<T> {
 }
 
 /**
- * Serializes plain data exactly: null, booleans, finite numbers (including -0), strings, arrays and plain objects of
- * these, and undefined as the whole result. Throws InvalidArgumentError, naming the path, for anything else.
+ * Serializes plain data exactly. Plain data is null, booleans, finite numbers (including -0), strings, and arrays and
+ * plain objects of such values. The whole result may also be undefined. For anything else, the codec throws an
+ * InvalidArgumentError that names the path of the value.
  *
  * @example
  * ```ts

@@ -10,8 +10,8 @@ export interface StoredEnd {
 }
 
 /**
- * The outcome to record. `forgotten` frees the key, also for another payload. `unknown` says that the effect may or may
- * not have happened.
+ * The outcome to record. `forgotten` frees the key, so that a later request can use the key even with a different
+ * payload. `unknown` says that the effect may or may not have happened.
  */
 export type End = StoredEnd | { readonly is: 'forgotten' } | { readonly is: 'unknown' }
 
@@ -67,7 +67,7 @@ export interface RecordView {
   readonly token: number
   /** How many runs the key has had. */
   readonly attempt: number
-  /** The time until the run expires or, in the other states, until the record does. */
+  /** In the state `running`, the time until the run expires. Otherwise, the time until the record expires. */
   readonly remainingMs: number
   readonly end: StoredEnd | null
 }
@@ -104,7 +104,9 @@ export interface Records {
    * over. It is safe to repeat.
    */
   finish(run: RunId, end: End, retentionMs: number, call?: CallOptions): Promise<'recorded' | 'lost'>
-  /** Ends a claim whose `begin` may still be in flight. If that `begin` arrives later, it is refused. */
+  /**
+   * Cancels a claim whose `begin` request may still be in flight. If that request arrives later, the store refuses it.
+   */
   withdraw(run: RunId, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<RecordView | null>
   /** Deletes records past their retention and returns their number. Stores also do this gradually by themselves. */

@@ -5,13 +5,16 @@ import { checkKey } from '../core/keys.js'
 import { toPlainJson } from './plain-data.js'
 import { sha256 } from './sha256.js'
 
-/** The version of the canonical form. It must change with the form, so that old fingerprints can be recognized. */
+/**
+ * Prefixes every fingerprint. Change it whenever the canonical form changes, so that fingerprints of the old form can
+ * be recognized.
+ */
 const VERSION = 'h1'
 
 /**
  * Hashes plain data to 67 characters, identically on every platform. It ignores the order of properties, undefined
- * properties, the sign of zero and Unicode composition (NFC). Everything else counts: '1' differs from 1, null from a
- * missing property, and the order of arrays matters.
+ * properties, the sign of zero and Unicode composition (NFC). Any other difference changes the hash. For example, '1'
+ * differs from 1, [1, 2] differs from [2, 1], and a null property differs from a missing one.
  *
  * Throws InvalidArgumentError, naming the path, for values without a stable form: NaN, Infinity, BigInt, Date, Map,
  * Set, buffers, class instances, functions, symbols, undefined in an array, cycles and lone surrogates.
@@ -47,7 +50,10 @@ export function fingerprintOfJson(json: string): string {
 /** A double keeps 15 significant digits exactly. With more digits, two different numbers could parse as equal. */
 const DIGITS_MAX = 15
 
-/** Matches an escape, a quote or a number. Matching whole strings instead would overflow the stack on long strings. */
+/**
+ * Matches an escape, a quote or a number. A pattern that matched a whole string literal would overflow the stack if the
+ * literal is long.
+ */
 const TOKEN = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
 
 /** `json` must be valid. */
@@ -64,8 +70,9 @@ function keepsAllDigits(json: string): boolean {
 }
 
 /**
- * Joins parts (tenant, endpoint, the client's key) into one key. Colons in a part are escaped as %3A, so different
- * lists never give the same key and a tenant cannot get another tenant's result. A whole number counts as its digits.
+ * Joins parts, such as the tenant, the endpoint and the client's key, into one key. Colons in a part are escaped as
+ * %3A. Without that, ('a:b', 'c') and ('a', 'b:c') would give the same key, and a tenant could get another tenant's
+ * result. The number 7 and the string '7' give the same key.
  *
  * Throws InvalidArgumentError if a part is missing or empty, or the key exceeds 512 bytes of UTF-8.
  *

@@ -15,17 +15,22 @@ import { decodeEnd, encodeResult } from './stored.js'
 /** The argument that `onceInTransaction` passes to `work`. */
 export type TransactionRun = Omit<RunInfo, 'signal'>
 
-/** Longer than any transaction. Other sessions never see this ttl, since the run finishes before the commit. */
+/**
+ * The ttl of a run, longer than any transaction. A run records its result before the transaction commits, so other
+ * sessions never see the run in progress and never wait for this ttl.
+ */
 const TTL_MS = 86_400_000
 
 /**
  * Runs `work` once for the key inside your transaction, so that its writes and its recorded result commit together. The
  * transaction must be on the database of the records. If the work throws, roll the transaction back.
  *
- * `tx` can be the transaction of an ORM. With a synchronous SQLite driver the call is synchronous, and `work` must be too.
- * It fails with KeyReusedError, InProgressError or UnknownOutcomeError (a `once` outside a transaction has the key),
- * RecordedFailureError, StoreError, InvalidArgumentError (also if the codec refuses the result), or the error of the
- * driver or the work.
+ * `tx` can be the transaction of an ORM. With a synchronous SQLite driver, the call is synchronous, and `work` must be
+ * synchronous too.
+ *
+ * The call fails with KeyReusedError, RecordedFailureError, StoreError, InvalidArgumentError (also if the codec refuses
+ * the result), or the error of the driver or the work. If `once` has used the same key outside a transaction, the call
+ * can also fail with InProgressError or UnknownOutcomeError.
  *
  * @example
  * ```ts
@@ -132,7 +137,10 @@ function replayOrThrow<T>(begun: Exclude<Begun, { is: 'run' }>, settings: Record
   throw new InProgressError(key, begun.is === 'running' ? begun : { holder: 'another', remainingMs: 0 }, 0)
 }
 
-/** A transaction keeps the row locked, so `lost` means that `tx` was not an open transaction. */
+/**
+ * Throws if the run was lost. An open transaction keeps the record's row locked, so no other run can take over. The
+ * answer `lost` therefore means that `tx` was not an open transaction.
+ */
 function checkRecorded(answer: 'recorded' | 'lost', key: string, token: number): void {
   if (answer === 'lost') throw new LeaseLostError(key, token, 'taken')
 }

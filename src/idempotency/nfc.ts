@@ -23,7 +23,10 @@ function withSortedMarks(text: string): string {
   return sorted
 }
 
-/** JavaScript does not expose the combining class of a mark, but `normalize` shows which of two is higher. */
+/**
+ * Whether mark `a` has a higher combining class than mark `b`. Unicode sorts marks by that class. JavaScript does not
+ * expose the class, so this function checks whether `normalize` swaps the two marks.
+ */
 const isAbove = (a: string, b: string): boolean => (a + b).normalize('NFD') !== a + b
 
 /** Whether the combining class is not 0. U+0334 has the lowest class above 0, and U+0345 the highest. */

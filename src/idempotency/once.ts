@@ -42,8 +42,8 @@ const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
  * calls in any process.
  *
  * At most one run of a key is active by the store's clock, and a run that was taken over cannot overwrite the record.
- * An external effect (a payment, a mail) can still happen twice if a run crashes before recording it and you choose to
- * run again. Pass the key on to the external service to prevent that.
+ * An external effect, such as a payment, can still happen twice: a run makes the payment, crashes before it records the
+ * outcome, and you choose to run the work again. To prevent that, pass the key on to the external service.
  *
  * Rejects with KeyReusedError (another payload), InProgressError (`waitMs` is over), UnknownOutcomeError (a run ended
  * without a record), RecordedFailureError (an earlier run failed), NotRecordedError (the work is done but not
@@ -114,8 +114,8 @@ export async function onceResult<T>(
 }
 
 /**
- * Asks the store to begin a run, with one retry after a lost response. If the retry fails too, withdraws the claim,
- * because the store may have begun a run that no process executes.
+ * Asks the store to begin a run, and retries once if the response is lost. If the retry fails too, the work does not
+ * run, but the store may have marked the key as running. In that case, this function withdraws the claim.
  */
 async function begin<T>(
   records: Records,
@@ -142,7 +142,8 @@ async function begin<T>(
   } catch (error) {
     void withdraw(records, settings, request, time)
     if (!(error instanceof StoreError) || error.outcome === 'unknown') throw error
-    // The retry was not applied, but the first request may have been (G13).
+    // The store did not apply the retry, but it may have applied the first request. The error must therefore report the
+    // outcome as unknown (G13).
     throw new StoreError(`${error.message}; the same claim, sent before, may have been recorded`, {
       outcome: 'unknown',
       permanent: error.permanent,
@@ -152,8 +153,8 @@ async function begin<T>(
 }
 
 /**
- * Withdraws a claim in the background, and retries for about a minute or longer. If the claim stayed in the store, it
- * would look like a run with an unknown outcome.
+ * Withdraws a claim in the background. A failed withdrawal is retried for a minute or two ttls, whichever is longer. A
+ * claim that stayed in the store would expire, and later calls would mistake it for a run with an unknown outcome.
  */
 async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: CallContext): Promise<void> {
   const { alarms, timeline } = time
@@ -251,10 +252,10 @@ class OneRun<T> {
   }
 
   async #leaveUnknown(): Promise<void> {
-    await this.#finish({ is: 'unknown' }).catch(() => {}) // If this fails, expiry has the same effect.
+    await this.#finish({ is: 'unknown' }).catch(() => {}) // On failure, the run expires and becomes unknown anyway.
   }
 
-  /** Records what `encode` makes of the outcome. If `encode` throws, the outcome is left unknown. */
+  /** Encodes the outcome with `encode` and records it. If `encode` throws, the outcome is left unknown. */
   async #record(outcome: Outcome, encode: () => End): Promise<void> {
     const { key } = this.#settings
     let end: End
@@ -271,8 +272,9 @@ class OneRun<T> {
       if (end.is === 'forgotten' || end.is === 'unknown') return
       throw new NotRecordedError(key, outcome, cause)
     }
-    // If there is no result to store, `lost` is harmless. An earlier try of the same request may have freed the key,
-    // and another run may have taken it since.
+    // With `forgotten` or `unknown`, there is no result to store, so the answer `lost` is harmless. It can even follow
+    // a success: the first `finish` request frees the key but its response is lost, another run takes the key, and the
+    // store answers the retry with `lost`.
     if (answer === 'recorded' || !('text' in end)) return
     const lost = new LeaseLostError(key, this.#begun.token, 'taken')
     lost.outcome = outcome

@@ -57,21 +57,22 @@ export interface RecordOptions<T> {
 export interface OnceOptions<T> extends RecordOptions<T> {
   /** How long to wait for the same request when it is running elsewhere. 0: InProgressError at once. Default 10,000. */
   waitMs?: number | undefined
-  /** Ends the wait. Once the work runs, it aborts the work's signal. */
+  /** Aborting this signal ends the wait. If the work has already started, the work's signal aborts too. */
   signal?: AbortSignal | undefined
   /** How long a run stays valid without a renewal. It is renewed after half of this time. Default 30,000. */
   ttlMs?: number | undefined
   /** Timeout of one call to the records. Default an eighth of the ttl, at most 2,000. */
   callTimeoutMs?: number | undefined
   /**
-   * Handles a run that ended without a record. `stop` (default) throws UnknownOutcomeError. `run` runs the work again,
-   * which should pass the same key to external services. A function is called while this run holds the key: it can
-   * check for the effect, and returns `stop`, `run` or the result that it found.
+   * What to do if an earlier run ended without recording its outcome. `stop` (default) throws UnknownOutcomeError.
+   * `run` runs the work again, so the work should pass the same key to external services on every run. If you pass a
+   * function, `once` takes over the key and then calls the function. The function can check whether the effect
+   * happened, and returns `stop`, `run`, or `{ value }` with the result that it found.
    */
   onUnknown?: 'stop' | 'run' | ((run: RunInfo) => UnknownDecision<T> | Promise<UnknownDecision<T>>) | undefined
   /**
-   * Decides how a failure is treated. Default: `unknown` if the run was interrupted. Otherwise `forget`, so a repeat
-   * runs again and may have a corrected payload.
+   * Decides what is recorded when the work throws. The default is `unknown` if the run was interrupted, and `forget`
+   * otherwise. After `forget`, the next call with this key runs the work again, even with a different payload.
    */
   onFailure?: ((error: unknown, info: FailureInfo) => FailureDecision) | undefined
   /** Serializes a recorded failure. Default: name, message and code, replayed as RecordedFailureError. */
@@ -82,7 +83,10 @@ export interface OnceOptions<T> extends RecordOptions<T> {
   random?: Random | undefined
 }
 
-/** `onceInTransaction` accepts and ignores the options of `once`, so that both can share an object. */
+/**
+ * The allowed option names. `onceInTransaction` ignores the options that only `once` uses, so that an application can
+ * pass the same options object to both functions.
+ */
 const ONCE_OPTIONS = [
   'key',
   'fingerprint',
@@ -108,7 +112,7 @@ export interface OnceSettings<T> extends RecordSettings<T> {
   readonly ttlMs: number
   readonly marginMs: number
   readonly callTimeoutMs: number
-  /** How long after `callTimeoutMs` a request runs on. */
+  /** How long after `callTimeoutMs` a late answer is still accepted. */
   readonly lateMs: number
   readonly onUnknown: NonNullable<OnceOptions<T>['onUnknown']>
   readonly onFailure: NonNullable<OnceOptions<T>['onFailure']>
@@ -184,7 +188,7 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
   }
   checkFunction('onFailure', onFailure)
   checkMethods('failureCodec', failures, ['encode', 'decode'], 'must have encode and decode')
-  // The fields are listed because an object built by spreading is slower to read.
+  // The fields are copied one by one, because an object that is built with `...` is slower to read.
   return {
     key,
     fingerprint,

@@ -53,8 +53,9 @@ const refused = (path: string, value: unknown, why: string) =>
 function text(value: string, { canonical }: Form, path: string): string {
   // JSON keeps half of a surrogate pair as an escape, which any store can hold.
   if (!canonical) return JSON.stringify(value)
-  // Keep this error: `fingerprintOfJson` catches it and hashes the raw JSON text instead. Accepting such strings would
-  // change fingerprints that are already stored.
+  // A string with half of a surrogate pair must stay an error here. `fingerprintOfJson` catches the error and hashes
+  // the raw JSON text instead. If such a string were accepted, its fingerprint would differ from the one already
+  // stored.
   if (!isWellFormed(value)) throw refused(path, value, 'is text with half of a surrogate pair')
   return JSON.stringify(toNfc(value))
 }
@@ -73,7 +74,10 @@ function checkPlain(value: object, path: string): void {
   if (Object.getOwnPropertySymbols(value).length > 0) throw refused(path, value, 'has members named by symbols')
 }
 
-/** Sorts by code unit, independent of the locale. Names that are equal in NFC have no stable order and are refused. */
+/**
+ * Sorts properties by the code units of their names, independent of the locale. Two different names can become equal
+ * after Unicode normalization (NFC). Such a pair has no stable order, so the object is refused.
+ */
 function sorted(
   members: readonly (readonly [string, string])[],
   value: object,

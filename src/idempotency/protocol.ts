@@ -1,9 +1,11 @@
 // The rules of idempotency records, as pure functions over (record, request, now). Memory and SQLite run them directly.
 // The other stores implement them in SQL or Lua, and the same test cases run on all.
 //
-//   free -> begin -> running -> finish -> done -> (retention) -> nothing
-//                       |          +-> forgotten -> free, which remembers token, attempts and the claim that ended
-//                       +-> expired -> unknown -> begin with takeOver -> running
+// `begin` turns a free key into a running one. `finish` stores the result or the error, and the key is then done until
+// its retention ends. If `finish` is called with `forgotten`, the key becomes free again instead.
+//
+// If a run expires before `finish`, its outcome is unknown. While that record is kept, only a `begin` with `takeOver`
+// can start another run.
 import type { BeginRequest, Begun, End, RecordView, StoredEnd } from './contract.js'
 
 /** The record of one key. Times are ms of the store's clock. */
@@ -25,8 +27,9 @@ export interface RecordState {
 }
 
 /**
- * How long an ended or withdrawn claim is refused. The period starts when the claim's run would have expired, or at
- * once if that time has passed.
+ * After a claim is withdrawn or its run is forgotten, a delayed `begin` with that claim may still arrive. The record is
+ * kept for this long in order to refuse that request. The time counts from when the run would have expired, or from the
+ * present if that is later.
  */
 export const ENDED_RETENTION_MS = 60_000
 
@@ -96,7 +99,7 @@ export function extend(
   return { record: { ...before, runEndsMs, keepMs: runEndsMs + retentionMs }, answer: 'extended' }
 }
 
-/** Records an outcome. A repeat is harmless, and a recorded outcome never changes. */
+/** Records an outcome. Repeating the request is harmless, and a recorded outcome never changes. */
 export function finish(
   before: RecordState | undefined,
   claim: string,
@@ -115,7 +118,8 @@ export function finish(
 
 function ended(before: RecordState, end: End, retentionMs: number, nowMs: number): RecordState {
   if (end.is === 'unknown') return unknown(before, retentionMs, nowMs)
-  // This run had no effect, but the outcome of an earlier run may still be unknown.
+  // `forgotten` means that this run had no effect. If this run took over from a run with an unknown outcome, that
+  // earlier run may have had its effect. The key then goes back to unknown instead of becoming free.
   if (end.is === 'forgotten') return before.afterUnknown ? unknown(before, retentionMs, nowMs) : free(before, nowMs)
   return { ...before, state: 'done', runEndsMs: 0, keepMs: nowMs + retentionMs, end }
 }

@@ -1,6 +1,7 @@
-// Renews a run (one execution of the work for an idempotency key) while the work goes on. Aborts the run's signal
-// before another run could take over. As with a lease, the deadline counts from when the last confirmed request was
-// sent (guarantee G5).
+// Renews a run (one execution of the work for an idempotency key) while the work goes on. If renewals fail, the run's
+// signal aborts at a deadline, before another run could take over. Each successful renewal moves the deadline. The new
+// deadline is measured from the time when the request was sent, because the store cannot have started the ttl any
+// earlier (G5).
 
 import { backoffMs } from '../core/backoff.js'
 import type { Clock } from '../core/clock.js'
@@ -133,7 +134,8 @@ export class RunLease {
       if (this.#isStopped) return
       if (answer === 'lost') return this.#lose('taken')
       this.#failures = 0
-      // A late answer may arrive after the answer to a later renewal.
+      // The answer to a timed-out renewal can arrive after a newer renewal has succeeded. That old answer must not move
+      // the deadline back.
       const deadlineMs = Math.max(this.#deadline.atMs, sentAtMs + ttlMs - marginMs)
       alarms.reset(this.#deadline, deadlineMs)
       alarms.reset(this.#renewal, deadlineMs + marginMs - ttlMs / 2)
@@ -143,7 +145,8 @@ export class RunLease {
       const options = { keepAlive: false, limit: renewals, lateMs, onLate: apply }
       apply(await caller.run('a renewal', callTimeoutMs, send, options))
     } catch {
-      // If a late answer has arrived meanwhile, the next renewal is already planned.
+      // While this renewal was failing, an earlier renewal that had timed out may have succeeded after all. In that
+      // case, `apply` has already set the alarm for the next renewal (`place >= 0`), and no retry is needed.
       if (this.#isStopped || this.#renewal.place >= 0) return
       const maxMs = ++this.#failures === 1 ? RETRY_MS_MIN : ttlMs / 8
       alarms.reset(this.#renewal, timeline.now() + backoffMs(this.#failures, { minMs: RETRY_MS_MIN, maxMs }))
@@ -162,8 +165,8 @@ const SIGNAL: PropertyDescriptor = {
 }
 
 /**
- * Adds `signal`, which is created on first use. All runs share one getter, because creating a getter for each run would
- * cost a third of the client's time.
+ * Adds a `signal` getter to `run`. The getter creates the signal on first use. All runs share one getter function,
+ * because creating one for each run would take a third of the time that `once` spends in this process.
  */
 export function withSignalOf(lease: RunLease, run: Omit<RunInfo, 'signal'>): RunInfo {
   Object.defineProperty(run, LEASE, { value: lease })

@@ -1,4 +1,5 @@
-// Encodes and decodes stored outcomes. A result that the codec refuses fails in the first run, not in a repeat.
+// Encodes and decodes stored outcomes. If a result cannot be stored, the call that produced the result gets the error,
+// rather than a later call that tries to replay it.
 
 import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'

@@ -30,14 +30,15 @@ export async function waitForRun<T>(
       signal?.removeEventListener('abort', wake)
       resolve()
     }
-    // The extra millisecond ensures that the other run has expired on the store's clock.
+    // `withinMs` can be the time until the other run expires. The extra millisecond makes the next poll reach the store
+    // after that expiry, rather than just before it.
     const alarm = alarms.set(timeline.now() + Math.min(withinMs + 1, pauseMs), wake)
     waiters.add(wake)
     signal?.addEventListener('abort', wake)
   })
 }
 
-/** Wakes the repeats that wait for a run of this process. */
+/** Wakes the calls in this process that wait for the key. Called when a run of the key ends. */
 export function wakeWaiters(records: Records, key: string): void {
   for (const wake of [...(waiting.get(records)?.get(key) ?? [])]) wake()
 }

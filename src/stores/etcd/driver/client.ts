@@ -12,7 +12,7 @@ export type EtcdFetch = (
   },
 ) => Promise<{
   readonly status: number
-  /** Schedules read the server's clock from the Date header. */
+  /** Scheduled tasks need the server's time, which the store reads from the Date header. */
   readonly headers?: unknown
   text(): Promise<string>
   readonly body: AsyncIterable<Uint8Array> | ReadableStream<Uint8Array> | null
@@ -21,13 +21,13 @@ export type EtcdFetch = (
 /** How to reach etcd. */
 export interface EtcdConnection {
   /**
-   * The client URLs of the members, such as `http://10.0.0.1:2379`. They are tried in turn. Behind a proxy, include its
-   * path: `https://proxy.example/etcd`.
+   * The client URLs of the etcd servers, such as `http://10.0.0.1:2379`. They are tried in turn. If etcd is behind a
+   * proxy, include the path under which the proxy serves etcd: `https://proxy.example/etcd`.
    */
   readonly endpoints: readonly string[]
   /**
-   * Default: the platform's `fetch`. For client certificates, pass a `fetch` with its own dispatcher or agent. It must
-   * not retry requests, or a fenced transaction could run twice.
+   * Default: the platform's `fetch`. For client certificates, pass a `fetch` with its own dispatcher or agent. Your
+   * `fetch` must not retry requests, because a retry could run a fenced transaction twice.
    */
   readonly fetch?: EtcdFetch
   readonly user?: string

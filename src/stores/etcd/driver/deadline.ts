@@ -2,7 +2,10 @@
 
 export interface Deadline {
   readonly untilMonoMs: number
-  /** If a request takes this long, it keeps running, but later requests go to the next endpoint. Default: never. */
+  /**
+   * If a request gets no answer within this time, later requests go to the next endpoint. The slow request is not
+   * aborted. By default, a slow request causes no such switch.
+   */
   readonly overdueMs?: number | undefined
   /** Ends the operation before `untilMonoMs`. */
   readonly signal: AbortSignal | undefined

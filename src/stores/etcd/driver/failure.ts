@@ -1,4 +1,5 @@
-// Turns a failed request into a StoreError that says whether the request may have been applied, and what to do.
+// Turns a failed request into a StoreError. The error says whether etcd may have applied the request, and gives the
+// user advice. Requests go through the gateway: the part of an etcd server that translates HTTP and JSON into gRPC.
 
 import { causesOf, messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
@@ -88,7 +89,10 @@ const ADVICE: readonly Advice[] = [
 
 /** The gRPC code with which the gateway reports a failure of its own connection to etcd. */
 const UNAVAILABLE = 14
-/** The gateway could not connect to etcd. The gateway's other failures can occur after the request was applied. */
+/**
+ * Matches the messages which say that the gateway could not connect to etcd, so the request was not applied. After any
+ * other failure of the gateway, the request may have been applied.
+ */
 const NOT_CONNECTED =
   /"(transport: (Error while dialing|authentication handshake failed|failed to write client preface)|error reading server preface)/
 
@@ -157,8 +161,9 @@ export const isLeaseGone = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
 
 /**
- * Corrects the outcome of a failed request for its whole operation: `none` after a preparatory step, such as a login,
- * and `unknown` after a part of the operation was applied.
+ * Replaces the `outcome` of an error. An operation can consist of several requests, and the caller needs the outcome of
+ * the whole operation. If a preparatory request such as a login fails, the operation has had no effect: `none`. If a
+ * request fails after an earlier request has written data, the operation's outcome is `unknown`.
  */
 export function withOutcome(error: unknown, outcome: 'none' | 'unknown'): unknown {
   if (!(error instanceof StoreError) || error.outcome === outcome) return error
