@@ -206,9 +206,11 @@ class InCluster implements InClusterLeases {
   }
 
   /**
-   * Sends a request, and retries it once after a 401 if the token has changed. A GET is also retried if the server had
-   * closed the idle connection. A write is not retried in that case, because it may have been applied. The store reads
-   * the Lease to find out.
+   * Sends a request, and retries it once in two cases. Any request is retried after a 401, if the token file has a new
+   * token. A GET is retried if it was sent on an idle connection that the server had closed.
+   *
+   * A write on such a connection is not retried, because the server may have applied the write. The store reads the
+   * Lease to find out.
    */
   async #ask<Answer>(method: string, path: string, call: Call): Promise<Answer> {
     const limited = { ...call, timeoutMs: REQUEST_MS_MAX }

@@ -1,5 +1,6 @@
-// Tracks how long the API server has refused the account. A starting server answers 401 and 403 until it has loaded
-// accounts and roles, so these errors become permanent only after a while.
+// Decides whether a 401 or 403 from the API server is a permanent error. A server that is starting answers 401 and 403
+// even to a valid account, until it has loaded accounts and roles. So these errors are treated as temporary at first,
+// and as permanent once they have lasted for START_MS.
 
 import type { Clock } from '../../../core/clock.js'
 import type { StoreError } from '../../../core/errors.js'
@@ -12,7 +13,7 @@ const SERIES_MAX = 10_000
 
 export class Refusals {
   readonly #clock: Clock
-  /** When each unbroken series of 401 and 403 began, by verb and Lease name. */
+  /** For each verb and Lease name, the time of the first 401 or 403 in a row. Any other outcome removes the entry. */
   readonly #sinceMs = new BoundedMap<number>(SERIES_MAX)
 
   constructor(clock: Clock) {

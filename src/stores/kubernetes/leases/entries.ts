@@ -1,5 +1,8 @@
-// Stores records in Lease objects. Each PUT carries the resourceVersion and the uid that were read. Without the uid, a
-// PUT would recreate a deleted Lease. A new Lease is created without a holder, and is granted a second later.
+// Reads and writes the state of each key (its record) as a Lease object. A write is a compare-and-set: the PUT carries
+// the resourceVersion and the uid from the last read. Without the uid, a PUT would recreate a deleted Lease.
+//
+// The first grant of a key takes two writes. The first write creates the Lease without a holder. After SECOND_MS,
+// another write sets the holder.
 
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
@@ -16,11 +19,12 @@ import { keyOf, type LeaseRead, leaseOf, readLease } from './lease.js'
 import { toLeaseName } from './names.js'
 import type { WatchHub } from './watch.js'
 
-/** The longest timeout of a request. */
+/** A request times out after this long, even if the caller allows more time. */
 const REQUEST_MS_MAX = 30_000
 /**
- * The delay of a Lease's first grant. Tokens derive from the second in which the Lease was created. Without the delay,
- * a Lease that is deleted and recreated within one second would repeat tokens.
+ * How long a new Lease must exist before its first grant. A fencing token is computed from the Lease's creation time,
+ * which has whole seconds only. Suppose a Lease were created, granted, deleted and created again within one second. The
+ * new Lease would then repeat the tokens of the old Lease.
  */
 const SECOND_MS = 1_000
 const PAGE_SIZE = 500
@@ -32,7 +36,9 @@ export function kubernetesRecords(
   clock: Clock,
   hub: WatchHub | undefined,
 ): VersionedRecords<LeaseRead> & Required<Pick<LeaseStore, 'timeMs'>> {
-  /** When this process first saw each Lease that was never granted, by uid. */
+  /**
+   * For each Lease that has had no grant yet, the time at which this process first saw it. The map's key is the uid.
+   */
   const ungrantedSinceMs = new BoundedMap<number>(UNGRANTED_MAX)
   const refusals = new Refusals(clock)
 
@@ -60,8 +66,9 @@ export function kubernetesRecords(
   }
 
   /**
-   * Sends a request about the Lease of a key. Returns undefined if `isExpected` accepts the error. A read expects a
-   * missing Lease. A write expects a conflict: another client has created, written or deleted the Lease.
+   * Sends a request about the Lease of a key. If the request fails with an error for which `isExpected` is true,
+   * returns undefined. For a read, the expected error is a missing Lease. For a write, it is a conflict: another client
+   * has created, written or deleted the Lease in the meantime.
    */
   async function askForLease(
     verb: ApiRequest['verb'],
@@ -81,8 +88,8 @@ export function kubernetesRecords(
   }
 
   /**
-   * Waits until the Lease is at least a second old, and returns 0. If the wait would use more than half of the call's
-   * remaining time, returns the length of the wait instead.
+   * Waits until the Lease is at least a second old, and returns 0. If that would take more than half of the time until
+   * the call's deadline `untilMs`, the function does not wait. It returns the number of ms that remain of the second.
    */
   async function waitOutCreation({ lease }: LeaseRead, untilMs: number): Promise<number> {
     const uid = lease.metadata?.uid ?? ''
@@ -104,7 +111,7 @@ export function kubernetesRecords(
 
     serverTimeMs: async () => api.serverTimeMs,
 
-    /** A response has a Date header even if the Lease is missing. */
+    /** Reads the server's clock from the Date header of a GET. If the Lease is missing, the 404 has that header too. */
     async timeMs(key, call) {
       const name = toLeaseName(key)
       const request: ApiRequest = { verb: 'get', namespace, name }

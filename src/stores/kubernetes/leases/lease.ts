@@ -1,7 +1,10 @@
-// Converts between records and Lease objects. Holder and expiry are in `spec`, which every elector (a leader election
-// client, such as client-go) reads. The rest is in one annotation. client-go keeps that annotation when it takes over a
-// Lease. So each field of the annotation that describes a holder includes the `holderIdentity`, and is ignored once the
-// identity differs.
+// Converts between the state of a key (its record) and a Lease object. Other leader election clients (electors), such
+// as client-go, may use the same Lease. Holder and expiry are in `spec`, which all electors read. The rest of the
+// record is in one annotation.
+//
+// When client-go takes over a Lease, it leaves the annotation unchanged. The annotation then still describes the
+// previous holder. So each field that describes a holder is stored with that holder's `holderIdentity`. The field is
+// ignored if `spec` has a different identity.
 import { StoreError } from '../../../core/errors.js'
 import type { Json } from '../../../protocol/contract.js'
 import type { ObservedRecord, Versioned, WriteKind } from '../../shared/versioned/entries.js'
@@ -18,27 +21,37 @@ export interface LeaseRead extends Versioned {
 
 const RECORD = 'holdfast/record'
 const KEY = 'holdfast/key'
-/** The annotation that keeps the number of grants that were subtracted from `leaseTransitions` to avoid an overflow. */
+/**
+ * `leaseTransitions` counts grants, and is set back before it overflows. This annotation stores the total that was
+ * subtracted. The true number of grants is the sum of the annotation and `leaseTransitions`.
+ */
 const CARRIED = 'holdfast/carried-transitions'
 /**
- * A token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. No API server can write this many grants
- * in a second, so tokens keep rising when a Lease is deleted and recreated.
+ * A fencing token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. If a Lease is deleted and
+ * created again, the number of grants restarts, but the creation time is later. Each second adds more to the token than
+ * an API server can grant in a second. So the new Lease has higher tokens than the old Lease.
  */
 const TOKENS_PER_SECOND = 2 ** 21
 /** `leaseTransitions` is an int32. */
 const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
- * The value at which an exhausted `leaseTransitions` restarts. Holdfast 0.1.0 ignores CARRIED, so a restart at 0 would
- * make it repeat tokens. Version 0.1.0 refuses to grant if the count is this high, which is safe. Deleting the Lease is
- * no alternative: that would need the right to delete, and lose its meta and its withdrawn claims.
+ * When `leaseTransitions` would overflow, it is set back to this value. The value is not 0 because a process with
+ * Holdfast 0.1.0 may use the same Lease. That version ignores CARRIED, so at 0 it would repeat old tokens. At this
+ * value it refuses to grant, which is safe.
+ *
+ * Deleting the Lease would also reset the count. But the store would need the right to delete, and the holder's `meta`
+ * and the list of withdrawn claims would be lost.
  */
 const TRANSITIONS_RESTART = 2 ** 21
 /** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */
 const DEFAULT_SECONDS = 15
 const SECOND_US = 1e6
-/** How far `renewTime` may run ahead of the clock. Each renewal adds a second, however frequent renewals are. */
+/**
+ * Each renewal advances `renewTime` by at least a second. With several renewals per second, `renewTime` therefore runs
+ * ahead of the clock. When its lead exceeds this limit, `renewTime` is set back to the current time.
+ */
 const AHEAD_US_MAX = 3_600e6
-/** Marks an error that an operator must fix. A waiting acquire fails at once. */
+/** Marks an error that an operator must fix. An acquire that gets such an error fails instead of waiting. */
 const PERMANENT = { outcome: 'none', permanent: true } as const
 
 /** The JSON in the annotation RECORD. */
@@ -97,7 +110,7 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
       holder: claim === '' ? (annotation.last ?? '') : holder,
       ttlMs: (spec.leaseDurationSeconds ?? DEFAULT_SECONDS) * 1_000,
       token: transitions === 0 ? 0 : Math.floor(createdUs / 1e6) * TOKENS_PER_SECOND + transitions,
-      // client-go does not count the first holder.
+      // client-go leaves `leaseTransitions` at 0 when it creates a Lease for itself. That is a grant too.
       changes: claim === '' ? transitions : Math.max(1, transitions),
       grantedAtMs: Math.floor((fromMicroTime(spec.acquireTime) ?? 0) / 1e3),
       beats: 0,
@@ -121,8 +134,8 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
 }
 
 /**
- * The time of the last write, as the API server noted it in `managedFields`. `renewTime` comes from the holder's clock,
- * which may be wrong. So it is used only if the server's time is missing.
+ * The time of the last write, as the API server noted it in `managedFields`. If the server noted none, `renewTime` is
+ * used. `renewTime` is the second choice because it comes from the holder's clock, which may be wrong.
  */
 function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
   const managers: readonly { time?: unknown }[] = Array.isArray(metadata?.managedFields) ? metadata.managedFields : []
@@ -130,8 +143,9 @@ function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
 }
 
 /**
- * Drops the microseconds of a time. A client may return Dates from reads and strings from watches, and a Date has no
- * microseconds. Otherwise the same time in the two forms would look like a renewal.
+ * Rounds a time down to whole ms. A Kubernetes client may return a time as a Date from a read, and as a string from a
+ * watch. Only the string has microseconds. Without rounding, the two forms would differ, and a waiter would mistake the
+ * difference for a renewal.
  */
 const toWholeMs = (time: unknown): number | null => {
   const us = fromMicroTime(time)
@@ -166,7 +180,10 @@ export function keyOf({ metadata }: KubernetesLease): string | undefined {
   return key !== undefined && toLeaseName(key) === name ? key : undefined
 }
 
-/** Builds the Lease to write. It keeps the uid and resourceVersion of `over`, or is new if `over` is null. */
+/**
+ * Builds the Lease to write. `over` is the Lease as it was last read, or null to create a Lease. The result keeps the
+ * uid and resourceVersion of `over`, so the server refuses the write if the Lease has changed since that read.
+ */
 export function leaseOf(
   key: string,
   namespace: string,
@@ -210,7 +227,8 @@ function specOf(record: ObservedRecord, over: LeaseRead | null, kind: WriteKind,
   const nowUs = Math.floor(wallMs * 1e3)
   const before = over?.lease.spec ?? unheldSpec(toMicroTime(nowUs))
   if (kind === 'other') {
-    // Electors take any change of `spec` for a renewal, so `spec` changes only with the claim.
+    // This write is neither a grant nor a renewal. Other electors treat any change of `spec` as a renewal, and would
+    // wait longer for the Lease. So `spec` stays unchanged unless the claim changes, as it does in a release.
     if (record.claim === (over?.record.claim ?? '')) return before
     return { ...before, holderIdentity: identityOf(record.holder, record.claim) }
   }
@@ -227,7 +245,7 @@ function specOf(record: ObservedRecord, over: LeaseRead | null, kind: WriteKind,
   }
 }
 
-/** The spec of a Lease without a holder. It has both times, because client-go before 0.17 crashes without them. */
+/** The spec of a Lease without a holder. client-go before 0.17 crashes if `acquireTime` or `renewTime` is missing. */
 const unheldSpec = (now: string): KubernetesLeaseSpec => ({
   holderIdentity: '',
   leaseDurationSeconds: 1,
@@ -237,8 +255,9 @@ const unheldSpec = (now: string): KubernetesLeaseSpec => ({
 })
 
 /**
- * The next `renewTime`, at least a second after the previous one. Electors of client-go 0.17 and later compare whole
- * seconds, and take over a Lease that looks unchanged for its duration.
+ * Returns the next `renewTime`, normally at least a second after the previous value. client-go 0.17 and later compares
+ * only whole seconds, so it would miss a renewal that stays within the same second. If client-go sees no renewal for
+ * `leaseDurationSeconds`, it takes over the Lease.
  */
 function renewedUs(nowUs: number, lastUs = 0): number {
   const us = Math.max(nowUs, lastUs + SECOND_US)

@@ -12,8 +12,8 @@ export interface KubernetesRoleOptions {
 }
 
 /**
- * Returns the Role that the store's account needs, as YAML for `kubectl apply`. `list` is for tools, and `watch` is for
- * wake-ups.
+ * Returns the Role that the store's account needs, as YAML for `kubectl apply`. The verb `list` is needed only to
+ * list leases, and the verb `watch` only for wake-ups.
  *
  * Throws InvalidArgumentError for an invalid namespace or name.
  *

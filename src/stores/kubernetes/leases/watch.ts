@@ -1,5 +1,6 @@
-// Shares one watch of the namespace among all waiters of a store. The connection may be half-open, so the watch has a
-// deadline. An ended watch is reopened, and every waiter reads its Lease again.
+// Shares one watch of the namespace among all waiters of a store. A half-open connection delivers neither events nor an
+// error, so each watch is ended after a fixed time and then reopened. Changes can be missed between two watches, so
+// every waiter reads its Lease again when a watch opens.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { SetMap } from '../../shared/set-map.js'
 import type { KubernetesLease, KubernetesWatch } from '../driver/client.js'
@@ -11,7 +12,7 @@ const GRACE_MS = 15_000
 /** The pause before an ended watch is reopened. */
 const PAUSE_MS = 1_000
 
-/** The new state of a Lease: null if it was deleted, undefined if the waiter must read it. */
+/** The new state of a Lease. Null means deleted. Undefined means unknown: the waiter must read the Lease. */
 type Change = KubernetesLease | null | undefined
 
 interface Listener {
@@ -105,8 +106,8 @@ export class WatchHub {
         { timeoutSeconds: WATCH_MS / 1_000 },
         (type, object) => {
           if (isOver()) return
-          // An ERROR event means that the resourceVersion was too old (410). The next watch starts from the current
-          // state.
+          // The server sends an ERROR event (410) when it has discarded the history that this watch needs. Reopening is
+          // enough, because a new watch starts from the current state.
           if (type === 'ERROR') ended()
           else this.#dispatch(type, object)
         },
@@ -139,7 +140,7 @@ export class WatchHub {
   }
 }
 
-/** Whether a client reports the ordinary end of a watch, which some clients do with an error. */
+/** Whether the watch has ended normally. Some Kubernetes clients report even a normal end as an error. */
 function isEndOfStream(error: unknown): boolean {
   const { name = '', message = '' } = (error ?? {}) as { name?: string; message?: string }
   return error === undefined || error === null || name === 'AbortError' || /premature close|aborted/i.test(message)

@@ -21,7 +21,7 @@ export const memoryRecordsCapabilities: RecordsCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** The number of runs between two prunings. Counting runs avoids a timer. */
+/** Expired records are deleted once in this many calls of `begin`, so no timer is needed. */
 const RUNS_PER_PRUNE = 1_000
 
 /**
@@ -42,7 +42,7 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
   let runs = 0
   let lastToken = tokenBeforeFirst(clock)
 
-  /** One counter serves all keys, so the tokens of a key keep rising after it was pruned. */
+  /** All keys share one counter. So a key gets a higher token than before even if its record has been deleted. */
   const nextToken = () => {
     lastToken = Math.max(lastToken + 1, leastToken(clock))
     return lastToken

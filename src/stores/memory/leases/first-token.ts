@@ -1,16 +1,16 @@
-// The lower bounds for the tokens of a memory store. A fence can outlive the process, so tokens must be higher after a
-// restart.
+// Lower bounds for the fencing tokens of a memory store. When the process restarts, the store forgets its tokens, but a
+// fence in a database remembers the highest token. New tokens must be higher, so they are derived from the time.
 import { type Clock, systemClock } from '../../../core/clock.js'
 
 /**
- * The highest value that `tokenBeforeFirst` or `leastToken` has returned. A new store starts at least 1,000 above it,
- * even within the same millisecond.
+ * The highest value that `tokenBeforeFirst` or `leastToken` has returned. A new store starts at least 1,000 above this
+ * value. So two stores start at different tokens even if they are created in the same millisecond.
  */
 let latest = 0
 
 /**
- * The token before the first grant: the time in µs, which exceeds every token of an earlier process. With an injected
- * clock it is 0, so that a test sees the tokens 1, 2, 3 on every run.
+ * The value from which a new store counts its tokens. It is the time in µs, and so exceeds every token of an earlier
+ * process. With an injected clock the value is 0, so that a test sees the tokens 1, 2, 3 on every run.
  */
 export function tokenBeforeFirst(clock: Clock): number {
   if (clock !== systemClock) return 0
@@ -19,8 +19,9 @@ export function tokenBeforeFirst(clock: Clock): number {
 }
 
 /**
- * The least token of a grant: the time in µs. Tokens must keep up with the time, because a Redis fence reads a token as
- * a time and refuses one that is older than the fence's data.
+ * The lowest token that a grant may have at this moment: the time in µs. `redisFence` interprets a token as a time, and
+ * refuses a token from before the Redis dataset began. If tokens only counted up from the start of the process, a Redis
+ * that was set up later would refuse them.
  */
 export function leastToken(clock: Clock): number {
   if (clock !== systemClock) return 0

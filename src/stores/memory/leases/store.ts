@@ -20,8 +20,9 @@ export interface MemoryStoreOptions {
   /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   retentionMs?: number
   /**
-   * Lets the client pass a lease to its next waiter before it informs the store, as it does with Redis. The store then
-   * skips every second token. Default false, since there is no round trip to save.
+   * Enables local handover, as with Redis: the client passes a lease to the next waiter of its process, and informs the
+   * store afterwards. The store leaves every second token unused, so that the client can give it to that waiter.
+   * Default false, since a memory store has no round trip to save.
    */
   localHandover?: boolean
   /** @deprecated Use `localHandover`. */
@@ -55,7 +56,7 @@ export const memoryCapabilities: StoreCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** The number of acquires between two prunings. Counting acquires avoids a timer. */
+/** Free keys are pruned once in this many acquires, so no timer is needed. */
 const GRANTS_PER_PRUNE = 10_000
 
 /**
@@ -77,7 +78,9 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   const watchers = new KeyWatchers()
   const id = `memory ${systemRandom.claim()}`
   let closed = false
-  /** The highest token that a key without a record may have had. */
+  /**
+   * Pruning forgets the token of a key. This value is at least every forgotten token. Unknown keys count up from it.
+   */
   let prunedToken = tokenBeforeFirst(clock)
   let grants = 0
 

@@ -16,7 +16,10 @@ export interface InstalledTrigger {
   readonly definer: string
   readonly created: string
   readonly body: string
-  /** Names the version and the chosen columns. Empty for a trigger of the first version. */
+  /**
+   * The label of the trigger's BEGIN block, such as `v2`. It identifies the version of the trigger's SQL and the choice
+   * of recorded columns. Triggers of the first version have no label, so it is empty.
+   */
   readonly label: string
 }
 
@@ -51,8 +54,11 @@ export function knownAccounts(executor: Executor): Promise<string[] | undefined>
 }
 
 /**
- * Reads the triggers before the tables, the reverse of the order of creation. Otherwise a first installation between
- * the reads would look like lost tables.
+ * Finds out which tables of the change log are missing, and whether the log was installed before. A trigger without the
+ * tables means that the tables were lost.
+ *
+ * Another process may be installing the log at this moment, first the tables and then the triggers. So the triggers are
+ * read first. In the other order, this function could see no tables, then see new triggers, and report a loss.
  */
 export async function inspectLog(executor: Executor, { name, log }: Omit<OwnTables, 'inbox'>): Promise<Condition> {
   const triggers = await namesIn(executor, 'triggers', undefined, name)

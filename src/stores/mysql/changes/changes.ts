@@ -57,7 +57,9 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
       inspect: () => installation.inspect(),
-      // INTO makes the answer include the session's status. Otherwise the driver would send a second statement for it.
+      // After each statement, the driver needs the session's status to see whether a transaction is open. mysql2
+      // reports the status only for a statement that returns no rows. INTO makes this SELECT such a statement, and so
+      // saves a second round trip.
       async isIdleAt(number, atUs) {
         const { changed } = await executor.query(
           `SELECT 1 INTO @holdfast_idle FROM ${log} WHERE number = ${number} AND at_us = ${atUs}
@@ -70,8 +72,8 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
           () => true,
           (error) => (errnoOf(error) === DUPLICATE_KEY ? false : Promise.reject(error)),
         ),
-      // The join forces a lookup by id. With `WHERE id IN (…)` the server might scan the table, and would then wait for
-      // rows that open transactions have inserted.
+      // The join forces a lookup by id. With `WHERE id IN (…)` the server might scan the whole table. The scan would
+      // reach rows that open transactions have inserted, and would block until those transactions end.
       deleteFromInbox: (ids) =>
         query(`DELETE inbox FROM (${ids.map((id) => `SELECT ${id} AS id`).join(' UNION ALL ')}) ids
         STRAIGHT_JOIN ${inbox} inbox FORCE INDEX (PRIMARY) ON inbox.id = ids.id`),

@@ -1,4 +1,7 @@
-// The repair step of a change log in MySQL: it compares the installed triggers with those that are wanted.
+// Installs and repairs a change log in MySQL. It compares the installed triggers with the wanted triggers, and creates
+// or replaces them. Triggers write each change to a table called the inbox. Caches copy the changes from the inbox to a
+// second table, the log, and read them there. A repair runs when a cache starts to follow (`start`), and again while
+// the cache is following (`later`).
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
@@ -17,7 +20,10 @@ import { type InstalledTrigger, inspectLog, installedTriggers, knownAccounts, te
 import { FIRST_ID, type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
 
 export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
-/** The shortest wait that MySQL allows. The application's writes queue behind it. */
+/**
+ * How long a CREATE or DROP waits for a table's lock. The application's writes to that table are blocked during the
+ * wait, so this is the lowest value that MySQL allows.
+ */
 const LOCK_WAIT_SECONDS = 1
 const LOCK_WAIT_TIMEOUT = 1205
 const isLocked = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
@@ -59,11 +65,11 @@ export class Installation {
       inspect: (executor) => inspectLog(executor, own),
       create: async () => {
         const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
-        // The inbox (the table that the triggers write to) was lost, and may have held unread changes. Emptying the log
-        // makes every reader clear its cache.
+        // If the inbox was lost, it may have held changes that no cache has read. The log is then emptied. Each cache
+        // finds that its position in the log is gone, and clears itself.
         const emptiesLog = wasInstalled && missing.includes(own.name)
-        // If a trigger ran while the inbox was missing, its transaction locks that table name until it ends. So the
-        // creation is retried.
+        // A trigger may have tried to write to the missing inbox. The trigger's transaction then holds a lock on the
+        // inbox's name until the transaction ends. CREATE TABLE can time out on that lock, so it is retried.
         const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
         await whileLocked(systemClock, isLocked, run)
       },
@@ -96,7 +102,9 @@ export class Installation {
     if (failures.length > 0) {
       const failure = this.#explain(failures[0], script)
       if ((await this.inspect()).isBlind) throw failure
-      // This user may lack the right to replace an administrator's triggers. So warn only if they are outdated.
+      // The repair failed, but changes are still recorded. The triggers may even be up to date: at the start, a repair
+      // tries to recreate the triggers of other accounts as a precaution, and may lack the right to do so. So warn only
+      // if the triggers are outdated.
       const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
       if (isOutdated && !this.#hasWarned) warnOutdated(systemClock, this.#tables, failure)
     }
@@ -114,15 +122,17 @@ export class Installation {
   }
 
   /**
-   * If TRUNCATE has reset the inbox's ids, tells the following caches that changes were lost. That record's id is the
-   * current time in µs, which is above `FIRST_ID`, so later ids are above `FIRST_ID` again.
+   * Detects a TRUNCATE of the inbox. The inbox's ids start at `FIRST_ID`, and TRUNCATE resets them to 1. If the next id
+   * is too low, this method inserts a record that tells the caches that changes were lost. That record gets the time in
+   * µs as its id. The time is above `FIRST_ID`, so the insert also moves AUTO_INCREMENT back above `FIRST_ID`.
    */
   async #recordTruncation(): Promise<void> {
     const { inbox } = this.#own
     const { query } = this.#catalog
     const [[, definition = ''] = []] = await textRows(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
     if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_ID) return
-    // Some values of sql_mode hide the next id. Inserting a record that holds no change reveals that id.
+    // With some values of sql_mode, SHOW CREATE TABLE omits AUTO_INCREMENT. To learn the next id for certain, insert a
+    // dummy record that the caches ignore.
     const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, '["-"]')`)
     if (insertId < FIRST_ID) await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW}, ${NOW}, ${textSql(LOSS_RECORD)})`)
   }
@@ -138,8 +148,9 @@ export class Installation {
     const installed = await installedTriggers(catalog, this.#own.name)
     const accounts = installed.some(({ definer }) => definer !== user) ? await knownAccounts(catalog) : undefined
     const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
-    // A trigger fails once the account that defined it is dropped. If this user may not list the accounts, it cannot
-    // check that. So a starting process recreates the triggers of other accounts, except root's.
+    // A trigger fails if the account that defined it has been dropped. Without the right to list accounts, this process
+    // cannot tell whether another account still exists. As a precaution, the repair at the start then recreates the
+    // triggers of other accounts. The root account is assumed to exist.
     const isInDoubt = (definer: string): boolean =>
       when === 'start' && accounts === undefined && definer !== user && !definer.startsWith('root@')
 
@@ -154,11 +165,13 @@ export class Installation {
       const whole = wantedTriggers(this.#own, table, undefined)
       const drop = (trigger: string): string => `DROP TRIGGER IF EXISTS ${identifier('trigger', trigger)}`
       const statements = wanted.flatMap((trigger, i) => {
-        // A renamed table keeps its triggers, so the name may exist on another table.
+        // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
         const namesake = installed.find((other) => other.name === trigger.name)
         if (namesake === undefined) return [trigger.sql]
-        // Only a starting process narrows the recorded columns. A later repair records whole rows instead. Otherwise
-        // two versions of the application with different columns would keep replacing each other's triggers.
+        // Two versions of the application may run at once, with different `columns` options. If each repair installed
+        // its own columns, the two would keep replacing each other's triggers. So only the repair at the start installs
+        // the chosen columns. If a later repair finds other columns, it installs triggers that record whole rows, which
+        // suit both versions.
         const widened = when === 'later' && namesake.label !== trigger.label ? whole[i] : undefined
         const { label, sql } = widened ?? trigger
         const isSound = triggers.includes(namesake) && !isDropped(namesake.definer) && !isInDoubt(namesake.definer)

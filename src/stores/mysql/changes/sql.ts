@@ -30,7 +30,10 @@ export interface FollowedTable {
 export interface WantedTrigger {
   readonly name: string
   readonly event: string
-  /** The label of the trigger's BEGIN block. The server's catalog keeps the label, so it tells versions apart. */
+  /**
+   * The label of the trigger's BEGIN block. It identifies the version of the SQL and the choice of columns. A repair
+   * reads the label back from information_schema to see whether the installed trigger is up to date.
+   */
   readonly label: string
   readonly sql: string
 }
@@ -48,10 +51,10 @@ export const tablesSql = ({ inbox, log }: OwnTables, { emptiesLog = false } = {}
 const recordSql = ({ inbox }: OwnTables, table: string, rows: string): string =>
   `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, JSON_ARRAY(${textSql(table)}, ${rows}))`
 
-/** Tells the followers that changes of the table may have gone unrecorded. */
+/** Returns an INSERT that tells the caches that any row of the table may have changed without being recorded. */
 export const gapSql = (own: OwnTables, table: string): string => recordSql(own, table, 'NULL')
 
-/** Without `chosen`, the triggers record whole rows. */
+/** Returns the three triggers of a table. They record the `chosen` columns, or whole rows if `chosen` is undefined. */
 export function wantedTriggers(
   own: OwnTables,
   table: FollowedTable,
@@ -67,9 +70,13 @@ export function wantedTriggers(
   return Object.entries(ROWS).map(([event, rows]) => {
     const name = `${own.name}_${hash}_${event}`
     const objects = rows.map((row) => `JSON_OBJECT(${columns.map((column) => memberSql(row, column)).join(', ')})`)
-    // The handlers keep the application's writes from failing. After a migration has dropped or altered a column, each
-    // write clears the cache until the trigger is replaced. A missing inbox is ignored, because its repair clears the
-    // cache.
+    // An error in a trigger would make the application's write fail, so the trigger has two error handlers.
+    //
+    // The outer handler runs if the row cannot be recorded, for example after a migration has dropped a column. It
+    // records that any row may have changed. So each write clears the caches until the trigger is replaced.
+    //
+    // The inner handler ignores a missing inbox. No change is overlooked, because the repair that recreates the inbox
+    // also clears the caches.
     const sql = `CREATE TRIGGER ${identifier('trigger', name)} AFTER ${event} ON ${identifier('table', table.name)} FOR EACH ROW ${label}: BEGIN
   DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN
     DECLARE EXIT HANDLER FOR ${NO_SUCH_TABLE} BEGIN END;

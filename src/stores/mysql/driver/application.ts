@@ -1,5 +1,5 @@
-// Joins a transaction that the application has opened. Errors of mysql2 pass through, since the application decides
-// on a retry.
+// Runs Holdfast's statements in a transaction that the application has opened. Errors of mysql2 are thrown unchanged,
+// because the application needs them to decide whether to retry its transaction.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Executor } from '../../shared/sql/driver.js'
@@ -32,7 +32,7 @@ async function joinConnection(tx: MysqlTransaction): Promise<MysqlTransaction> {
   return tx
 }
 
-/** Refuses a pool, and a connection with callbacks, which has the method `promise`. */
+/** Refuses a pool, and a connection of mysql2's callback API. The latter is recognised by its `promise` method. */
 export function checkConnection(tx: unknown): void {
   const has = (method: string): boolean => typeof tx === 'object' && tx !== null && hasMethods(tx, method)
   if (!has('query') || has('getConnection') || has('promise')) throw new InvalidArgumentError('tx', tx, EXPECTED)

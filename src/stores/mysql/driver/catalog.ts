@@ -4,14 +4,17 @@ import type { Condition } from '../../shared/sql/schema.js'
 import { textOf } from './client.js'
 import { qualified, textSql } from './names.js'
 
-/** The columns of information_schema with the database and the name of each kind of object. */
+/** For each view of information_schema, the two columns that hold an object's database and its name. */
 const COLUMNS = {
   tables: ['table_schema', 'table_name'],
   routines: ['routine_schema', 'routine_name'],
   triggers: ['trigger_schema', 'trigger_name'],
 } as const
 
-/** Returns the names in a database that begin with `prefix`, in lower case: a server may store table names that way. */
+/**
+ * Returns the names of the tables, routines or triggers that begin with `prefix`. Names are compared and returned in
+ * lower case, because some servers store table names in lower case.
+ */
 export async function namesIn(
   { query }: Executor,
   kind: keyof typeof COLUMNS,
@@ -39,8 +42,9 @@ export async function missingTables(
 const MARKED_LENGTH_MAX = 54
 
 /**
- * Names the marker of a single table: an empty procedure that is created after the table. Tools that drop tables leave
- * the marker, so a new process can tell a repair from a first installation.
+ * Returns the name of a table's marker. The marker is an empty procedure, created after the table to show that the
+ * table has existed. Tools that drop all tables leave procedures in place. So a process that finds the marker but no
+ * table knows that the table was lost.
  */
 export const markerOf = (table: string): string => `${table.slice(-MARKED_LENGTH_MAX)}_installed`
 
@@ -49,8 +53,9 @@ export const markerSql = (database: string | undefined, table: string): string =
   `CREATE PROCEDURE ${qualified(database, markerOf(table))}() SQL SECURITY INVOKER BEGIN END`
 
 /**
- * Inspects a single table. The marker is read before the table. Otherwise a first installation between the two reads
- * would look like a lost table.
+ * Finds out whether a table is missing, and whether its marker exists. Another process may be creating the table and
+ * then the marker at this moment. So the marker is read first. In the other order, this function could see no table,
+ * then see the new marker, and report a loss.
  */
 export async function inspectMarked(
   executor: Executor,

@@ -1,5 +1,5 @@
-// The types of mysql2 that Holdfast uses, the check of a pool, and the conversion of answers. mysql2 is not imported, so
-// that an application installs only the client that it uses.
+// Declares the types of mysql2 that Holdfast uses, validates a pool, and converts mysql2's results. The types are not
+// imported from mysql2, so that applications with other databases need not install it.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Result } from '../../shared/sql/driver.js'
@@ -29,15 +29,15 @@ export interface MysqlConnection {
 }
 
 /**
- * A pool of `mysql2/promise` 3. The store uses the callback pool within it, since the promises of mysql2 double the
- * client's work for a short statement.
+ * A pool of `mysql2/promise`, version 3. Such a pool wraps a pool with a callback API, and the store uses that inner
+ * pool. For a short statement, the promise wrapper would double the work in the client.
  */
 export interface MysqlPool {
   readonly pool: {
     getConnection(answered: (error: unknown, connection: unknown) => void): void
     on?(event: 'connection', opened: (connection: object) => void): unknown
   }
-  /** Pools of mysql2 have it. The store does not call it. */
+  /** Every pool of mysql2 has this method. The store does not call it. */
   getConnection?(): unknown
 }
 
@@ -85,12 +85,14 @@ export function connectionOf({ pool }: MysqlPool, taken: (error: unknown, connec
   pool.getConnection(taken as (error: unknown, connection: unknown) => void)
 }
 
-/** Rows as objects with the usual types, whatever the options of the pool are. */
+/**
+ * Statement options that override the pool's options, so that each row is a flat object with mysql2's default types.
+ */
 export const PLAIN_ROWS = { rowsAsArray: false, nestTables: false, typeCast: true } as const
 
 /**
- * The values of a row, in the order of its columns. With the pool's option `nestTables` a row has an object for each
- * table.
+ * Returns the values of a row, in the order of its columns. If the pool has the option `nestTables`, mysql2 groups the
+ * values in one object per table. Those objects are flattened.
  */
 export const cellsOf = (row: object): unknown[] =>
   Object.values(row).flatMap((cell: unknown) =>
@@ -110,7 +112,7 @@ export const bytesOf = (text: string): Uint8Array => Buffer.from(text, 'utf8')
 
 export type Row = Readonly<Record<string, unknown>>
 
-/** The answer to a statement. `rows` is the first of `sets`, without the names of the columns. */
+/** The answer to a statement. `sets` has all result sets. `rows` has the first set, with each row as an array. */
 export interface Answer extends Result {
   readonly sets: readonly (readonly Row[])[]
   /** The number of affected rows. */
@@ -141,5 +143,7 @@ export function answerOf(answer: unknown): Answer {
 export const IN_TRANSACTION = 1
 export const AUTOCOMMIT = 2
 
-/** Returns the server's status, which only a header has. */
+/**
+ * Returns the server's status flags. mysql2 reports them only in a `Header`, so an answer with rows gives undefined.
+ */
 export const statusOf = (answer: unknown): number | undefined => (answer as Header | undefined)?.serverStatus

@@ -1,6 +1,6 @@
-// Turns the errors of the server and of mysql2 into StoreErrors, which say whether the statement was applied and what to
-// do. An error of the server means that the statement was rolled back. After an interruption or a broken connection,
-// the outcome is unknown.
+// Turns errors of the server and of mysql2 into StoreErrors. A StoreError says whether the statement was applied, and
+// what the user can do. If the server answers with an error, it has normally rolled the statement back. If the
+// statement was interrupted or the connection broke, the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
@@ -47,16 +47,19 @@ const ADVICE = new Map<number, string>([
 ])
 
 /**
- * Permanent errors, which end a wait at once: a refused login, a missing database, table or right, another
- * application's table of the same name, a binary log format that MySQL refuses. A read-only server may become the
- * primary, so that error is transient.
+ * Errors that a retry cannot fix, so a waiting acquire fails at once. The login was refused; a database, table or right
+ * is missing; the table belongs to another application; or `binlog_format` is unsuitable. A read-only server is not in
+ * this list, because that server may become the primary.
  */
 const PERMANENT = new Set([1044, 1045, 1046, 1049, 1054, 1142, 1143, 1146, 1227, 1305, 1370, 1665, 1698])
 
 /** Errors after which the transaction may have been committed: the statement was interrupted, or the commit failed. */
 const UNKNOWN_OUTCOME = new Set([1053, 1077, 1152, 1158, 1159, 1160, 1161, 1180, 1317, 1927, 1969, 3024, 4031])
 
-/** Rolled back because of another transaction, or because the tables were just being created: a retry may succeed. */
+/**
+ * Errors after which a retry may succeed. The server rolled the statement back because it conflicted with another
+ * transaction, or with the creation of the tables.
+ */
 const CONFLICT = new Set([1213, 1205, 1020, 1412, 1615, 1243])
 
 /** The connection can be used again after these errors. After all others it is destroyed. */
@@ -72,7 +75,9 @@ const DENIED = new Set([1044, 1142, 1143, 1227, 1370, 1419])
 /** A statement ran in a transaction that the application had left open. */
 export class OpenTransactionError extends StoreError {
   override name = 'OpenTransactionError'
-  /** If true, the connection has to be destroyed, which rolls the write back. */
+  /**
+   * Whether the statement wrote in that transaction. If so, the connection must be destroyed to roll the write back.
+   */
   readonly hasWritten: boolean
 
   constructor(hasWritten: boolean) {

@@ -1,5 +1,5 @@
-// Runs statements on the connections of a mysql2 pool, and handles timeouts, failover, proxies and autocommit.
-// A connection is destroyed if it does not answer in time, or if its session is in doubt after an error.
+// Runs statements on the connections of a mysql2 pool, and handles timeouts, failover, proxies and autocommit. A
+// connection is destroyed if it does not answer in time, or if an error leaves its session in an unknown state.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import {
@@ -35,7 +35,7 @@ type Done<T> = (error: unknown, value?: T) => void
 /** An index, a procedure or a trigger exists already. */
 const EXISTS = [1061, 1304, 1359]
 const DATABASE_DENIED = 1044
-/** Each statement of an installation takes a round trip, which may last this long. */
+/** The timeout of an installation grows by this much for each statement, to allow for slow round trips. */
 const SLOW_ANSWER_MS = 3_000
 
 export class MysqlDriver implements Driver<Answer> {
@@ -66,7 +66,8 @@ export class MysqlDriver implements Driver<Answer> {
 
   /**
    * Runs statements that create tables, indexes, procedures or triggers. An object that exists already is not an error.
-   * The wait for a table's lock is short, because the application's queries queue behind it.
+   * While such a statement waits for a table's lock, the application's queries on that table are blocked. So the wait
+   * is limited to `lockWaitSeconds`.
    */
   async define(label: string, statements: readonly string[], lockWaitSeconds = 5): Promise<void> {
     checkVersion(await this.version(INSTALL_TIMEOUT_MS))
@@ -74,7 +75,7 @@ export class MysqlDriver implements Driver<Answer> {
       for (const text of [`SET SESSION lock_wait_timeout = ${lockWaitSeconds}`, ...statements]) {
         await query(text).catch((error: unknown) => {
           const errno = errnoOf(error) ?? 0
-          // A user without the right to create a database gets this error also if the database exists.
+          // If the user may not create databases, CREATE DATABASE IF NOT EXISTS fails even for an existing database.
           const mayExist = errno === DATABASE_DENIED && text.startsWith('CREATE DATABASE')
           if (!mayExist && !EXISTS.includes(errno)) throw error
         })
@@ -95,12 +96,15 @@ export class MysqlDriver implements Driver<Answer> {
   }
 
   /**
-   * Lends a connection to `use`. `use` reports through a callback, since callbacks cost less than promises for a short
-   * statement.
+   * Takes a connection from the pool and passes it to `use`. `use` reports its result through a callback, which is
+   * cheaper than a promise.
    *
-   * After a failover the pool still has connections to the old primary, which is read-only. Such a connection is
-   * destroyed and the next is tried, until a newly opened one fails too. The same happens if a write ran in a
-   * transaction that the application had left open: destroying the connection rolls the write back.
+   * After a failover, the pool still has connections to the old primary, which is read-only. If `use` fails for that
+   * reason, the connection is destroyed and `use` is called with another connection. The retries end when a connection
+   * that was opened during this call fails too.
+   *
+   * The pool may also return a connection on which the application has left a transaction open. If `use` has written in
+   * that transaction, destroying the connection rolls the write back. `use` is then retried in the same way.
    */
   #lend<T>(
     { label, timeoutMs = DEFAULT_TIMEOUT_MS, spareMs = 0 }: Call,
@@ -162,9 +166,11 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
 })
 
 /**
- * Runs one statement, and commits it if the session has no autocommit. If a transaction is open despite autocommit, the
- * application has left it open, so the statement fails with OpenTransactionError. A CALL skips both steps, because
- * Holdfast's stored procedures commit and check for an open transaction themselves.
+ * Runs one statement, and then checks whether a transaction is open. With autocommit off, an open transaction is
+ * expected, and this function commits it. With autocommit on, the application must have left the transaction open, so
+ * the statement fails with OpenTransactionError.
+ *
+ * A CALL is not checked, because Holdfast's stored procedures detect an open transaction and commit by themselves.
  */
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement
@@ -180,7 +186,7 @@ function send(connection: MysqlConnection, statement: Statement, done: Done<Answ
       else finish(error ?? new OpenTransactionError(ownStatus !== undefined && !sql.startsWith('SELECT')))
     }
     if (ownStatus !== undefined) return endTransaction(ownStatus)
-    // mysql2 returns no status with rows or with an error.
+    // mysql2 reports no session status along with rows or an error. `DO 0` does nothing, but its answer has the status.
     connection.query({ sql: 'DO 0' }, (failed, header) => (failed ? done(failed) : endTransaction(statusOf(header))))
   })
 }

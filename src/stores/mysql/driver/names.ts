@@ -23,7 +23,7 @@ export const STORE_OPTIONS = [
 
 /** MySQL refuses longer names. */
 const NAME_LENGTH_MAX = 64
-/** Leaves room for the longest suffix. */
+/** Other names are the table's name plus a suffix. This limit leaves room for the longest suffix. */
 const TABLE_LENGTH_MAX = 46
 
 /**
@@ -55,7 +55,7 @@ export const createDatabaseSql = (database: string | undefined): string[] =>
 /** Returns a literal that means the same under any `sql_mode` and character set. */
 export const textSql = (text: string): string => `_utf8mb4 X'${Buffer.from(text).toString('hex')}'`
 
-/** The names of one store. All are quoted, except `database` and `table`. */
+/** The names of one store's tables and procedures. All are quoted for SQL, except `database` and `table`. */
 export interface Names {
   /** Undefined for the database of the pool. */
   readonly database: string | undefined
@@ -87,8 +87,9 @@ export function namesOf({ database, table = 'holdfast_lease' }: MysqlNames = {})
 }
 
 /**
- * The current time in µs since 1970. UTC_TIMESTAMP is fixed at the start of a statement, so a procedure locks the row
- * first, and reads the clock in a later statement. SYSDATE is not used, because it follows the session's time zone,
- * where an hour repeats when daylight saving time ends.
+ * SQL for the current time in µs since 1970. UTC_TIMESTAMP is the time at which the statement began, so it is stale if
+ * the statement had to wait for a lock. A procedure therefore locks the row first, and reads the clock in a later
+ * statement. SYSDATE is not used, because it follows the session's time zone. In many zones, an hour repeats when
+ * daylight saving time ends.
  */
 export const NOW = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))"
