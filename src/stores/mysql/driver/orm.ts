@@ -1,4 +1,5 @@
-// Gives an ORM the `query` of a mysql2 connection, so that fences and records have one code path.
+// Wraps an ORM in an object with the `query` method of a mysql2 connection. Fences and idempotency records can then use
+// the same code for ORMs and for mysql2.
 import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
 import type { Orm } from '../../shared/sql/orms.js'
 import type { MysqlStatement, Values } from './client.js'
@@ -29,15 +30,17 @@ export const connectionThrough = (orm: Orm, object: unknown): OrmConnection => (
 })
 
 /**
- * Returns a connection for the transaction of an ORM, and undefined for anything else. Rejects with InvalidArgumentError
- * unless the server has the transaction open: an ORM does not notice that a deadlock or DDL has ended it.
+ * Wraps the transaction of an ORM as a connection. Returns undefined if `tx` is anything else.
+ *
+ * A deadlock or a DDL statement ends a transaction on the server, and the ORM does not notice. So this function asks
+ * the server, and rejects with InvalidArgumentError if no transaction is open.
  */
 export async function joinOrm(tx: unknown): Promise<OrmConnection | undefined> {
   const orm = ormOfTransaction(tx)
   if (orm === undefined) return undefined
   const connection = connectionThrough(orm, tx)
-  // ORMs hide the server's status, so a savepoint serves as the test. Outside a transaction, the savepoint is gone
-  // after its own statement, and the RELEASE fails.
+  // ORMs hide the status flag that says whether a transaction is open, so a savepoint serves as the test. Outside a
+  // transaction, the server discards a new savepoint immediately, and the RELEASE fails.
   const probe = async (): Promise<void> => {
     await connection.query('SAVEPOINT holdfast_check')
     await connection.query('RELEASE SAVEPOINT holdfast_check')

@@ -1,10 +1,11 @@
-// Keeps proxies from answering in place of the server. MaxScale, ProxySQL and Cloudflare Hyperdrive can answer a
-// repeated SELECT from a cache unless a parameter has changed. None of them caches a CALL.
+// Keeps proxies from answering in place of the server. MaxScale, ProxySQL and Cloudflare Hyperdrive can answer a SELECT
+// from a cache when its text and parameters repeat. So a SELECT gets an extra parameter that is different in each call.
+// A CALL needs no such parameter, because these proxies never cache a CALL.
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import type { Statement } from '../../shared/sql/driver.js'
 import type { Values } from './client.js'
 
-/** A condition that is always true. It takes the last parameter, which is different in each call. */
+/** A condition that is always true, and only adds the extra parameter. Its `?` must be the last in the statement. */
 export const IS_NEW_CALL = '? IS NOT NULL'
 
 /** Returns the values of a statement, with the value for `IS_NEW_CALL` if the text has that condition. */

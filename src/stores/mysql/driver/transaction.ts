@@ -1,5 +1,6 @@
-// Opens the transactions of `fence.transaction` on the application's pool. The server ends such a transaction after 30 s
-// without a statement, since a frozen holder would keep its locks and block the next holder.
+// Opens the transactions of `fence.transaction` on the application's pool. If a holder freezes during such a
+// transaction, its row locks block the next holder. So the server is told to close the connection after 30 s without a
+// statement.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
@@ -19,9 +20,11 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
 const IDLE_SECONDS_MAX = 30
 
 /**
- * Runs `use` on a connection that the server closes when it is idle. Rolls back if `use` rejects. Autocommit is turned
- * off because a deadlock ends the transaction. With autocommit, an application that catches the deadlock error would
- * commit its later statements without the fence.
+ * Runs `use` on a connection that the server closes after IDLE_SECONDS_MAX without a statement. Rolls back if `use`
+ * rejects.
+ *
+ * After a deadlock, the server rolls back the transaction, including the fence check. The application may catch that
+ * error and keep writing. Autocommit would commit those writes without a fence check, so it is turned off.
  */
 export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
   pool: MysqlFencePool<Connection>,
@@ -29,7 +32,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
 ): Promise<T> {
   const connection = await connectionOf(pool)
   try {
-    // In MySQL the result of LEAST is a decimal here, which the setting refuses.
+    // The CAST is for MySQL, where this LEAST returns a decimal. `wait_timeout` accepts only an integer.
     await connection.query(
       `SET @holdfast_wait_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
       SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_SECONDS_MAX}) AS UNSIGNED)`,
@@ -49,8 +52,8 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
 /** Runs `use` in a new transaction, and commits if it resolves. */
 export async function inTransaction<T>(connection: MysqlFencePoolConnection, use: () => Promise<T>): Promise<T> {
   await connection.query('START TRANSACTION')
-  // If this transaction ends early, the next statement opens another. The savepoint is then gone, which reveals the
-  // early end.
+  // A deadlock or a statement that commits can end this transaction while `use` runs. The next statement then silently
+  // opens a new transaction. The new transaction lacks this savepoint, so the RELEASE below fails.
   await connection.query('SAVEPOINT holdfast_fence')
   const result = await use()
   await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {

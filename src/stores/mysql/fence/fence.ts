@@ -37,11 +37,11 @@ export interface MysqlFenceOptions {
   readonly database?: string
   /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
   readonly table?: string
-  /** The names that `mysqlStore` was given, for `whileHeld`. */
+  /** Where `whileHeld` finds the leases. Pass the same `database` and `table` as to `mysqlStore`. */
   readonly leases?: MysqlNames
 }
 
-/** One of the two SQL statements of the check, for libraries that `admit` does not know. */
+/** One of the two SQL statements of the check. Run them yourself if `admit` does not support your database library. */
 export interface MysqlFenceStatement {
   readonly sql: string
   readonly params: readonly (string | number | Uint8Array)[]
@@ -56,10 +56,13 @@ export interface MysqlFencePredicate {
   /** The value of both parameters: the token. */
   readonly value: number
   /**
-   * The outcome of the UPDATE. Takes its affected rows, and a function that reads the row's current fence column
-   * (undefined: no such row). Rejects with StaleTokenError when the row was written under a bigger token. `not
-   * matched`: another condition of the WHERE was false. `unchanged`: the row has this token already, and either no
-   * value has changed or another condition was false.
+   * Returns the outcome of the UPDATE. Pass the number of affected rows, and a function that reads the row's fence
+   * column. That function returns undefined if the row does not exist. Rejects with StaleTokenError if the row has a
+   * bigger token than the grant.
+   *
+   * - `not matched`: the token was acceptable, but another condition of the WHERE was false.
+   * - `unchanged`: the row already has the grant's token. Either the UPDATE set the values that the row already had, or
+   *   another condition of the WHERE was false.
    */
   verify(
     affectedRows: number | bigint,
@@ -77,11 +80,14 @@ export interface MysqlFence {
    */
   install(connection: MysqlFenceConnection | OrmObject): Promise<void>
   /**
-   * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
-   * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
-   * table if it is missing. The holder's first transaction runs alone, and its later ones run
-   * side by side. Give several grants as a list. The server ends a transaction that
-   * sends no statement for 30 seconds.
+   * Opens a transaction, checks the grant against the fence, runs `work`, and commits. Pass a list to check several
+   * grants. Creates the fence's table if it is missing.
+   *
+   * If a later holder has written, the call rolls back and rejects with StaleTokenError. If `work` fails, the call
+   * rolls back and rejects with that error.
+   *
+   * A holder's first transaction locks the fence exclusively. Further transactions of that holder can run concurrently.
+   * The server ends a transaction that sends no statement for 30 seconds.
    */
   transaction<Connection extends MysqlFencePoolConnection, Result = undefined>(
     pool: MysqlFencePool<Connection>,
@@ -89,9 +95,9 @@ export interface MysqlFence {
     work?: (tx: Connection) => Result | PromiseLike<Result>,
   ): Promise<Result>
   /**
-   * Admits the grant's writes in this transaction. Rejects with StaleTokenError when a bigger token was admitted
-   * before, or an equal one of another claim: let that error roll the transaction back. Rejects with
-   * InvalidArgumentError outside a transaction, and for a pool. `tx` can be the transaction of an ORM.
+   * Checks the grant against the fence, in the transaction `tx`, which can belong to an ORM. Rejects with
+   * StaleTokenError if the fence has already admitted a bigger token, or the same token with another claim. Let that
+   * error roll the transaction back. Rejects with InvalidArgumentError if `tx` is a pool or has no open transaction.
    */
   admit(tx: MysqlFenceConnection | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
@@ -110,9 +116,9 @@ export interface MysqlFence {
    */
   predicate(grant: Grant, options?: { readonly column?: string }): MysqlFencePredicate
   /**
-   * The SQL of a trigger that refuses each UPDATE of `table` that lowers its fence column, also from code without the
-   * check. On a server with a binary log, a user without the right SUPER may create it only if
-   * `log_bin_trust_function_creators` is 1.
+   * Returns the SQL of a trigger on `table`. The trigger refuses any UPDATE that lowers the fence column, even from
+   * code that does not use `predicate`. If the server has a binary log, creating the trigger requires either the SUPER
+   * privilege or `log_bin_trust_function_creators = 1`.
    */
   trigger(options: { readonly table: string; readonly column?: string }): string
   /**
@@ -151,9 +157,9 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   PRIMARY KEY (resource)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`
 
-  // Parameters: resource, token, claim. An admission to an existing row raises `admissions`, so the row always changes.
-  // The server then reports 2 affected rows, whatever the connection's flags. A lower count means a new row or a
-  // refusal, and `readText` tells these two apart.
+  // Parameters: resource, token, claim. When the statement admits a grant to an existing row, it increments
+  // `admissions`. The row therefore always changes, and the server reports 2 affected rows, with or without the
+  // connection flag FOUND_ROWS. A lower count means either a new row or a refusal. `readText` tells which.
   const raiseText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE
   admissions = admissions + (VALUES(token) > token OR (VALUES(token) = token AND VALUES(claim) = claim)),
   claim = IF(VALUES(token) > token, VALUES(claim), claim), token = GREATEST(token, VALUES(token))`
@@ -162,14 +168,16 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   const readText = `SELECT resource, CAST(token AS CHAR) AS admitted, CAST(? AS CHAR) AS asked, (token = ? AND claim = ?) AS ok
   FROM ${name} WHERE resource = ? AND ${IS_NEW_CALL} FOR UPDATE`
 
-  // Parameters: resource, token. It takes no lock, and returns no row if the token has to be raised.
+  // Parameters: resource, token. Returns a row if the fence already has this token or a bigger one. Takes no lock.
   const raisedText = `SELECT 1 FROM ${name} WHERE resource = ? AND token >= ? AND ${IS_NEW_CALL}`
 
-  // Parameters: those of `readText`, and the token. It returns no row if the token has to be raised.
+  // Like `readText`, but takes a shared lock, and has the token as a further parameter. Returns a row only if the fence
+  // already has this token or a bigger one.
   const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
 
-  // Parameters: key, token. The query locks only the lease's entry in the index `by_token`. A new grant has to replace
-  // that entry, so it waits. Renewals change only the row, so they do not wait.
+  // Parameters: key, token. The query locks the lease's entry in the index `by_token`, but not the lease's row. A new
+  // grant changes the token and thus the index entry, so it has to wait. A renewal changes no indexed column, so it
+  // does not wait.
   const heldText = `SELECT token INTO @holdfast_token FROM ${names.leases} FORCE INDEX (by_token)
   WHERE lease_key = ? AND token = ? AND ${IS_NEW_CALL} LOCK IN SHARE MODE`
 
@@ -186,7 +194,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   const transactions = new FencedTransactions()
   let hasSeenTable = false
 
-  /** Creates the table, and warns if it had existed before and was lost. */
+  /** Creates the table. Warns if the table existed earlier and has been dropped. */
   async function install(connection: MysqlFenceConnection): Promise<void> {
     const hadSeenTable = hasSeenTable
     const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
@@ -240,8 +248,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         {
           transact: (grants, use) =>
             withIdleLimit(pool, async (tx) => {
-              // These reads run before the transaction. Inside it, they would fix its snapshot too early, possibly
-              // before the previous holder has committed.
+              // These reads run before the transaction, because the first plain read in a transaction takes its
+              // snapshot. The previous holder may commit after these reads, and that snapshot would lack its writes.
               const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
               hasSeenTable = true
               return inTransaction(tx, async () => {
@@ -316,7 +324,10 @@ const connectionOf = async (tx: MysqlFenceConnection | OrmObject): Promise<Mysql
 
 const isMissingTable = (error: unknown) => errnoOf(error) === 1146
 
-/** Transactions that insert the same row deadlock when the first of them rolls back. */
+/**
+ * Several transactions may insert a resource's first row at once. If the first of them rolls back, the others can
+ * deadlock. `fence.transaction` retries after this error.
+ */
 const DEADLOCK = 1213
 
 const FENCE = {

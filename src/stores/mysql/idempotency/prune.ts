@@ -1,5 +1,6 @@
-// Deletes expired records, and skips those that a transaction has locked. Tables created by earlier versions of
-// Holdfast lack the index on the expiry. They are pruned in key order until a background pass has added the index.
+// Deletes expired idempotency records, and skips records that a transaction has locked. Each pass finds the records
+// through an index on the expiry. A table created by an earlier version of Holdfast lacks that index. A pass then scans
+// the next rows in key order, and a background pass also tries to add the index.
 import type { Clock } from '../../../core/clock.js'
 import type { Pass, Prunable } from '../../shared/pruning.js'
 import type { Database } from '../../shared/sql/database.js'
@@ -63,11 +64,11 @@ async function passByKey(
 }
 
 /**
- * Adds the index and the marker (which records that the table was installed) while the table stays in use. Never
- * rejects, since the table works without them.
+ * Adds the index while the table stays in use. Also adds the marker: an empty procedure that shows, if the table is
+ * ever dropped, that the table once existed. Never rejects, since the table works without the index and the marker.
  *
- * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the wait is as short as the server
- * allows: none in MariaDB, and one second in MySQL.
+ * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the lock timeout is the shortest
+ * that the server allows: 0 in MariaDB, and one second in MySQL.
  */
 async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise<void> {
   const endMonoMs = clock.monoMs() + INDEX_WAIT_MS

@@ -1,5 +1,5 @@
-// Idempotency records in MySQL and MariaDB, for `once` through the application's pool and for `onceInTransaction` in
-// its transaction. Expiry is decided by the server's clock.
+// Idempotency records in MySQL and MariaDB. `once` reads and writes them through the application's pool.
+// `onceInTransaction` uses the application's transaction instead. The server's clock decides when a record expires.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -225,7 +225,10 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
   }
 }
 
-/** Decides a claim whose insert has met a row. `gone`: that row has been deleted since. */
+/**
+ * Decides a request whose INSERT found an existing row for the key. Answers `gone` if that row was deleted before it
+ * could be read.
+ */
 function begin(
   record: protocol.RecordState | undefined,
   request: BeginRequest,

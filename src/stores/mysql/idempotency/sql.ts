@@ -32,8 +32,8 @@ export interface RecordsSql {
   /** Fails if the table lacks the index on the expiry. */
   readonly useIndex: string
   /**
-   * (key, state, fingerprint, claim, holder, attempt, ttl, ttl + retention): inserts a new key.
-   * The insert id is the token.
+   * (key, state, fingerprint, claim, holder, attempt, ttl, ttl + retention): inserts the row of a new key. The server
+   * returns the row's token as `insertId`.
    */
   readonly insert: string
   /** Like `insert`, but waits for other transactions on this key, and locks an existing row. */
@@ -42,11 +42,11 @@ export interface RecordsSql {
   readonly load: string
   /** Like `load`, and locks the row. */
   readonly loadInside: string
-  /** (record, key, the row as it was read): see `saveValues`. */
+  /** Overwrites a row if it has not changed since it was read. `saveValues` builds the parameters. */
   readonly save: string
-  /** (state, text, retention, key, claim) */
+  /** (state, text, retention, key, claim): stores the outcome, if the record is still running under this claim. */
   readonly done: string
-  /** (after) → the next keys, and whether each has expired. Takes no lock. */
+  /** (key) → the keys that follow this key, and whether each has expired. Takes no lock. */
   page(limit: number): string
   /** Deletes expired records that are not locked: the oldest ones, or those among `keys`. */
   deleteExpired(limit: number, keys?: readonly Uint8Array[]): string

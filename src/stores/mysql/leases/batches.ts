@@ -6,7 +6,7 @@ import type { Call } from '../../shared/sql/driver.js'
 import { isPerKeyError } from '../driver/failure.js'
 import type { Reply } from './reply.js'
 
-/** While one batch commits, the next are executed, and their commits share a disk flush. */
+/** While one batch commits, the server can execute further batches, whose commits then share a disk flush. */
 export const BATCHES_IN_FLIGHT = 3
 
 export interface Claimed {
@@ -18,7 +18,10 @@ interface Operation<Op> {
   /** Names the operation in error messages: "an acquire". */
   readonly label: string
   readonly batchMax: number
-  /** Whether the operation may insert a row, and so wait for another insert. Its retries are then sent alone. */
+  /**
+   * Whether the operation may insert a row. An insert waits if another transaction is inserting the same key. Such an
+   * operation is retried outside any batch, so that the wait delays no other key.
+   */
   readonly inserts?: boolean
   send(ops: readonly Op[], call: Call): Promise<readonly Reply[]>
 }

@@ -1,9 +1,10 @@
-// Acquires and releases up to 64 keys with one UPDATE, which for uncontended keys is 1.7 times as fast as the stored
-// procedures. The UPDATE is tried for keys that this process released while no client was waiting, since their row is
-// probably free. Its WHERE admits only the common case. Operations that it leaves unchanged go to the procedure.
+// Acquires or releases up to 64 keys with one plain UPDATE. For uncontended keys, this is 1.7 times as fast as the
+// stored procedures. If this process has released a key while no client was waiting, the key is probably uncontended.
+// The store tries the UPDATE only for such keys. The WHERE clause matches only the common case, such as a free key
+// without waiters. If a row does not match, the store calls the procedure.
 //
-// The UPDATE reads the clock when it starts, so after a wait for a row lock its time would be out of date. Only MariaDB
-// can forbid that wait for a single statement, so this path is used only there.
+// An UPDATE reads the clock once, when it starts. If it then waited for a row lock, it would decide with an outdated
+// time. Only MariaDB can turn off lock waits for a single statement, so the fast path is not used with MySQL.
 import type { Clock } from '../../../core/clock.js'
 import type { AcquireRequest, CallOptions } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'
@@ -20,8 +21,8 @@ export type Applied = number | 'no' | 'unknown'
 const NO_WAIT = 'SET STATEMENT innodb_lock_wait_timeout = 0 FOR'
 
 /**
- * There is a statement for each of these numbers of keys. A batch of another size repeats its last key. More sizes
- * would exhaust the server's limit of prepared statements, which all connections share.
+ * The numbers of keys for which a statement is prepared. A batch of another size is padded by repeating its last key.
+ * The list is short because the server limits the total number of prepared statements over all connections.
  */
 const SIZES = [1, 4, 16, 64]
 
@@ -93,7 +94,10 @@ export class FastPath {
     this.#checkSupport()
   }
 
-  /** A statement sets one ttl and one holder. Requests that differ from the first in these go to the procedure. */
+  /**
+   * The UPDATE sets the same ttl and holder for all keys, taken from the first request. A request with another ttl or
+   * holder gets the result `no`, and the store sends it to the procedure.
+   */
   #acquire(requests: readonly AcquireRequest[], texts: readonly string[], call: Call): Promise<Applied[]> {
     const { ttlMs = 0, holder = '' } = requests[0] ?? {}
     const same =
@@ -117,7 +121,10 @@ export class FastPath {
     })
   }
 
-  /** The answer has only the number of changed rows. After a partial change, each operation's outcome is unknown. */
+  /**
+   * The server reports how many rows changed, but not which. If only some changed, every operation's outcome is
+   * unknown.
+   */
   #applied(ops: readonly Claimed[], answer: Answer | undefined, result: number): Applied[] {
     const count = answer?.changed ?? 0
     if (count === ops.length) return ops.map(() => result)
@@ -161,9 +168,11 @@ function statementFor<T>(texts: readonly string[], ops: readonly T[]): { text: s
 }
 
 /**
- * The statements for each of SIZES. Without FORCE INDEX the server may scan a small table, or use the other index, and
- * lock rows of other keys. No assignment reads a column that an earlier one sets, since the result would depend on
- * the sql_mode (SIMULTANEOUS_ASSIGNMENT).
+ * Builds the statements for each of SIZES. Without FORCE INDEX, the server might scan a small table or use the index
+ * `by_token`, and would then lock rows of other keys.
+ *
+ * The order within SET matters: a column is always read before it is assigned. A later read would see either the old or
+ * the new value, depending on the sql_mode SIMULTANEOUS_ASSIGNMENT.
  */
 function textsOf(table: string): { acquires: string[]; releases: string[] } {
   const update = `${NO_WAIT} UPDATE ${table} FORCE INDEX (PRIMARY) SET`
@@ -191,5 +200,5 @@ function textsOf(table: string): { acquires: string[]; releases: string[] } {
   }
 }
 
-/** mysql2 finds a prepared statement by its text, at a cost that grows with the length. */
+/** Shortens the SQL. mysql2 looks up a prepared statement by its text, and the lookup is slower for a long text. */
 const oneLine = (sql: string) => sql.replaceAll(/\s+/g, ' ')

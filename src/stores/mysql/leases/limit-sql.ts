@@ -1,5 +1,8 @@
-// SQL for keys that are held with a `limit`, by the rule of `protocol/limit.ts`. These are parts of the procedures of
-// one-key-sql.ts, which have locked and read the key's row. `stores/shared/sql/shared-rows.ts` describes the rows.
+// SQL for keys that can have several holders at once. A request's `limit` is the most holders that it tolerates (see
+// `protocol/limit.ts`). Each holder has a row in {holders}, and the key's row in {leases} has the claim SHARED.
+//
+// These fragments run inside the procedures of one-key-sql.ts, after the key's row has been locked and read into the
+// `v_` variables. `v_us` is the current time, and `p_` marks a parameter of the procedure.
 import { LIMIT_MAX } from '../../../protocol/contract.js'
 import { SHARED } from '../../shared/sql/shared-rows.js'
 
@@ -7,14 +10,19 @@ import { SHARED } from '../../shared/sql/shared-rows.js'
 export const IS_SHARED = `v_claim = '${SHARED}' AND v_us < v_expires`
 
 /**
- * The waiters with their limits. A stored limit counts only if its `fresh_us` (the expiry of the queue entry) equals
- * the waiter's, which shows that the same request wrote both rows. Limits have their own table, because a new column
- * would require the ALTER privilege for the upgrade from schema version 1.
+ * Joins the waiters with their limits. The limits have their own table, so that the upgrade from schema version 1 needs
+ * no new column, and thus no ALTER privilege.
+ *
+ * A request writes the same `fresh_us` (the expiry of its queue entry) to both tables. A limit with another `fresh_us`
+ * is left over from an earlier request, and the join ignores it.
  */
 export const WAITERS =
   '{waiters} w LEFT JOIN {waiterLimits} q ON q.lease_key = w.lease_key AND q.claim = w.claim AND q.fresh_us = w.fresh_us'
 
-/** Whether a claim may enter a key that has no exclusive holder. Waiters ahead of it count as holders. */
+/**
+ * Whether the limits allow the claim to become a holder. Waiters ahead of the claim count as holders. The caller must
+ * check that the key has no exclusive holder.
+ */
 export function hasRoom(of: { key: string; keyClaim: string; claim: string; limit: string }): string {
   const holders = `FROM {holders} s WHERE ${of.keyClaim} = '${SHARED}' AND s.lease_key = ${of.key} AND v_us < s.expires_us`
   const ahead = `FROM ${WAITERS} WHERE w.lease_key = ${of.key} AND w.fresh_us > v_us
@@ -32,7 +40,10 @@ export const QUEUE_LIMIT = `DELETE FROM {waiterLimits} WHERE lease_key = p_key A
 export const READ_HOLDER = `SELECT token, revoked OR v_revoked INTO v_own_token, v_own_revoked FROM {holders}
       WHERE lease_key = p_key AND claim = p_claim AND v_us < expires_us;`
 
-/** Adds a holder. A revocation is marked on the key's row, so the mark is first copied to the earlier holders. */
+/**
+ * Adds a holder. `revoke` sets `revoked` only on the key's row, and a new grant clears that flag. The existing holders
+ * must stay revoked, so the flag is first copied to their rows.
+ */
 export const SHARE = `DELETE FROM {holders} WHERE lease_key = p_key AND (expires_us <= v_us OR NOT (${IS_SHARED}));
       IF v_revoked THEN UPDATE {holders} SET revoked = 1 WHERE lease_key = p_key; END IF;
       INSERT INTO {holders} (lease_key, claim, holder, token, max_holders, granted_us, expires_us, meta)

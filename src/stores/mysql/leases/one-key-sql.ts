@@ -1,13 +1,15 @@
-// Stored procedures that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before it
-// reads the clock, so that an expired lease never counts as held. That lock also guards the key's rows in other tables.
-// A procedure never waits for a row lock: it answers with the code -7 (locked), and the store calls again.
+// Stored procedures that run one operation on one key, by the rules of `protocol/protocol.ts`. Each procedure locks the
+// key's row first and reads the clock afterwards. In the other order, a lease could expire between the two steps and
+// still count as held. The row lock also guards the key's rows in other tables. If the row is already locked, the
+// procedure does not wait. It answers with the code -7 (locked), and the store calls again.
 //
-// schema.ts replaces the names in braces. A database keeps its procedures, so a change of their behaviour needs a new
-// version: see `stores/shared/sql/schema-version.ts`.
+// schema.ts replaces the names in braces. Installed procedures stay in the database when the library is updated. So a
+// change of their behaviour needs a new schema version: see `stores/shared/sql/schema-version.ts`.
 //
-// Times and tokens are in µs of the server's clock, and `ttl` and `poll` are in ms. A key is free if `claim` is empty or
-// `expires_us` has passed. For a free key, `expires_us` is the time at which it became free. `more` is 1 if the key may
-// have waiters or ended claims, so the common case reads only one table.
+// Times and tokens are in µs of the server's clock, and `ttl` and `poll` are in ms. A key is free if `claim` is empty
+// or `expires_us` has passed. For a free key, `expires_us` is the time at which it became free. The column `more` is 1
+// if the key may have rows in {waiters} or in {ended} (withdrawn or forcibly revoked claims). Usually `more` is 0, and
+// the procedures skip those tables.
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { NOW } from '../driver/names.js'
 import { hasRoom, IS_SHARED, QUEUE_LIMIT, READ_HOLDER, RENEW_SHARED, SHARE, unshare } from './limit-sql.js'
@@ -27,12 +29,12 @@ const ROW = `DECLARE v_us, v_token, v_ttl, v_expires, v_reserved BIGINT;
   DECLARE v_revoked, v_more, v_there, v_tries, v_place INT DEFAULT 0;`
 
 /**
- * Tells a locked row from a missing one, after LOCK has returned nothing. It has to be a SELECT INTO, because a query
- * within SET or IF would wait for the lock.
+ * LOCK finds nothing both for a locked row and for a missing row. This query sets v_there to 1 if the row exists. It
+ * has to be a SELECT INTO, because a query within SET or IF would wait for the lock.
  */
 export const IS_THERE = 'SELECT COUNT(*) INTO v_there FROM {leases} WHERE lease_key = p_key'
 
-/** A SELECT INTO without a result leaves its variables unchanged. */
+/** Lets the procedure continue when a SELECT INTO finds no row. The variables then keep their values. */
 const KEEP_VARIABLES = 'DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;'
 
 /** Like LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked. */
@@ -77,8 +79,9 @@ const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
   END IF;`
 
 /**
- * Reserves a free key for the first waiter, until its next poll is due. A waiter that missed its reservation, or has
- * stopped polling, loses its place in the queue. o_head: the first waiter, or NULL.
+ * Reserves a free key for the first waiter, for one poll interval of that waiter. Before that, it removes waiters that
+ * have stopped polling, and a waiter whose reservation has expired unused. p_reserved is the time at which the
+ * reservation ends, or 0. o_head is the claim of the first remaining waiter, or NULL.
  */
 const PASS_TURN = `PROCEDURE {procedure:pass_turn}(IN p_key VARBINARY(512), IN p_us BIGINT, INOUT p_reserved BIGINT, OUT o_head VARBINARY(255))
 BEGIN
@@ -121,9 +124,13 @@ const REFUSAL = `SET o_token = v_token, o_holder = '', o_left = 0;
   END IF;`
 
 /**
- * An acquire with all its cases. o_is: 1 granted, -1 held, -2 reserved, -3 the claim has ended, -4 revoked, -7 locked,
- * -8 no token left. o_replaced: whether p_replaces held the key, or -1 without p_replaces. o_wake: the
- * waiter for which the key was reserved.
+ * Handles every case of an acquire. p_floor is the lowest acceptable token, or 0. p_replaces is an earlier claim that
+ * this request ends, or NULL.
+ *
+ * - o_is: 1 granted, -1 held, -2 reserved for a waiter, -3 the claim has ended, -4 revoked, -7 locked, -8 no token
+ *   left.
+ * - o_replaced: 1 if p_replaces held the key, 0 if it did not, and -1 if p_replaces is NULL.
+ * - o_wake: the claim of the waiter for which this call has reserved the key.
  */
 const ACQUIRE_ONE = `PROCEDURE {procedure:acquire_one}(
   IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_holder VARBINARY(1024), IN p_ttl BIGINT, IN p_poll BIGINT,
@@ -220,7 +227,7 @@ step: BEGIN
   IF v_more OR v_reserved <> v_was_reserved THEN ${WRITE_QUEUE_STATE}; END IF;
 END`
 
-/** o_is: 1 renewed, -7 locked, else why the lease is lost. */
+/** o_is: 1 renewed, -7 locked, or a code of WHY_LOST. */
 const RENEW_ONE = `PROCEDURE {procedure:renew_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ttl BIGINT, IN p_is_last INT,
   OUT o_is INT)
 step: BEGIN
@@ -248,8 +255,8 @@ step: BEGIN
 END`
 
 /**
- * o_is: 1 released, -7 locked, else why the lease is lost. o_wake: the waiter for which the key was reserved, or an
- * empty text if there are no waiters.
+ * o_is: 1 released, -7 locked, or a code of WHY_LOST. o_wake: the claim of the waiter to wake, or an empty text if the
+ * key has no waiters.
  */
 const RELEASE_ONE = `PROCEDURE {procedure:release_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), OUT o_is INT, OUT o_wake VARBINARY(255))
 step: BEGIN
@@ -288,8 +295,8 @@ step: BEGIN
 END`
 
 /**
- * Ends a claim and remembers it, so that a late acquire of the same claim is refused. o_is: 1, or -7
- * locked.
+ * Ends a claim and records it in {ended}. If a delayed acquire with this claim arrives afterwards, it is refused. o_is:
+ * 1 done, -7 locked.
  */
 const FORGET_ONE = `PROCEDURE {procedure:forget_one}(IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_keep_ms BIGINT, IN p_revoked INT,
   OUT o_is INT, OUT o_wake VARBINARY(255))

@@ -1,6 +1,10 @@
-// The stored procedures that the store calls. Each runs one operation for a batch of keys, in one transaction.
-// One statement decides the common cases for all keys: a free key, or a lease that is still held. The procedures of
-// one-key-sql.ts decide the other cases. Operations arrive as JSON, sorted by key, with texts as hex digits (reply.ts).
+// The stored procedures that the store calls. Each call is one transaction. Acquire, renew and release take a batch of
+// operations, as JSON that is sorted by key and has hex-encoded texts (see reply.ts). They first run a bulk statement,
+// which handles the common case for all keys at once: a free key for an acquire, otherwise a lease that is still held.
+// For each remaining operation, they call a procedure of one-key-sql.ts.
+//
+// A comment of the form `(a, b) → c` lists a procedure's parameters and its result. In a result, `wake` is the claim of
+// the waiter that the store should wake.
 import { LIMIT_MAX } from '../../../protocol/contract.js'
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { NOW } from '../driver/names.js'
@@ -8,17 +12,19 @@ import { hasRoom, WAITERS } from './limit-sql.js'
 import { IS_THERE } from './one-key-sql.js'
 
 /**
- * A statement for all keys reads the clock before it locks the rows. A lease could expire in between, so the statement
- * skips leases that expire within SLACK_US. If it takes longer than SLACK_US, it is rolled back, and each key is
- * decided alone.
+ * A bulk renewal or release reads the clock before it locks the rows, and a lease could expire in between. So the
+ * statement skips leases that expire within SLACK_US. If the statement takes longer than SLACK_US, it is rolled back,
+ * and the keys are handled one by one.
  */
 const SLACK_US = 250_000
 
 /**
- * Wraps a procedure in a transaction at READ COMMITTED, which locks no gaps, and restores the session's settings.
- * The procedure waits for a lock only while another transaction inserts the same row. That wait ends after one second,
- * which is MySQL's minimum. With a lock timeout of 0, MariaDB 10.11 would answer SKIP LOCKED with error 1180.
- * If the session has an open transaction, SET TRANSACTION fails before anything is changed.
+ * Wraps a procedure's body in a transaction at READ COMMITTED, a level that takes no gap locks. If the session already
+ * has an open transaction, SET TRANSACTION fails before anything is changed.
+ *
+ * The procedures skip locked rows, so they wait only when another transaction is inserting the same row. The lock
+ * timeout for that wait is one second, which is MySQL's minimum. MariaDB allows 0, but version 10.11 then fails SKIP
+ * LOCKED with error 1180. The session's own timeout is restored afterwards.
  */
 const transaction = (declare: string, body: string) => `BEGIN
   DECLARE v_lock_wait INT DEFAULT @@SESSION.innodb_lock_wait_timeout;
@@ -58,12 +64,15 @@ const HOLDER = "h INT PATH '$[4]'"
 const HAS_MORE = "x INT EXISTS PATH '$[5]'"
 
 /**
- * Locks rows of leases, and skips locked ones. MySQL needs `OF l`, since the join has a second table. MariaDB does not
- * know that clause, so it stands in a comment that only MySQL executes.
+ * Locks the selected rows of {leases}, and skips rows that are already locked. MySQL needs `OF l`, since the join has a
+ * second table. MariaDB does not support that clause, so the clause is in an SQL comment that only MySQL executes.
  */
 const LOCKED = 'FOR UPDATE /*!80000 OF l */ SKIP LOCKED'
 
-/** Catches a lock timeout of `statement`. Only that statement is rolled back, and each key is then decided alone. */
+/**
+ * Runs a bulk statement. After a lock timeout, only that statement is rolled back, and its keys are left to be handled
+ * one by one.
+ */
 const attempt = (statement: string, done = 'ROW_COUNT()') => `BEGIN
         DECLARE EXIT HANDLER FOR 1205 BEGIN
           IF @@innodb_rollback_on_timeout THEN RESIGNAL; END IF;
@@ -72,7 +81,10 @@ const attempt = (statement: string, done = 'ROW_COUNT()') => `BEGIN
         SET v_done = ${done};
       END`
 
-/** Runs a statement for all held leases of a batch. If it takes longer than SLACK_US, it is undone and v_us is 0. */
+/**
+ * Runs the bulk statement of a renewal or release. If the statement takes longer than SLACK_US, it is rolled back.
+ * Afterwards, v_us = 0 means that no bulk statement was applied.
+ */
 const forAllHeld = (statement: string): string => `SET v_us = 0;
     IF p_count > 1 THEN
       SET v_us = ${NOW};
@@ -85,7 +97,10 @@ const forAllHeld = (statement: string): string => `SET v_us = 0;
       END IF;
     END IF;`
 
-/** Runs `body` for each operation that is still undecided. v_done counts 2 for each one that a batch has decided. */
+/**
+ * Runs `body` for each operation that the bulk statements have not handled. v_done is twice the number of handled
+ * operations, because ON DUPLICATE KEY UPDATE reports 2 affected rows for each row that it changes.
+ */
 const forEachRemaining = (variables: string, body: string): string => `IF v_done < 2 * p_count THEN
       OPEN v_cursor;
       every_op: LOOP
@@ -104,8 +119,9 @@ const LOOP_VARIABLES = `DECLARE v_us, v_ttl, v_poll BIGINT;
     DECLARE v_answers LONGTEXT CHARACTER SET ascii DEFAULT '';`
 
 /**
- * (operations, their number, holders) → at_us, answers. An operation that is not in `answers` was granted with the
- * token at_us. The others have `position,code,token,remaining µs,replaced,holder,wake;`, with texts as hex digits.
+ * (operations, their number, holders) → at_us, answers. An operation that a bulk statement has granted gets the token
+ * at_us, and has no entry in `answers`. Every other operation has the entry `position,code,token,remaining
+ * µs,replaced,holder,wake;`, with hex-encoded texts.
  */
 const ACQUIRE = `PROCEDURE {procedure:acquire}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT, IN p_holders LONGTEXT CHARACTER SET ascii)
 ${transaction(
@@ -188,7 +204,7 @@ ${transaction(
 )}`
 
 /**
- * (operations, their number) → answers: `position,code,wake;` for each lease that was decided alone.
+ * (operations, their number) → answers: `position,code,wake;` for each lease that the bulk statement did not release.
  */
 const RELEASE = `PROCEDURE {procedure:release}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT)
 ${transaction(
@@ -241,8 +257,8 @@ const records = (
       WHERE ${where} ORDER BY l.lease_key, w.place, s.token;`
 
 /**
- * (key, force, retention) → first the record before the revocation, then answers: `code,wake`; 1 revoked, 0 not held,
- * -7 locked.
+ * (key, force, retention) → two result sets. The first is the key's record before the revocation. The second is
+ * `code,wake`, where the code is 1 (revoked), 0 (not held) or -7 (locked).
  */
 const REVOKE = `PROCEDURE {procedure:revoke}(IN p_key VARBINARY(512), IN p_force INT, IN p_keep_ms BIGINT)
 ${transaction(
@@ -300,9 +316,10 @@ ${reading(`SELECT o.i AS place FROM ${ops(POSITION, KEY, CLAIM)} LEFT JOIN {leas
         ELSE ${hasRoom({ key: 'l.lease_key', keyClaim: 'l.claim', claim: 'UNHEX(o.c)', limit: OWN_LIMIT })} END;`)}`
 
 /**
- * (after, limit, age) → how many of the next keys were deleted, and the last key of this page; NULL at the end. A row
- * whose token is ahead of the clock is kept. Otherwise its token would become `pruned_token`, above which every new row
- * starts, and so raise the tokens of other keys.
+ * (after, limit, age) → the number of deleted keys, and the last key of this page (NULL on the last page).
+ *
+ * The biggest deleted token is stored as `pruned_token`, and the tokens of every new row start above it. Deleting a row
+ * whose token is ahead of the clock would push the tokens of unrelated keys ahead too. So such a row is kept.
  */
 const PRUNE = `PROCEDURE {procedure:prune}(IN p_after VARBINARY(512), IN p_limit INT, IN p_older_ms BIGINT)
 ${transaction(

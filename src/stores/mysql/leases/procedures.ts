@@ -38,7 +38,10 @@ export class Procedures extends VersionedDatabase<Answer> {
     )
   }
 
-  /** Repairs an emptied meta table. Without its row, the procedures answer "locked" for every new key. */
+  /**
+   * Reinstalls the single row of the meta table if that row was deleted. Without that row, the procedures cannot insert
+   * a new key, and report the key as locked.
+   */
   checkMeta(timeoutMs: number): Promise<void> {
     return this.attempt({ label: 'a check of the tables', timeoutMs }, async (leftMs) => {
       if ((await this.storedVersion(leftMs)) === undefined) throw new MissingRowError(this.names.meta)

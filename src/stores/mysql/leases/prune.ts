@@ -1,5 +1,6 @@
-// Deletes the rows of keys that have not been used for long. The meta table keeps the biggest deleted token, and a key
-// without a row starts above it. So tokens rise even if the server's clock was set back.
+// Deletes the rows of keys that have been unused for a long time. Tokens come from the server's clock. If a key's row
+// is deleted and the clock is then set back, the key's next token could be lower than its previous one. To prevent
+// that, the meta table keeps the biggest deleted token, and the tokens of every new row start above it.
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Prunable } from '../../shared/pruning.js'
 import { VERSION } from '../../shared/sql/schema-version.js'
@@ -29,12 +30,12 @@ export const pruningOf = (procedures: Procedures, olderThanMs: number, call?: Ca
 })
 
 /**
- * Background passes of all processes share one position: the key at which the next pass continues. It is stored as the
- * `holder` of a waiter for the empty key, which no lease can have. So storing the position needs no migration and no
- * further rights.
+ * Reads the key at which the next background pass continues. All processes share this position. It is stored in a dummy
+ * row of the waiters table, in the column `holder`, which avoids a migration and further privileges. The dummy row has
+ * the empty key, which no lease can have.
  *
- * The statement names every table, so that the first pass of a process notices a dropped table, even one that is rarely
- * used.
+ * The joins `ON FALSE` add no data. They make the query fail if one of those tables was dropped. A process thus notices
+ * the loss in its first pass, even if it rarely uses that table.
  */
 function loadPositionSql(names: Names, version: number): string {
   const others = version === VERSION ? [names.ended, names.holders, names.waiterLimits] : [names.ended]

@@ -18,7 +18,10 @@ export interface Reply {
   readonly remainingUs: number
   readonly replaced: number
   readonly holder: string
-  /** The claim for which the key was reserved. Empty if the key became free for any claim, and otherwise undefined. */
+  /**
+   * Which waiter to wake: the claim for which the key was reserved. An empty text means that the key became free for
+   * any claim. Undefined means that no waiter needs waking.
+   */
   readonly wake: string | undefined
 }
 
@@ -61,7 +64,7 @@ export const releaseValues = (claims: readonly { key: string; claim: string }[])
 
 const SUCCESS: Reply = { code: 1, token: 0, remainingUs: 0, replaced: -1, holder: '', wake: undefined }
 
-/** The answers of `acquire`. Unlisted operations were granted with the token `at_us`. */
+/** Reads the result of `acquire`. An operation without an entry in `answers` was granted, with the token `at_us`. */
 export function acquireReplies(row: Row | undefined, count: number): Reply[] {
   const token = Number(textOf(row?.at_us))
   const replies = Array.from({ length: count }, () => ({ ...SUCCESS, token }))
@@ -79,7 +82,10 @@ export function acquireReplies(row: Row | undefined, count: number): Reply[] {
   return replies
 }
 
-/** The answers of `renew` or `release`. Unlisted operations have succeeded, and get `wake`. */
+/**
+ * Reads the result of `renew` or `release`. An operation without an entry in `answers` has succeeded, and its reply
+ * gets the given `wake`.
+ */
 export function codeReplies(row: Row | undefined, count: number, wake?: string): Reply[] {
   const replies = Array.from({ length: count }, (): Reply => ({ ...SUCCESS, wake }))
   for (const [position, code, digits] of answersOf(row)) replies[Number(position) - 1] = codeReply(code, digits)

@@ -1,6 +1,8 @@
-// The SQL that creates the store's tables and procedures, and the check for missing ones. Each statement can run again,
-// and in several processes at once. No index covers a column that a renewal changes. `whileHeld` of the fence locks an
-// entry of the index `by_token`: a new grant replaces that entry, and a renewal leaves it alone.
+// The SQL that creates the store's tables and procedures, and the check for missing ones. Each statement is safe to
+// repeat, even in several processes at once.
+//
+// `fence.whileHeld` locks a lease's entry in the index `by_token`. A new grant changes the token, so it has to wait for
+// that lock. A renewal must not wait, so no index covers a column that a renewal changes.
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
@@ -16,8 +18,8 @@ import { OPERATION_PROCEDURES } from './operations-sql.js'
 const OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
 
 /**
- * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces. The meta table has
- * one row. Its `name` identifies the tables, also on a replica.
+ * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces. The meta table
+ * has one row. Its `name` is a UUID for this installation, and a replica has the same UUID.
  */
 const TABLES: readonly string[] = [
   `CREATE TABLE IF NOT EXISTS {leases} (
@@ -83,7 +85,10 @@ const TABLES: readonly string[] = [
   `INSERT INTO {meta} (id, version, name) VALUES (1, ${VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`,
 ]
 
-/** Raises the schema version. It runs last, so that other processes use version 1 until all new procedures exist. */
+/**
+ * Raises the schema version. Other processes switch to the new procedures when they see the new version, so this
+ * statement runs last, after all procedures exist.
+ */
 const UPGRADE = [`UPDATE {meta} SET version = ${VERSION} WHERE id = 1 AND version < ${VERSION}`, 'COMMIT']
 
 /** A procedure keeps the sql_mode and the character set of the session that created it. */
@@ -112,8 +117,9 @@ const named = (text: string, names: Names): string =>
 const versionSql = ({ meta }: Names): string => `SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`
 
 /**
- * Reads the procedures before the tables, the reverse of the order of creation. Otherwise a first installation between
- * the reads would look like lost tables.
+ * Finds out which tables are missing, and whether the store was installed before. Procedures without tables mean that
+ * the tables were lost. The procedures are read first. If the tables were read first, another process could run the
+ * first installation between the two reads, and this check would wrongly report lost tables.
  */
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
   const { database, table } = names
@@ -131,7 +137,10 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
   }
 }
 
-/** A user with EXECUTE on single procedures gets this error also for a procedure that does not exist. */
+/**
+ * A user may have the EXECUTE privilege only on specific procedures. If that user calls a procedure that does not
+ * exist, the server reports this error instead of "not found".
+ */
 const EXECUTE_DENIED = 1370
 
 export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema => ({

@@ -80,8 +80,8 @@ const ROWS_PER_PAGE = 200
 const asItIs = (reply: Reply): Reply => reply
 
 /**
- * If a key's row still appears locked at this attempt, the store checks its meta table. Contention rarely lasts so
- * long, but with an empty meta table every new key appears locked.
+ * If the meta table has lost its row, the procedures report every new key as locked. Real contention rarely lasts for
+ * this many attempts, so the store then checks the meta table.
  */
 const META_CHECK_ATTEMPT = 5
 
@@ -164,9 +164,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   }
 
   /**
-   * Sends the renewal after which the holder will not renew again. It may shorten the lease, which the procedures of
-   * schema version 1 cannot do, so it is a plain UPDATE. Returns false if the lease is lost or has a limit; the
-   * procedure handles both cases.
+   * Sends a holder's final renewal, which may shorten the lease. The procedures of schema version 1 cannot shorten a
+   * lease, so this function uses a plain UPDATE. Returns false if the lease is lost or was acquired with a `limit`. The
+   * caller then uses the procedure.
    */
   async function renewLast({ key, claim, ttlMs }: RenewRequest, call: CallOptions | undefined): Promise<boolean> {
     const text = `UPDATE ${names.leases} SET expires_us = ${NOW} + ? * 1000, ttl_ms = ?
@@ -176,9 +176,9 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   }
 
   /**
-   * Falls back to the procedure when the fast path did not apply an operation, or its outcome is unknown. The fast path
-   * is a plain UPDATE for uncontended keys. If that UPDATE was in fact applied, the procedure only confirms it and
-   * names no waiter to wake. The parameter `wake` is used instead.
+   * Calls the procedure after the fast path (a plain UPDATE for uncontended keys) has answered `no` or `unknown`. After
+   * `unknown`, the UPDATE may already have applied the operation. The procedure then reports success, but does not say
+   * which waiter to wake. In that case, the reply gets the parameter `wake`.
    */
   async function afterFastPath(
     applied: Applied,
@@ -253,7 +253,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         return procedures.orUpgraded(call, () => callProcedure(call).then(read))
       const startMonoMs = clock.monoMs()
       return fastPath.release(claimed, call).then((applied) => {
-        // The fast path releases only keys without a queue.
+        // The UPDATE releases only keys without a queue, so no waiter has a reservation. '' wakes any waiter.
         if (typeof applied !== 'number') return afterFastPath(applied, startMonoMs, '', callProcedure, call).then(read)
         watches.wake(key, '')
         return { is: 'released' }
