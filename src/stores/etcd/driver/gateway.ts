@@ -29,7 +29,8 @@ export class Gateway {
   readonly #clock: Clock
   readonly #closing = new AbortController()
   /**
-   * One abort function per request in flight. A shared signal would get a listener per request, and Node would warn.
+   * One abort function per request in flight, for `close` to call. If all requests listened to one signal instead, Node
+   * would warn about too many listeners.
    */
   readonly #open = new Set<() => void>()
   /** For each endpoint that keeps failing with SetupError, the times of the first and the latest failure. */
@@ -50,8 +51,9 @@ export class Gateway {
 
   deadline(call: CallOptions | undefined): Deadline {
     const signal = ownSignalOf(call)
-    // With `lateMs`, the caller repeats the call at its timeout while the first request is still running. The repeat
-    // should go to another endpoint, so the endpoint is switched after half the timeout.
+    // If `lateMs` is set, a request may keep running for that long after its timeout. The caller repeats the call at
+    // the timeout, and the repeat should go to another endpoint. So a request that has used half of its timeout
+    // (`overdueMs`) makes the gateway switch endpoints.
     const overdueMs = call?.lateMs && call.timeoutMs !== undefined ? call.timeoutMs / 2 : undefined
     return { untilMonoMs: this.#clock.monoMs() + (giveUpMsOf(call) ?? TIMEOUT_MS), overdueMs, signal }
   }
@@ -63,7 +65,8 @@ export class Gateway {
   }
 
   /**
-   * Waits for a shared call. A shared call only prepares the caller's operation, so a failure has the outcome `none`.
+   * Waits for a shared call, such as a login. If the shared call fails, the caller's own request has not been sent yet.
+   * The error therefore has the outcome `none` (nothing was applied).
    */
   async join<Value>(what: string, sharedCall: SharedCall<Value>, deadline: Deadline): Promise<Value> {
     const { endpoint } = this
@@ -229,8 +232,8 @@ export class Gateway {
   }
 
   /**
-   * Chooses an endpoint that answers, before the first request. Otherwise an unresponsive endpoint would be noticed
-   * only by a timeout, for which a short-lived process has no time.
+   * Before the first request, looks for an endpoint that answers. Without this search, an unresponsive first endpoint
+   * would cost a whole timeout, and a short-lived process might give up before trying a second endpoint.
    */
   #choose({ untilMonoMs }: Deadline): Promise<void> {
     const withinMs = (untilMonoMs - this.#clock.monoMs()) / 2
@@ -278,7 +281,10 @@ export class Gateway {
     return token.value ?? (await this.join('the authentication', token, deadline))
   }
 
-  /** Returns an empty token if authentication is disabled, since etcd then refuses every token. */
+  /**
+   * Logs in and returns the auth token. A server with authentication disabled refuses any request that carries a token.
+   * For such a server the result is an empty string, and requests are sent without a token.
+   */
   async #authenticate(deadline: Deadline): Promise<string> {
     const what = 'the authentication'
     const body = JSON.stringify(this.#connection.login)
@@ -292,8 +298,9 @@ export class Gateway {
   }
 
   /**
-   * Drops the auth token if it may have caused the failure, unless another request has already replaced it. A broken
-   * connection counts: some builds of etcd, such as 3.4.23, close the connection when the token has expired.
+   * Forgets the auth token after a failure that the token may have caused, so that the next request logs in again. A
+   * newer token from another request's login is kept. A broken connection is such a failure too: some builds of etcd,
+   * such as 3.4.23, close the connection when the token has expired.
    */
   #dropToken(token: string | undefined, error: unknown): void {
     const isBroken = error instanceof StoreError && !(error instanceof EtcdError) && error.outcome === 'unknown'
@@ -302,12 +309,18 @@ export class Gateway {
   }
 }
 
-/** etcd returns these errors before it applies anything. Every change of a user or role invalidates older JWTs. */
+/**
+ * etcd checks the auth token before it applies anything, so a request with one of these errors can be resent. The last
+ * message appears if a user or role was changed after the token (a JWT) was issued.
+ */
 const isTokenRefused = (error: unknown): boolean =>
   error instanceof EtcdError &&
   /invalid auth token|user name is empty|revision of auth store is old/.test(error.serverMessage)
 
-/** Some implementations of `fetch` omit `accept`. etcd would then use the name in its own certificate as the user. */
+/**
+ * Always sets `accept`, which some implementations of `fetch` omit. etcd recognizes a request from its JSON gateway by
+ * this header. Without the header, etcd would take the user name from the server's own TLS certificate.
+ */
 const headersFor = (token: string | undefined): Record<string, string> => ({
   accept: 'application/json',
   ...(token === undefined || token === '' ? {} : { authorization: token }),

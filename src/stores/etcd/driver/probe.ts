@@ -1,16 +1,19 @@
-// Finds an endpoint that answers. The endpoints are asked in their order, each a moment after the one before, so a healthy
-// first endpoint is chosen with one request.
+// Finds an etcd endpoint that answers. The first endpoint is asked first. If it fails or stays silent for a moment, the
+// second endpoint is asked too, and so on. So a healthy first endpoint costs only one request.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Connection } from './client.js'
 
 /**
- * All endpoints are asked within this fraction of `withinMs`. With the defaults and three endpoints, each is asked 250
- * ms before the next.
+ * The requests to all endpoints start within this fraction of `withinMs`. With the default timeouts and three
+ * endpoints, the requests start 250 ms apart.
  */
 const ASKING_SHARE = 0.1
 
-/** A linearizable read, which a member answers only if it reaches a majority. A refusal also shows that it is alive. */
+/**
+ * A linearizable read: an etcd server can serve it only while connected to a majority of the cluster. A status below
+ * 500, such as the refusal of a missing login, also shows that the server is alive.
+ */
 const PROBE = {
   method: 'POST',
   headers: { accept: 'application/json' },
@@ -18,8 +21,8 @@ const PROBE = {
 } as const
 
 /**
- * Returns the index of the first endpoint to answer. Returns undefined if all fail, after `withinMs`, or when `signal`
- * aborts.
+ * Returns the index of the first endpoint to answer. The result is undefined if every endpoint has failed, if
+ * `withinMs` has passed, or if `signal` has aborted.
  */
 export async function firstToAnswer(
   connection: Connection,
@@ -41,7 +44,7 @@ export async function firstToAnswer(
         const response = await connection.fetch(`${urls[index]}/kv/range`, { ...PROBE, signal: ending.signal })
         await response.text()
         if (response.status < 500) return resolve(index)
-      } catch {} // The caller's own request reports why an endpoint fails.
+      } catch {} // If no endpoint works, the real request that follows will fail and report the reason.
       if (++failures === urls.length) resolve(undefined)
       else void ask(index + 1)
     }

@@ -1,5 +1,5 @@
-// A call whose result several operations need, such as a login. The call has its own timeout, so a caller with a short
-// timeout cannot fail the others. Each caller waits only until the caller's deadline.
+// A call whose result several operations need, such as a login. The call has its own timeout, and each caller has its
+// own deadline. When a caller's deadline passes, that caller stops waiting, and the call continues for the others.
 
 import type { Clock } from '../../../core/clock.js'
 import type { StoreError } from '../../../core/errors.js'

@@ -34,7 +34,7 @@ export function parsed<Answer>(text: string, what: string): Answer {
   }
 }
 
-/** Parses a stored value. Throws StoreError if Holdfast did not write it. */
+/** Parses a stored value. Holdfast stores a JSON object here, so any other value is foreign and causes a StoreError. */
 export function valueIn<Value extends object>({ key, value }: KeyValue): Value {
   let parsedValue: unknown
   try {
@@ -100,7 +100,10 @@ export interface Range {
   readonly range_end?: string
 }
 
-/** True for a missing key or an empty range: the default comparison of etcd is "version equals 0". */
+/**
+ * True for a missing key or an empty range. If a comparison names only keys, etcd tests that their version is 0, which
+ * is the version of a missing key.
+ */
 export const isAbsent = (range: Range): Compare => ({ ...range })
 
 export const isCreatedAt = (key: string, revision: string): Compare => ({
@@ -137,7 +140,7 @@ export const nested = (txn: Txn): Op => ({ request_txn: txn })
 export const OLDEST_FIRST = { sort_order: 'ASCEND', sort_target: 'CREATE' } as const
 export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as const
 
-/** The previous revision. */
+/** `before` and `after` return the neighbouring revisions. */
 export const before = (revision: string): string => String(BigInt(revision) - 1n)
 export const after = (revision: string): string => String(BigInt(revision) + 1n)
 

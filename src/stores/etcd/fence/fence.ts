@@ -1,5 +1,6 @@
-// Fences the application's writes to etcd: one transaction checks the token and writes (G7). The admitted token is
-// stored as text of fixed width, because etcd compares values as bytes.
+// Fences the application's writes to etcd (guarantee G7). The fence stores the highest token that it has admitted. One
+// transaction compares the writer's token with the stored token and makes the write. etcd compares values as bytes, so
+// tokens are padded with zeros to a fixed width.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
@@ -52,8 +53,8 @@ export interface EtcdTransactionAnswer {
 /** A fence in an application's etcd. */
 export interface EtcdFence {
   /**
-   * Sets a key. Rejects with StaleTokenError if the fence has admitted a bigger token, or the same token of another
-   * claim (G7).
+   * Sets a key. Rejects with StaleTokenError if the fence has already admitted a grant with a higher token, or a grant
+   * with the same token but a different claim (G7).
    */
   put(grant: Grant, key: string, value: string, options?: AdmitOptions): Promise<void>
   /** Deletes a key, if the grant is admitted (G7). Rejects with StaleTokenError as `put` does. */
@@ -66,7 +67,8 @@ export interface EtcdFence {
   verify(grant: Grant, answer: unknown, options?: AdmitOptions): EtcdTransactionAnswer
   /**
    * Returns comparisons that succeed only while the grant holds its key (G1). They work only in the cluster that stores
-   * the lease. They record no token, so combine them with `transaction`, or use them in every writer.
+   * the lease. The comparisons do not record the token in the fence, so a former holder that uses only `put` could
+   * still overwrite your write. Either use the comparisons inside `transaction`, or make every writer use them.
    */
   whileHeld(grant: Grant): readonly Readonly<Record<string, string>>[]
 }
@@ -111,8 +113,10 @@ export function etcdFence(options: EtcdFenceOptions): EtcdFence {
     const key = encode(prefix + resourceOf(grant, admit))
     const mine = `${fixed(grant.token)}:${grant.claim}`
     const own = nested(txn as { compare?: readonly Compare[]; success?: readonly Op[]; failure?: readonly Op[] })
-    // Three conditions admit the grant, tested in this order: the stored token is smaller, is the grant's own, or is
-    // missing.
+    // The grant is admitted in three cases, which etcd tests in this order:
+    // - `smaller`: the stored token is lower than the grant's token.
+    // - `again`: the stored token and claim are those of this grant.
+    // - `first`: no token is stored yet.
     const first = { compare: [isAbsent({ key })], success: [put(key, mine), own], failure: [get({ key })] }
     const again = { compare: [hasValue(key, mine)], success: [own], failure: [nested(first)] }
     const smaller: Compare = { key, target: 'VALUE', result: 'LESS', value: encode(fixed(grant.token)) }

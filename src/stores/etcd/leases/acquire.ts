@@ -1,9 +1,10 @@
-// Acquires a key in etcd. An uncontended acquire is one transaction: if the key has no holder and no waiter and the
-// claim has not ended, it writes two etcd keys, one with the holder's claim and one with the details of the grant. The
-// revision of that transaction is the token (G2).
+// Acquires a key in etcd. An uncontended acquire is one transaction. The transaction checks that the key has no holder
+// and no waiter, and that the claim has not already ended (by a release, for example). It then writes two etcd keys:
+// `held` with the claim, and `record` with the details of the grant. The revision of the transaction is the fencing
+// token (guarantee G2). The key expires with an "etcd lease", the server's own ttl object.
 //
-// A refusal needs a second request to read its reason. If the key was refused before, the transaction includes that
-// read.
+// If the checks fail, a second request reads the state of the key to find out why. If this process was refused the same
+// key last time, another refusal is likely, so the transaction itself includes that read.
 
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
@@ -32,7 +33,7 @@ import { releaseIfHeld } from './release.js'
 import { renewOne } from './renew.js'
 import { leave, retire } from './shared-leases.js'
 
-/** How often an acquire is tried while other clients change the key. */
+/** The maximum number of attempts. An acquire starts over when another client changes the key between two requests. */
 const TRIES = 20
 
 export async function acquire(
@@ -50,7 +51,7 @@ export async function acquire(
 }
 
 class Acquisition {
-  /** After the first write, a failure must be reported with the outcome `unknown`. */
+  /** Whether this acquire has changed anything in etcd. If so, a later error must have the outcome `unknown`. */
   hasWritten = false
   readonly #context: Context
   readonly #request: AcquireRequest
@@ -113,7 +114,7 @@ class Acquisition {
     const { key, replaces } = this.#request
     for (let attempt = 1; ; attempt++) {
       const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#deadline))
-      this.#etcdLease = undefined // The etcd lease cannot be reused while the outcome is unknown.
+      this.#etcdLease = undefined // The request may attach the key, so the etcd lease must not return to the pool.
       try {
         const txn = txnOf(etcdLease.id)
         const answer = await this.#context.batcher.ask('an acquire', this.#names.held, txn, this.#deadline)
@@ -138,9 +139,11 @@ class Acquisition {
   }
 
   /**
-   * The transaction for a key without waiters. In etcd, a comparison of values always fails for a missing key, even
-   * with "not equal". So "this claim did not release the key last" is written as the failure branch of the opposite
-   * test.
+   * The transaction for a claim that is not in the queue. It succeeds only if the key has no holder and no waiter.
+   *
+   * A claim that has released the key must not get the key again, so the etcd key `last` must differ from the claim.
+   * But `last` may be missing, and then every comparison of its value fails, even "not equal". So the nested
+   * transaction tests for "equal" and makes the writes in its failure branch.
    */
   readonly #unqueuedTxn = () => (lease: string) => {
     const { last, wanted, ended } = this.#names
@@ -170,8 +173,8 @@ class Acquisition {
     const { held, last, queue, ended } = this.#names
     const { claim } = this.#request
     const compare = [hasValue(held, asHeld(replaces)), isAbsent(queue), isAbsent({ key: ended(claim) })]
-    // A very long etcd lease is revoked after use. This read finds the old claim's etcd lease for that purpose, since
-    // another process may have created it.
+    // The handover leaves the old claim's etcd lease unused. With a ttl above LONG_TTL_MS, that etcd lease would
+    // linger, so `ask` revokes it. Its id is read from etcd, because another process may have created it.
     const before = this.#request.ttlMs > LONG_TTL_MS ? [get({ key: held })] : []
     const success = [...before, ...this.#writes(lease), put(last, replaces, retained)]
     return { compare, success, failure: [] }

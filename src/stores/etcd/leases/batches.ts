@@ -1,12 +1,13 @@
 // Batches transactions on different keys into one request, because a request costs much more than a transaction. The
-// transactions are nested in an unconditional transaction, so each keeps its own conditions and response. They share a
-// revision, which is safe because tokens are compared per key.
+// transactions are nested in one unconditional transaction, so each keeps its own conditions and response. All grants
+// in a batch get the same revision, and thus the same fencing token. That is safe, because tokens of different keys are
+// never compared.
 //
-// If a request is in flight, the next batch collects transactions until the end of the event loop's turn. Otherwise the
-// batch is sent in the next microtask.
+// While an earlier request is in flight, a new batch collects transactions until the end of the event loop's turn. With
+// no request in flight, the batch is sent in the next microtask.
 //
-// The batcher that other stores use does not fit etcd, which needs a timeout for each transaction of a batch, failover
-// between endpoints, and a size limit that is learnt from the server.
+// The other stores share a generic batcher. That batcher lacks three things that etcd needs: a separate timeout for
+// each transaction, failover between endpoints, and a size limit that is learnt from the server.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -19,7 +20,10 @@ import { run, TXN } from './key.js'
 /** The largest batch. With small batches the server works on one while this process builds the next. */
 const BATCH_MAX = 32
 
-/** The server's --max-txn-ops limits the size of the batch plus the operations of its largest transaction. */
+/**
+ * etcd's error for exceeding --max-txn-ops. The server adds two numbers and compares the sum with that limit: the
+ * transactions in the batch, and the operations in the largest of them.
+ */
 const TOO_MANY = /too many operations/
 const TOO_LARGE = /too many operations|too large|larger than max/
 
@@ -104,7 +108,10 @@ export class TxnBatcher {
     }
   }
 
-  /** Resends a batch that was not applied: in halves if it was too large, otherwise one by one to isolate the error. */
+  /**
+   * Resends the transactions of a batch that etcd has not applied. A batch that was too large is split in half. After
+   * any other error each transaction is sent alone, so that one bad transaction does not make the others fail.
+   */
   async #resend(batch: readonly Member[], error: StoreError): Promise<void> {
     const serverMessage = error instanceof EtcdError ? error.serverMessage : ''
     if (!TOO_LARGE.test(serverMessage)) {
@@ -116,7 +123,10 @@ export class TxnBatcher {
     await Promise.all([this.#send(batch.slice(0, half)), this.#send(batch.slice(half))])
   }
 
-  /** Times out the members whose deadline is earlier than that of the batch. Returns a function that cancels this. */
+  /**
+   * The request for a batch runs until the latest deadline of its transactions. This method rejects each transaction
+   * with an earlier deadline when that deadline passes. Returns a function that cancels the timer.
+   */
   #timeOutMembers(open: Set<Member>, latestMonoMs: number): () => void {
     const endpoint = this.#gateway.endpoint
     let timer: Timer | undefined

@@ -54,24 +54,30 @@ export function forgetClaim(
   return mine
 }
 
-/** After a failed release the key may still exist, so a shared etcd lease must not keep it alive. */
+/**
+ * Called after a failed attempt to end a claim. The key may still be attached to an etcd lease that other keys share,
+ * and their keep-alives would keep the key locked. So that etcd lease is retired: it gets no more keep-alives.
+ */
 export function retireLeaseOf({ held }: Context, key: string, claim: string): void {
   const mine = held.get(key, claim)
   if (mine !== undefined) retire(mine.etcdLease)
 }
 
 /**
- * 12 hours. An ended claim is remembered so that a delayed acquire for it is refused. That takes space in etcd, and no
- * network delays a request for longer than this.
+ * 12 hours. etcd remembers an ended claim in order to refuse an acquire for that claim that arrives late. Each
+ * remembered claim takes space, and no network delays a request by more than 12 hours.
  */
 const RETENTION_MS_MAX = 43_200_000
 
-/** The least time for which an ended claim is remembered: `endedRetentionMs`, or two ttls if that is longer. */
+/**
+ * How long etcd must remember an ended claim: twice the longest ttl (capped at 12 hours), but at least
+ * `endedRetentionMs`.
+ */
 export function retentionOf(context: Context, ttlMs = 0): number {
   return Math.max(context.endedRetentionMs, Math.min(RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)))
 }
 
-/** Beyond this size the oldest entry is evicted. It is read from etcd when it is needed again. */
+/** A cache of this size evicts its oldest entry. An operation that misses the entry reads from etcd instead. */
 const CACHED_MAX = 100_000
 
 /** A bounded cache with one value per key and claim. */

@@ -26,7 +26,7 @@ export interface QueueEntry {
   readonly kv: KeyValue
 }
 
-/** The state of a key, including the entries of one claim. */
+/** The state of a key. `ended` and `own` (a queue entry) describe the claim for which the snapshot was read. */
 export interface Snapshot {
   readonly held: { readonly claim: string; readonly revoked: boolean; readonly kv: KeyValue } | undefined
   readonly grant: { readonly value: GrantValue; readonly token: number; readonly changes: number } | undefined
@@ -47,7 +47,7 @@ export const snapshotReads = (names: Names, claim: string, waiters: number): Op[
   get(names.queue, { ...OLDEST_FIRST, limit: String(waiters) }),
 ]
 
-/** Reads the last waiter that was queued at or before `revision`. Without a revision, reads the last waiter. */
+/** Reads the newest queue entry. If `revision` is given, entries created after that revision are ignored. */
 export const readWaiterBefore = (names: Names, revision: string | undefined): Op =>
   get(names.queue, {
     ...NEWEST_FIRST,
@@ -121,7 +121,10 @@ export function whyLost(snapshot: Snapshot, claim: string): StoreLostReason {
 export const wasReleasedBy = (snapshot: Snapshot, claim: string): boolean =>
   snapshot.last === claim && snapshot.ended !== 'revoked'
 
-/** The ttl of the grant, unless a renewal has moved the key to an etcd lease of another length. */
+/**
+ * The ttl to report. The stored grant has the ttl in ms that the acquire asked for. A renewal with another ttl may
+ * since have moved the key to a longer or shorter etcd lease. In that case the ttl of the etcd lease is reported.
+ */
 function ttlOf({ held, grant }: Snapshot, left: TimeLeft | undefined): number {
   const grantedMs = grant?.value.ttlMs ?? 0
   if (left === undefined || held?.revoked === true) return grantedMs

@@ -1,8 +1,10 @@
-// Creates, reuses and keeps alive etcd leases, the server's objects that make keys expire. Automatically renewed keys
-// share an etcd lease (shared-leases.ts). Any other key has its own etcd lease, which returns to the pool on release.
+// Creates and reuses etcd leases, and keeps them alive. An etcd lease is a ttl object in the server: when it expires,
+// etcd deletes the keys attached to it. Automatically renewed keys share an etcd lease (shared-leases.ts). Any other
+// key has its own etcd lease, which returns to the pool when the key is released.
 //
-// Remaining times are measured on the `Timeline`, a clock that also counts the time in which this machine sleeps. The
-// monotonic clock may stop during sleep, and a holder would then stop too late (guarantee G5).
+// Remaining times are measured on the `Timeline`, a clock that keeps counting while this machine sleeps. The monotonic
+// clock may stand still during sleep. With that clock, a holder could wake up and keep working although its lease has
+// expired (guarantee G5).
 
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
@@ -17,11 +19,14 @@ import { type Header, parsed } from '../driver/wire.js'
 export interface EtcdLease {
   readonly id: string
   readonly seconds: number
-  /** The raft term in which the etcd lease was created, or an earlier term. */
+  /** The latest raft term that this process knew when it requested the etcd lease. The true term may be later. */
   readonly raftTerm: string | undefined
   /** When the etcd lease was requested. All three times are instants of the timeline. */
   readonly madeMs: number
-  /** When the last grant or keep-alive was sent and answered. The ttl started between the two. */
+  /**
+   * `sentMs` and `answeredMs` are the start and the end of the latest request that created or kept alive the etcd
+   * lease. The server started counting the ttl between these two times.
+   */
   sentMs: number
   answeredMs: number
   /** Set if several keys share it. */
@@ -30,7 +35,7 @@ export interface EtcdLease {
 
 /** The claims that use a shared etcd lease. */
 export interface Usage {
-  /** The time of the last acquire or renewal of each claim that may be attached. */
+  /** For each claim whose key may be attached to the etcd lease, the time of its latest acquire or renewal. */
   readonly renewedMs: Map<string, number>
   /** A retired etcd lease gets no more keep-alives and no new keys. */
   retired: boolean
@@ -47,15 +52,21 @@ export interface TimeLeft {
 export const secondsOf = (ms: number): number => Math.max(1, Math.ceil(ms / 1_000))
 
 /**
- * An etcd lease of this age gets no new keys. So it eventually expires, and a very late duplicate of an acquire that
- * names it fails.
+ * The pool stops reusing an etcd lease that is older than this, so every pooled etcd lease expires in the end. If the
+ * network then delivers a very late duplicate of an acquire, the duplicate fails because its etcd lease is gone.
  */
 export const AGE_MS_MAX = 600_000
 
-/** Extra seconds, so that an etcd lease can be reused for a while without a keep-alive. */
+/**
+ * An etcd lease is created with this many seconds more than the requested ttl. During these seconds it still covers a
+ * whole ttl, so another acquire can reuse it without a keep-alive.
+ */
 export const spareSeconds = (seconds: number) => Math.min(5, Math.ceil(seconds / 10))
 
-/** Unused etcd leases are normally left to expire. Above this ttl they would pile up, so they are revoked. */
+/**
+ * An unused etcd lease is normally left to expire. With a ttl above this limit, unused etcd leases would pile up in the
+ * server, so they are revoked instead.
+ */
 export const LONG_TTL_MS = 30 * DAY_MS
 /** The most unused etcd leases that the pool keeps per ttl. */
 const IDLE_MAX = 1_024
@@ -91,7 +102,10 @@ export class LeasePool {
     return await this.grant(seconds + spareSeconds(seconds), deadline)
   }
 
-  /** Returns an etcd lease to the pool. It must have no key, and no request in flight may attach one. */
+  /**
+   * Puts an etcd lease back into the pool. The caller must be sure that no key is attached to the etcd lease, and that
+   * no request in flight could still attach a key.
+   */
   recycle(etcdLease: EtcdLease, ttlMs: number): void {
     if (etcdLease.usage !== undefined) return
     if (ttlMs > LONG_TTL_MS) return void this.discard(etcdLease.id, this.#gateway.deadline(undefined))
@@ -102,8 +116,9 @@ export class LeasePool {
   }
 
   /**
-   * Revokes an etcd lease that was created for a ttl above LONG_TTL_MS, if it has no keys. Such an etcd lease is neither
-   * shared nor pooled, so no process attaches a key to it later. Never rejects: a failure only leaves it to expire.
+   * Revokes an etcd lease if it has no keys and was created for a ttl above LONG_TTL_MS. Such an etcd lease is neither
+   * shared nor pooled, so no process will attach a key to it later. Errors are ignored, because the etcd lease then
+   * simply expires.
    */
   async discard(ID: string, deadline: Deadline): Promise<void> {
     type Answer = { grantedTTL?: string; keys?: string[] }
@@ -138,7 +153,8 @@ export class LeasePool {
       })
     }
     const answeredMs = this.#timeline.now()
-    // The leader may have changed just before the response, so the raft term from before the request is used.
+    // One leader may create the etcd lease, and a new leader may be elected just before the response. The response
+    // would then carry the new leader's raft term. So the term that was known before the request is preferred.
     return {
       id: answer.ID,
       seconds: granted,
@@ -164,8 +180,9 @@ export class LeasePool {
   }
 
   /**
-   * Returns the etcd lease for the markers of ended claims. It lasts at least `ms`. A new etcd lease is granted for
-   * twice `ms`.
+   * When a claim ends, the store writes a marker key so that a late acquire for that claim is refused. This method
+   * returns the etcd lease that makes the markers expire. It has at least `ms` left. A new etcd lease is created with
+   * twice `ms`, so that later calls can reuse it.
    */
   async retain(ms: number, deadline: Deadline): Promise<EtcdLease> {
     const known = this.#retained
@@ -185,8 +202,9 @@ export class LeasePool {
   }
 
   /**
-   * Sends keep-alives, many per request, and returns the new ttl of each id in seconds (0 if expired). Go's HTTP server
-   * may stop reading a body once it begins to respond, so unanswered ids are sent again.
+   * Sends keep-alives, many per request, and returns the new ttl of each id in seconds (0 if expired). etcd's HTTP
+   * server may stop reading the request body once it begins to respond, and then misses the remaining ids. So ids
+   * without an answer are sent again.
    */
   async keepAlive(ids: readonly string[], deadline: Deadline): Promise<Map<string, number>> {
     const alive = new Map<string, number>()
@@ -258,10 +276,16 @@ export class LeasePool {
 export const endOf = (etcdLease: EtcdLease): number => etcdLease.sentMs + etcdLease.seconds * 1_000
 
 /**
- * Whether the etcd lease certainly lasts until `endOf` (G1). Only etcd's leader knows of keep-alives. A leader that was
- * paused during an election still accepts keep-alives for a moment. That former leader also revokes etcd leases that
- * were kept alive only at the new leader. So a keep-alive counts only if a later transaction is answered in the raft
- * term that created the etcd lease.
+ * Whether the etcd lease certainly lasts until `endOf`. If it expired earlier, the key could have two holders (G1).
+ *
+ * etcd does not replicate keep-alives: only the leader that receives a keep-alive knows of it. Suppose that a leader is
+ * paused, another leader is elected, and the old leader resumes. For a moment both act as leaders. The old leader may
+ * accept a keep-alive that the new leader never sees. The old leader may also revoke an etcd lease whose keep-alives
+ * went to the new leader.
+ *
+ * So a keep-alive is trusted only if the leader has not changed since the etcd lease was created. `after` is the header
+ * of a transaction that followed the keep-alive, and its raft term shows whether the leader has changed. An etcd lease
+ * that has had no keep-alive needs no such check.
  */
 export const isConfirmed = (etcdLease: EtcdLease, after: Header | undefined): boolean =>
   etcdLease.sentMs === etcdLease.madeMs || etcdLease.raftTerm === after?.raft_term

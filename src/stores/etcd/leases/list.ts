@@ -1,5 +1,5 @@
-// Lists and prunes keys. Records are read in pages sorted by name, and one transaction per page reads their holders and
-// waiters.
+// Lists and prunes keys. Each key that has been granted has a record in etcd that describes its latest grant. The
+// records are read in pages, sorted by name. For each page, one transaction then reads the holders and the waiters.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { inParallel } from '../../shared/versioned/parallel.js'
 import type { RangeAnswer } from '../driver/wire.js'

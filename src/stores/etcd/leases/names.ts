@@ -1,12 +1,14 @@
-// The layout of keys in etcd. A lease key cannot contain NUL, so NUL separates it from a claim unambiguously (G11).
+// The names of the etcd keys that store one lock. Each name starts with the store's prefix.
+// - `h/<key>` (`held`) exists while the key is held, and expires with the holder's etcd lease. Its value is one letter
+//   followed by the claim. The letter is normally 'c', and 'r' after a revocation.
+// - `h/<key>\0<claim>` (`waiting`) is the queue entry of one waiter. The queue is ordered by create revision.
+// - `r/<key>` (`record`) describes the latest grant. Its revision is the fencing token. Its version is the number of
+//   grants.
+// - `l/<key>` (`last`) contains the claim that most recently released the key. It is kept for a limited time.
+// - `t/<key>\0<claim>` (`ended`) marks a claim that was withdrawn or revoked by force. It is kept for a limited time.
 //
-//   <prefix>h/<key>              the holder, on its etcd lease: 'c' ('r' if revoked), then the claim
-//   <prefix>h/<key> NUL <claim>  a waiter; the queue is ordered by create revision
-//   <prefix>r/<key>              the last grant; its revision is the token, and its version counts the grants
-//   <prefix>l/<key>              the last claim that released the key; kept for a limited time
-//   <prefix>t/<key> NUL <claim>  a claim that was withdrawn or revoked by force; kept for a limited time
-//
-// The holder and the waiters are adjacent, so that one comparison of a range covers both.
+// The key of a lock cannot contain NUL (`\0`), so the names of two locks never collide (guarantee G11). The queue
+// entries sort directly after `held`, so one comparison of a range can test for "no holder and no waiter".
 import { encode, type Range } from '../driver/wire.js'
 
 export const HELD = 'c'
@@ -61,8 +63,14 @@ export interface WaiterValue {
   readonly pollMs: number
   /** The start of the wait by the waiter's wall clock. For display only. */
   readonly sinceMs: number
-  /** The key is reserved for this waiter, whose entry expires after one poll interval. */
+  /**
+   * Set when the key is free and this waiter is first. The waiter then has one poll interval to take the key before its
+   * entry expires.
+   */
   readonly reserved?: boolean
-  /** The raft term in which the entry's etcd lease was created. Under another leader that lease is replaced. */
+  /**
+   * The raft term in which the entry's etcd lease was created. After a change of etcd's leader, keep-alives for that
+   * etcd lease are unreliable, so the waiter moves its entry to a new etcd lease.
+   */
   readonly raftTerm: string | undefined
 }

@@ -1,6 +1,9 @@
-// The queue of waiters for a key, ordered by create revision. Each entry has an etcd lease of two poll intervals, which
-// the waiter keeps alive by polling. When the key is free, the first entry is moved to an etcd lease of one interval.
-// That reserves the key, and etcd removes the entry if the waiter does not return.
+// The queue of waiters for a key. Each waiter has an entry in etcd, and the entries are ordered by create revision. An
+// entry is attached to an etcd lease that lasts two poll intervals. Each poll of the waiter keeps the etcd lease alive.
+//
+// If a client finds the key free but another waiter is first in the queue, the client reserves the key for that waiter.
+// It does so by moving the waiter's entry to an etcd lease of only one poll interval. If the waiter does not come for
+// the key in that time, etcd removes the entry and the next waiter is first.
 
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'

@@ -1,6 +1,7 @@
-// Releases and withdraws claims. One transaction deletes the holder's key and marks the claim as ended. A revocation
-// changes the value of the holder's key, so both the unrevoked and the revoked value are accepted. A release tries the
-// unrevoked value first.
+// Releases and withdraws claims. One transaction deletes the holder's etcd key and writes a marker that the claim has
+// ended. The transaction first checks that the holder's etcd key contains this claim. The stored value has two forms,
+// because a revocation rewrites it: `asHeld(claim)` and `asRevoked(claim)`. Either form passes the check. A release
+// tries the usual form, `asHeld`, in its first request, and the revoked form in a second request.
 
 import type { Deadline } from '../driver/deadline.js'
 import { isLeaseGone } from '../driver/failure.js'
@@ -10,8 +11,8 @@ import { asHeld, asRevoked, type Snapshot, snapshotOf, snapshotReads } from './k
 import type { Names } from './names.js'
 
 /**
- * Calls `send` with the etcd lease for ended claims. If an operator has revoked that etcd lease, retries with a new
- * one.
+ * The markers of ended claims expire with a common etcd lease. Calls `send` with the id of that etcd lease. If the etcd
+ * lease is gone, for example because an operator revoked it, creates a new one and calls `send` again.
  */
 async function withMarkerLease<Answer>(
   { pool }: Context,

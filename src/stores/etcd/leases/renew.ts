@@ -1,5 +1,6 @@
-// Renews leases in batches: it keeps their etcd leases alive, then reads which keys are still attached to them. The
-// read must come second, to notice a key that was withdrawn or revoked in between.
+// Renews leases in batches. Each held key is attached to an "etcd lease", the server's own ttl object. A renewal first
+// sends keep-alives for the etcd leases, and then reads whether each key is still attached. In the opposite order, a
+// claim could be withdrawn or revoked just after the read and still be reported as renewed.
 
 import { StoreError } from '../../../core/errors.js'
 import { chunks } from '../../../core/lists.js'
@@ -18,7 +19,7 @@ const READ_AT_ONCE = 128
 const REQUESTS_AT_ONCE = 16
 /** Each move is a nested transaction, whose operations count towards --max-txn-ops too. */
 const MOVED_AT_ONCE = 64
-/** How often a renewal is tried if the key keeps moving to other etcd leases. */
+/** The maximum number of attempts. A renewal starts over if, for example, its key has moved to another etcd lease. */
 const TRIES = 4
 
 /** An unfinished renewal, with the etcd lease to which its key was last known to be attached. */
@@ -59,8 +60,8 @@ export async function renew(
     etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
-  // Record all renewals first, so that no claim of this batch looks abandoned. An abandoned claim would retire its
-  // shared etcd lease, which then gets no more keep-alives.
+  // `isUsable` below stops the keep-alives of a shared etcd lease if any of its claims has gone a whole ttl without a
+  // renewal. The claims of this batch are being renewed and must not cause that, so their times are updated first.
   for (const { lease, etcdLease } of pending) {
     if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
   }
@@ -127,8 +128,11 @@ async function keepAlive(
 }
 
 /**
- * Moves keys to other etcd leases. A key moves if its etcd lease is too short, is retired, dates from a former leader,
- * or is unknown to this process (another process acquired the key, or the response was lost).
+ * Renews keys by attaching them to other etcd leases. These are the main reasons why a key cannot stay where it is:
+ * - Its etcd lease is shorter than the requested ttl.
+ * - Its etcd lease is retired, which means that it gets no more keep-alives.
+ * - Its etcd lease was created under a former etcd leader, so a keep-alive cannot be trusted.
+ * - This process does not know the etcd lease: another process acquired the key, or a response was lost.
  */
 async function move(context: Context, going: readonly Pending[], deadline: Deadline, settle: Settle): Promise<void> {
   await inParallel(chunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
@@ -149,14 +153,15 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
   for (const renewal of part) {
     const from = renewal.etcdLease?.id ?? renewal.id ?? known.get(renewal)
     if (from === undefined) settle(renewal, await lost(context, renewal.lease, deadline))
-    // etcd refuses a transaction that writes a key twice.
+    // etcd refuses a transaction that writes a key twice, so a second renewal of the key waits for the next attempt.
     else if (moving.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
     else moving.set(renewal.lease.key, { renewal, from })
   }
   const moves = [...moving.values()]
   if (moves.length === 0) return
-  // An unknown etcd lease may last longer than the requested ttl. The longer time is then kept, because only a renewal
-  // with `last` (the holder will not renew again) may shorten a lease.
+  // If this process does not know the key's current etcd lease, that etcd lease may have more time left than the
+  // requested ttl. A move must not shorten a lease, so the new etcd lease gets the longer of the two times. The
+  // exception is the holder's final renewal (`last`), which always gets the requested ttl.
   const ttls = await Promise.all(
     moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
       etcdLease === undefined && lease.last !== true
@@ -206,7 +211,7 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
   }
 }
 
-/** The reported ttl counts from the time of sending, and is at least the requested one. */
+/** Builds the result of a renewal. Its ttl is measured from `sentMs`, and is at least the requested ttl. */
 const renewed = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentMs: number): RenewOutcome => ({
   is: 'renewed',
   ttlMs: Math.max(ttlMs, Math.floor(endOf(etcdLease) - sentMs)),

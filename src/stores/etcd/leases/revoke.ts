@@ -1,6 +1,7 @@
-// Revokes a lease. The key is moved to a new etcd lease that lasts for the remaining time. So the holder's keep-alives
-// cannot extend the lease. Nor does it expire early, which could allow two holders (guarantee G1). With `force` the key
-// is deleted at once.
+// Revokes a lease. The holder extends its lease by sending keep-alives for the etcd lease to which the key is attached.
+// A revocation marks the key as revoked and moves it to a new etcd lease, which those keep-alives do not reach. The new
+// etcd lease lasts as long as the old one had left. If it ended sooner, a second holder could get the key while the
+// first is still working (guarantee G1). With `force`, the key is deleted at once instead.
 
 import { StoreError } from '../../../core/errors.js'
 import type { LeaseRecord } from '../../../protocol/contract.js'

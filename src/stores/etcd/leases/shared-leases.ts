@@ -1,7 +1,9 @@
-// Shares an etcd lease among many keys of this process, so that one keep-alive renews them all.
+// Attaches many keys of this process to one etcd lease (the server's own ttl object), so that one keep-alive renews
+// them all.
 //
-// A keep-alive also extends keys whose holders have stopped renewing. If such a key may be attached, the etcd lease is
-// therefore retired: it is left to expire, and the next renewal moves the other keys to a new one.
+// A keep-alive extends every attached key, even a key whose holder has stopped renewing. Such a key would stay locked
+// as long as the other keys are renewed. So as soon as an etcd lease might have such a key, the etcd lease is
+// "retired": it gets no more keep-alives and expires. The other keys move to a new etcd lease at their next renewal.
 
 import type { Timeline } from '../../../core/timeline.js'
 import type { Deadline } from '../driver/deadline.js'
@@ -55,7 +57,8 @@ export class SharedLeases {
     const nowMs = this.#timeline.now()
     if (nowMs - madeMs > Math.max(AGE_MS_MAX, 10_000 * seconds)) usage.retired = true
     if (usage.retired || !this.#pool.isOfCurrentLeader(etcdLease)) return false
-    // A claim without a renewal for a whole ttl was abandoned, or its release was never confirmed.
+    // If a claim has gone a whole ttl without a renewal, its holder has stopped, or its release may have failed. The
+    // key may still be attached, and must be allowed to expire.
     for (const renewedMs of usage.renewedMs.values()) {
       if (nowMs - renewedMs > seconds * 1_000) usage.retired = true
     }
@@ -97,7 +100,10 @@ export function leave({ usage }: EtcdLease, key: string, claim: string): void {
   usage?.renewedMs.delete(`${key}\0${claim}`)
 }
 
-/** Stops using a shared etcd lease after a request with an unknown outcome. */
+/**
+ * Ends the keep-alives of a shared etcd lease, and gives it no new keys. Called when a request with an unknown outcome
+ * may have left a key attached that no holder will release.
+ */
 export function retire({ usage }: EtcdLease): void {
   if (usage !== undefined) usage.retired = true
 }

@@ -32,8 +32,8 @@ export interface EtcdStoreOptions extends EtcdConnection {
   /** The prefix of the store's keys in etcd. Default `holdfast/`. */
   readonly prefix?: string
   /**
-   * The minimum time for which an ended claim is remembered, in ms. Default 60,000. If two ttls are longer, they count
-   * instead, up to 12 hours.
+   * The minimum time for which an ended claim is remembered, in ms. Default 60,000. The store extends this time to
+   * twice the longest ttl that it has been asked for, up to 12 hours.
    */
   readonly endedRetentionMs?: number
   /** The clocks and timers. Default: this machine's. */
@@ -47,8 +47,8 @@ export interface EtcdStore extends LeaseStore {
   /** The prefix of the store's keys in etcd. */
   readonly prefix: string
   /**
-   * Deletes free keys last granted more than `olderThanMs` ago (default: 24 hours), and returns their number. Their
-   * tokens keep rising.
+   * Deletes the free keys whose latest grant is older than `olderThanMs` (default: 24 hours), and returns their number.
+   * If a deleted key is acquired again, its token is still higher than all its earlier tokens.
    */
   prune(options?: { olderThanMs?: number }): Promise<number>
   /** The id of the cluster: the same for all its members. */

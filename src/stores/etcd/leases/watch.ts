@@ -1,8 +1,9 @@
-// Wakes a waiting claim. Each waiter watches only the waiter ahead of it, or the holder, so a release wakes one client.
-// A waiter also watches its own queue entry, which changes on a reservation and on expiry.
+// Wakes a waiting claim when the key may be free. The first waiter in the queue watches the holder. Every other waiter
+// watches the waiter directly ahead, so a release wakes only one client. Each waiter also watches its own queue entry,
+// to learn when the key is reserved for this waiter or when the entry expires.
 //
-// Whenever the stream ends, the key is read again to catch missed events (G8). If streams keep ending immediately, as
-// they do behind a proxy without streaming, they are reopened with backoff.
+// Events can be missed between two watch streams, so the key is read again whenever a stream ends (guarantee G8).
+// Behind a proxy that cannot stream, every stream ends immediately. Streams are therefore reopened with backoff.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
@@ -111,11 +112,12 @@ async function untilChanged(
           kv?: { key?: string; create_revision?: string; mod_revision?: string }
         }
         const isOwn = kv?.key === names.waiting(claim)
-        // Only the first waiter watches the holder. Waking it before the next read saves two round trips.
+        // The holder is gone. Only the first waiter watches the holder, so it is this waiter's turn. `follow` would
+        // find that out too, but only after two more reads.
         if (kv?.key === names.held) wake()
         if (!isOwn) return true // The holder or waiter ahead is gone.
         if (type === 'DELETE' || kv?.create_revision !== kv?.mod_revision)
-          wake() // Expired or reserved.
+          wake() // This waiter's entry has expired, or the key was reserved for this waiter.
         else return true // The claim was queued, so it must watch another key.
       }
     }

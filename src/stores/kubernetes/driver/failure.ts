@@ -24,15 +24,19 @@ interface Refusal {
   readonly retryAfterMs: number | undefined
 }
 
-/** The messages of quotas and admission rules. Their status is often 403, as for a missing permission. */
+/**
+ * Matches a refusal by a quota or an admission rule. Such a refusal often has status 403, like a missing permission, so
+ * only the message tells them apart.
+ */
 const CLUSTER_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
 
 /** A new quota refuses every creation until the cluster's controller has counted its objects. */
 const UNCOUNTED_QUOTA = /status unknown for quota/
 
 /**
- * @kubernetes/client-node drops the `syscall` of a socket error. So only the message shows that the connection was
- * open, and that the request may have been sent.
+ * Matches a socket error on an open connection, such as "read EHOSTUNREACH". The request may then have been sent.
+ * `wasNeverSent` normally recognizes this case by the error's `syscall` field, but @kubernetes/client-node drops that
+ * field. Only the message still names the system call.
  */
 const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
 
@@ -72,8 +76,9 @@ function refusalOf(error: unknown): Refusal | undefined {
 export const isConflict = (error: unknown): boolean => refusalOf(error)?.code === 409
 
 /**
- * Whether the server refuses the credentials or a permission. A server that has just started refuses every account. An
- * exceeded quota, an admission rule and a terminating namespace do not count.
+ * Whether the server refused the credentials or denied a permission. This can be temporary, because a server that has
+ * just started refuses every account. Returns false for a 403 that is caused by an exceeded quota, an admission rule or
+ * a namespace that is being deleted.
  */
 export function refusesAccount(error: unknown): boolean {
   const { code = 0, message = '', causes = [] } = refusalOf(error) ?? {}
@@ -89,7 +94,7 @@ export const retryAfterMs = (error: unknown): number | undefined => {
   return refusal?.code === 429 ? (refusal.retryAfterMs ?? 1_000) : undefined
 }
 
-/** Builds the StoreError. `isTemporary` overrides a status that is otherwise permanent. */
+/** Builds the StoreError. With `isTemporary`, the error is temporary even if its status is in PERMANENT. */
 export function toStoreError(error: unknown, request: ApiRequest, isTemporary = false): StoreError {
   if (error instanceof StoreError) return error
   const { verb, namespace, name } = request
