@@ -48,9 +48,9 @@ export interface PostgresStoreOptions extends PostgresNames, SqlStoreOptions {
    */
   readonly prepare?: boolean
   /**
-   * The pool through which the store listens for wake-ups. Default: its own. Behind a proxy that assigns connections to
-   * transactions, such as PgBouncer, give it a pool that connects to the server itself, or `false`: waiting clients
-   * then poll.
+   * The pool through which the store listens for wake-ups. Default: the pool that was passed to `postgresStore`.
+   * Listening does not work through a proxy that assigns a connection per transaction, such as PgBouncer. Behind such a
+   * proxy, pass a pool that connects directly to the server. Or pass `false`, so that waiting clients poll.
    */
   readonly listen?: false | PostgresClient
 }
@@ -60,8 +60,8 @@ export interface PostgresStore extends LeaseStore {
   /** Creates missing tables and functions. The first use does so too, unless `migrate` is false. */
   install(): Promise<void>
   /**
-   * Deletes the rows of free keys that were last used more than `olderThanMs` ago. Default: `retentionMs`. Returns
-   * their number.
+   * Deletes the rows of free keys that were last used more than `olderThanMs` ago (default: `retentionMs`). Returns the
+   * number of deleted rows.
    */
   prune(options?: { olderThanMs?: number }): Promise<number>
   /** The server's system identifier and the database. A server and its standby have the same id. */
@@ -75,9 +75,10 @@ export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
 
 /**
  * A store of leases in Postgres 12 or newer, through the application's own pool. While clients wait, it keeps one more
- * connection open for wake-ups, which all stores on the same pool share.
+ * connection open for wake-ups. All stores on the same pool share that connection.
  *
- * Throws InvalidArgumentError for invalid options, and unless the client is a Pool of pg or the sql of postgres.js.
+ * `client` must be a `Pool` of pg or the `sql` of postgres.js. Any other client, or an invalid option, causes an
+ * InvalidArgumentError.
  *
  * @example
  * ```ts
@@ -133,7 +134,8 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     if (lease.last === true) {
       const { rows } = await database.run(lastRenewal(names, lease), { label: 'a renewal', ...limitsOf(call) })
       if (rows.length > 0) return { is: 'renewed', ttlMs: lease.ttlMs }
-      // The lease is lost, or the key has a `limit` of several holders. The SQL function `renew` handles both cases.
+      // No row was updated. Either the lease is lost, or the key allows several holders (`limit`). The SQL function
+      // `renew` handles both cases.
     }
     return renewals.run(lease, call, (reply) => readRenew(reply, lease.ttlMs), lockedMs)
   }
@@ -246,9 +248,9 @@ function rareFieldsOf({ replaces, tokenFloor, meta = null, limit = 1 }: AcquireR
 }
 
 /**
- * A holder's final renewal (`last: true`) may shorten the lease. The SQL functions of schema version 1 cannot do that,
- * so this is a plain statement.
- * It wakes the first waiter, whose next poll may come after the new expiry.
+ * A holder's final renewal (`last: true`) may shorten the lease. The SQL functions of schema version 1 cannot shorten a
+ * lease, so this is a plain statement. The first waiter has planned its next poll for the old expiry, and could notice
+ * the free key too late. So the statement also wakes that waiter.
  */
 const lastRenewal = ({ leases, waiters, channel }: Names, { key, claim, ttlMs }: RenewRequest): Statement => ({
   text: `with renewed as (

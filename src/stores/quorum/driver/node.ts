@@ -1,5 +1,6 @@
-// One node of a quorum: a store that may be slow, hung, or the same server as another node. Every request gets a reply
-// within a time limit. A later answer is reported too, since the node has applied the request.
+// One node of a quorum. A node is a store that may be slow, may hang, or may be the same server as another node. The
+// sender of a request always gets a reply within a time limit: an answer, an error or a timeout. If the node answers
+// after the timeout, the sender gets that answer too, because the node has applied the request.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
@@ -21,7 +22,9 @@ export interface Listener<T> {
 /** Whether a failed request may have been applied, or may still be on its way. */
 export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
 
-/** Extends a time limit while the nodes that have answered are too few for a majority. */
+/**
+ * Extra time for slow nodes. A time limit is extended only while a majority is still possible but has not yet answered.
+ */
 export interface Extension {
   /** The longest time that is added. */
   readonly ms: number
@@ -106,7 +109,10 @@ export class Servers {
   }
 }
 
-/** The most background requests of one kind in flight. The limit protects a node that has just recovered. */
+/**
+ * At most this many background requests of one kind run at once, so that a backlog cannot flood a node that has just
+ * recovered.
+ */
 export const BACKGROUND_MAX = 16
 
 export class Node {
@@ -209,9 +215,9 @@ export class Node {
   }
 
   /**
-   * After a failure the address may lead to another server, so the id must be checked again. If a check has finished
-   * since the failed request began, no new check is needed. Other requests wait for the check, so a hung node gets one
-   * request at a time.
+   * Called when a request has failed. The node's address may lead to another server after a failure, so the server id
+   * must be checked again. No check is needed if a check has finished since the failed request began. New requests wait
+   * for the check, so a hung node gets only one request at a time.
    */
   #requireIdCheck(idChecks: number): void {
     if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined
@@ -248,7 +254,7 @@ export class Node {
     this.#idChecks++
   }
 
-  /** Any error other than a HoldfastError leaves the outcome unknown. */
+  /** If a store throws anything other than a HoldfastError, the request may or may not have been applied. */
   #asError(what: string, thrown: unknown): HoldfastError {
     if (thrown instanceof HoldfastError) return thrown
     const text = `${this.label} failed to answer ${what}: ${messageOf(thrown)}`

@@ -1,14 +1,16 @@
-// One attempt to acquire a key on a majority. All nodes get the same proposed token, the ballot, as `tokenFloor`.
+// One attempt to acquire a key on a majority of the nodes. The attempt proposes the same token (the ballot) to all
+// nodes, as `tokenFloor`. A node may grant a higher token. A node's grant is called a vote. The outcomes are:
 //
-// - A majority grants the same token: the lease is granted.
-// - A majority grants different tokens: the greatest is written back until a majority has it. Otherwise tokens could
-//   fall, because the next majority may share only a node that has a lower token.
-// - Another claim has a majority: refused. Votes from the remaining nodes are undone.
-// - The vote is split: the claim with the smallest token keeps its votes, and the other claims withdraw. It asks again
-//   and joins the queues of the refusing nodes, so that new claims cannot take the freed votes first.
-// - Otherwise the attempt is refused or fails, and the claim is withdrawn.
+// - A majority grants the same token. The lease is granted.
+// - A majority grants, but with different tokens. The attempt first writes the greatest token back, until a majority
+//   has that token. The next holder's majority then includes a node with that token, and yields a higher token.
+// - Another claim has a majority. The attempt is refused, and gives back any votes that it has received.
+// - The votes are split among several claims. The claim with the smallest token keeps its votes, and the other claims
+//   withdraw. The remaining claim asks the refusing nodes again. It also joins their queues, so that new claims cannot
+//   take the freed votes first.
+// - In any other case, the attempt is refused or fails, and the claim is withdrawn.
 //
-// A vote that arrives after the decision is undone, unless the lease was granted.
+// A vote can arrive after the decision. If the lease was not granted, that vote is given back too.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
 import { type Extension, isUnknown, type Reply, TimeLimit } from '../driver/node.js'
@@ -28,7 +30,10 @@ import {
   type Vote,
 } from './vote.js'
 
-/** The caller's timeout has to cover the first request, a write-back, and a repeat after a split vote. */
+/**
+ * Three requests in a row must fit into the caller's timeout: the first request, a write-back of the token, and a
+ * repeat after a split vote.
+ */
 const ROUNDS = 3
 /** How often the claim with the smallest token asks again after a split vote. */
 const TRIES = 3
@@ -37,7 +42,10 @@ const TRIES = 3
  * further requests.
  */
 const HEAL_AFTER_MS = 50
-/** The loser of a split vote waits for this many round trips: the winner pauses for up to 1.5, then asks again. */
+/**
+ * The loser of a split vote waits for this many round trips. The winner needs that time: it pauses for up to 1.5 round
+ * trips, and then sends another request.
+ */
 const YIELD_ROUND_TRIPS = 3
 
 /** Asks the quorum for a lease. */
@@ -72,7 +80,7 @@ export class Attempt {
   /** Requests that have neither been answered nor timed out. */
   #requestsInFlight = 0
   #answered = false
-  /** The phase of `#breakTieEarly`. With `lost`, the claim is withdrawn, and its votes can grant nothing. */
+  /** The phase of `#breakTieEarly`. In the phase `lost`, the claim has been withdrawn, so its votes do not count. */
   #tieBreak: 'none' | 'pausing' | 'asked again' | 'lost' = 'none'
   /** Whether votes that arrive after the decision have to be undone. */
   #undoesLateVotes = false
@@ -171,7 +179,7 @@ export class Attempt {
     this.#voteAfterDecision(index, reply)
   }
 
-  /** Records that the request has reached the node, and the token of the reply. */
+  /** Updates the claim's bookkeeping after a node's reply, and remembers the token in that reply. */
   #recordReply(index: number, reply: Reply<Answer>): void {
     this.#state.inFlight.replied(index, reply)
     if (reply.is === 'answer' && reply.answer.is !== 'held') this.#state.queued.delete(index)
@@ -189,13 +197,17 @@ export class Attempt {
   }
 
   /**
-   * Resolves a split vote without waiting for silent nodes. Otherwise a claim would keep its votes until those nodes
-   * time out. Every new claim would then get a split vote too, wait and withdraw. So no claim would ever win. The
-   * loser's caller still waits for the silent nodes, because their replies decide between a refusal and an error.
+   * Resolves a split vote without waiting for silent nodes, which are nodes whose latest request failed or timed out.
+   * Suppose that each claim kept its votes until a hung node timed out. Every claim that arrived meanwhile would also
+   * get a split vote, wait and withdraw. On a busy key, no claim would ever win.
+   *
+   * The losing claim withdraws early, but its caller still waits for the silent nodes. Their replies decide whether the
+   * caller gets a refusal or an error.
    */
   #breakTieEarly(): void {
     if (this.#tieBreak === 'pausing' || !this.#isTied()) return
-    // The rival may be a lease whose release is in flight, so every claim asks once more before it withdraws.
+    // A node may have refused because of an old lease whose release is still on its way. So every claim asks a second
+    // time before it withdraws.
     if (this.#tieBreak === 'asked again' && !isFirst(this.#votes, this.#quorum.majority)) {
       this.#withdraw()
       this.#tieBreak = 'lost'
@@ -209,7 +221,10 @@ export class Attempt {
     })
   }
 
-  /** Whether a new claim has a split vote, and only silent nodes have yet to reply. */
+  /**
+   * Whether the vote is split, and only silent nodes have yet to reply. Always false for a claim that has been granted
+   * before, has lost the tie, or replaces another claim.
+   */
   #isTied(): boolean {
     const { nodes, majority } = this.#quorum
     const isNew = this.#tieBreak !== 'lost' && this.#state.token === undefined && this.#request.replaces === undefined
@@ -231,7 +246,8 @@ export class Attempt {
     const ttls = this.#votes.flatMap((vote) =>
       vote.is === 'granted' && vote.granted.token === token ? [vote.granted.ttlMs] : [],
     )
-    // The ttl counts from before the first request, as in the client. Slow rounds may have used all of it.
+    // Like the client, this code measures the ttl from the start of the attempt. If the nodes were slow, the ttl may
+    // already be over.
     const ttlMs = Math.min(...ttls)
     const untilMs = this.#startedMs + ttlMs
     if (clock.monoMs() >= untilMs) {
@@ -277,7 +293,8 @@ export class Attempt {
     const maybe = votes.filter((vote) => vote.is === 'failed' && vote.applied === 'maybe').length
     const isInvalid = errors.some((error) => !(error instanceof StoreError))
     const mayHold = granted + maybe >= majority && !isInvalid
-    // After an unknown outcome the caller repeats or withdraws the claim. Rival claims must not have to wait for that.
+    // If the claim may have a majority, it normally keeps its votes until the caller repeats or withdraws it. But those
+    // votes would block any rival claims meanwhile. So if there are rivals, the claim is withdrawn at once.
     if (!mayHold || rivals > 0) this.#withdraw()
     const detail = `${granted} granted, ${rivals} held by others`
     const error = noMajority(this.#quorum, 'an acquire', errors, mayHold ? 'unknown' : 'none', detail)
@@ -321,7 +338,10 @@ export class Attempt {
     if (given) this.#undo.vote(index)
   }
 
-  /** Ends the claim on every node that has not refused it, unless another attempt has been granted the lease. */
+  /**
+   * Ends the claim on every node that has not refused it. Does nothing if another attempt with the same claim has been
+   * granted the lease.
+   */
   #withdraw(): void {
     if (this.#tieBreak === 'lost' || !this.#undo.allVotes()) return
     this.#answered = true // cancel() skips attempts that are answered
@@ -335,7 +355,8 @@ export class Attempt {
 
   #replaced(): { replaced?: boolean } {
     if (this.#request.replaces === undefined) return {}
-    // Slow nodes may still report the replaced claim as the holder, although it has lost its majority.
+    // The replaced claim had expired by this process's clock. A node that received that claim late may still report it
+    // as the holder, so the nodes' answers are ignored.
     if (this.#state.replacedExpired) return { replaced: false }
     const replaced = mergeReplaced(this.#votes, this.#quorum.majority)
     return replaced === undefined ? {} : { replaced }

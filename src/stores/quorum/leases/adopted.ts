@@ -1,11 +1,16 @@
-// Reads the holder, meta and token of a lease that this process took over with `adopt`. They are needed to copy the
-// lease to nodes that lack it (healing). The greatest token on any majority is at least the grant's token, because two
-// majorities have a node in common.
+// A process can take over another process's lease with `adopt`. The quorum store then lacks the lease's holder, meta
+// and token, but needs them to copy the lease to a node that has lost it. This file reads them from the nodes.
+//
+// The nodes may report different tokens, and the greatest token of a majority is used. That token is at least the
+// grant's token, because this majority shares a node with the majority that granted the lease.
 import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
 import { idOf } from './claims.js'
 import { answersOf, type Quorum, round } from './quorum.js'
 
-/** Reads the state of a claim that a majority has just renewed. Then calls `onRead`, unless the claim has ended. */
+/**
+ * Reads the state of a claim that a majority has just renewed. Calls `onRead` if the read succeeds and the claim still
+ * holds the key.
+ */
 export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilMs: number, onRead: () => void): void {
   const { claims, clock, adoptions } = quorum
   const id = idOf(key, claim)

@@ -4,7 +4,10 @@ import { isUnknown, type Reply } from '../driver/node.js'
 import { noVote, type Quorum, timeSinceRestartMs } from './quorum.js'
 import type { Vote } from './vote.js'
 
-/** The grant of a node that may have lost an earlier lease in a restart. It does not count as a vote. */
+/**
+ * A grant from a node that was restarted recently. The node may have forgotten another claim's lease, so its grant does
+ * not count as a vote.
+ */
 interface Restarted {
   readonly is: 'restarted'
   readonly keptForMs: number

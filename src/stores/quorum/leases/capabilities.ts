@@ -21,7 +21,8 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
       nodes.map(({ holdSurvives }) => holdSurvives),
       mayLoseOne ? ['fail-over'] : [],
     ),
-    // `data loss` is left out: after a majority has lost its data, tokens rise only if the clients' clocks agree.
+    // If a majority loses its data, the next token comes from a client's clock. That token is higher only if the
+    // clients' clocks agree. So the quorum never promises that tokens survive `data loss`.
     tokensSurvive: common(
       nodes.map(({ tokensSurvive }) => tokensSurvive),
       mayLoseOne ? ['fail-over'] : [],
@@ -29,7 +30,7 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
     ttlMsMin: Math.max(...nodes.map(({ ttlMsMin }) => ttlMsMin)),
     ttlMsGrain: Math.max(...nodes.map(({ ttlMsGrain }) => ttlMsGrain)),
     wakeUp: wakeUps(['push']) >= majority ? 'push' : wakeUps(['push', 'look']) >= majority ? 'look' : 'poll',
-    // The queues of the nodes would disagree about the order.
+    // Each node has its own queue, and the queues would disagree about the order of the waiters.
     fair: false,
     // Nodes cannot count holders together: with a limit of 2 on three nodes, three claims could each get a majority.
     limit: false,

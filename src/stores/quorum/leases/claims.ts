@@ -1,5 +1,6 @@
-// The state of this process's claims. The token is kept for repeated acquires (G3) and for copying the lease to nodes
-// that lack it. Acquires in flight are counted, so that a release does not overtake them (G6).
+// The state of this process's claims. A claim's token is kept so that a repeated acquire returns the same token (G3),
+// and so that the lease can be copied to a node that lacks it. Unanswered acquires are counted so that a release can
+// wait for them. An acquire that reached a node after the release would leave an orphaned lease there (G6).
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { isUnknown, type Reply } from '../driver/node.js'
@@ -12,17 +13,22 @@ export interface ClaimState {
   ballot: number
   /** The token, once a majority has granted it. */
   token: number | undefined
-  /** By this process's clock, the replaced claim had expired when this one was requested. */
+  /**
+   * Whether the claim named in `replaces` had already expired, by this process's clock, when this claim was requested.
+   */
   replacedExpired: boolean
   /** The claim was ended on at least one node. That node refuses the claim for good, so a new claim is needed. */
   isSpent: boolean
   /**
-   * The earliest expiry of the lease, on the monotonic clock. Before the grant, the time at which this state may be
-   * discarded.
+   * A time on the monotonic clock. Once the lease is granted, this is the earliest time at which the lease can expire.
+   * Until then, it is the time at which this state may be discarded.
    */
   untilMs: number
   readonly inFlight: InFlight
-  /** Nodes whose vote for an earlier attempt arrived during a later attempt. The later attempt keeps or undoes it. */
+  /**
+   * Nodes that may have voted for a failed attempt while a later attempt with the same claim was running. The later
+   * attempt may need those votes, so it decides whether to keep them or give them back.
+   */
   readonly stray: Set<number>
   /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
   readonly queued: Set<number>
@@ -138,11 +144,15 @@ export class Claims {
 const isExpired = (state: ClaimState, nowMs: number) => state.untilMs <= nowMs
 
 const KEYS_MAX = 1_000
-/** The microseconds of a proposed token are random, so that claims of the same ms rarely propose the same token. */
+/**
+ * The last three digits of a proposed token are random, so that two claims made in the same millisecond rarely propose
+ * the same token.
+ */
 const MICROS_PER_MS = 1_000
 
 /**
- * Proposes tokens: the wall clock in µs, but above the key's last known token. Exclusion does not depend on the clock.
+ * Proposes tokens. A proposal is the wall clock in µs, raised if necessary to exceed the key's last known token. A
+ * wrong clock cannot cause two holders at once.
  */
 export class Ballots {
   readonly #last = new BoundedMap<number>(KEYS_MAX)

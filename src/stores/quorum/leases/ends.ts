@@ -40,7 +40,8 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
       if (reasons.length > nodes.length - majority) return { is: 'lost', reason: whyLost(reasons) }
       return undefined
     },
-    // If the outcome is unknown, the caller withdraws the claim on every node.
+    // After a decision, the claim is withdrawn from the nodes that failed. Without a decision, the release rejects, and
+    // the caller withdraws the claim from every node.
     end: (replies, decision) => decision !== undefined && withdrawals.add(key, claim, failedOf(replies), 0),
   })
 }

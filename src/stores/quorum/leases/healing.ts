@@ -1,7 +1,9 @@
-// Healing: copies a lease that a majority holds to the nodes that lack it, so that one more node may fail. Copying is
-// safe until the lease expires, since no other claim can get a majority. A node that lacks the lease may be busy with
-// rival claims, which take its vote and give it up again. So the lease joins the node's queue, where it is served
-// before new claims.
+// Healing copies a lease from the majority that holds it to the nodes that lack it. The lease can then survive the
+// failure of more nodes. Copying is safe until the lease expires, since no other claim can get a majority.
+//
+// On a busy key, rival claims keep acquiring the key on the node that lacks the lease, and giving it up again. A plain
+// request could find that node taken every time. So the request joins the node's queue, which the node serves before
+// new claims.
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -21,9 +23,9 @@ import type { Withdrawals } from './withdrawals.js'
 /** The pauses between requests to a node that refuses the lease. */
 const BACKOFF = { minMs: 10, maxMs: 500 }
 /**
- * A lease with a longer ttl is stored data, such as the last run of a schedule. To change the data, a new claim
- * replaces the old claim. A node that missed the change would keep the old claim for years. So healing replaces the old
- * claim.
+ * A lease whose ttl exceeds this value is used to store data, such as the last run of a schedule. To change the data, a
+ * new claim replaces the old claim. A node that missed the change would keep the old claim for years. So for such
+ * leases, healing also replaces the old claim on that node.
  */
 const LONG_TTL_MS = 365 * DAY_MS
 
@@ -59,8 +61,8 @@ export class Healing {
   }
 
   /**
-   * Repeats an acquire on the node until it is granted or the lease ends. If the node fails, the next renewal
-   * restarts the healing. `afterMs` delays the first request.
+   * Repeats an acquire on the node until the node grants it or the lease ends. If a request fails, healing stops, and a
+   * later renewal starts it again. `afterMs` delays the first request.
    */
   add(index: number, { key, claim, ttlMs }: Pick<RenewRequest, 'key' | 'claim' | 'ttlMs'>, afterMs = 0): void {
     const id = idOf(key, claim)
@@ -72,7 +74,9 @@ export class Healing {
     else this.#enqueue(index, heal)
   }
 
-  /** Stops healing. Returns true if a request was sent, so that the claim has to be withdrawn from the node. */
+  /**
+   * Stops healing. Returns true if a request was already sent. The caller must then withdraw the claim from the node.
+   */
   stop(index: number, id: string): boolean {
     const heal = this.#open[index]?.get(id)
     this.#open[index]?.delete(id)
@@ -110,7 +114,10 @@ export class Healing {
     this.#answered(index, heal, reply)
   }
 
-  /** Returns the claim of an older long lease on the node. Stops healing if the node has a newer lease. */
+  /**
+   * If the node has an older lease whose ttl exceeds `LONG_TTL_MS`, returns that lease's claim. If the node has a newer
+   * lease of that kind, stops healing.
+   */
   async #outdatedClaim(node: Node, heal: Heal): Promise<string | undefined> {
     const inspect = (store: LeaseStore, call: CallOptions) => store.inspect(heal.key, call)
     const reply = await node.askInBackground('an inspection', this.#quorum.nodeTimeoutMs, inspect)

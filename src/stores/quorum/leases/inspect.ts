@@ -6,7 +6,7 @@ import { type Node, TimeLimit } from '../driver/node.js'
 import { answersOf, checkCall, noMajority, type Quorum, round } from './quorum.js'
 import { most } from './vote.js'
 
-/** How long a listing waits for each record of a slow majority. */
+/** The extra time that `list` waits for each record if a majority of the nodes is slow. */
 const LIST_LATE_MS = 30_000
 
 type Known = LeaseRecord | null
@@ -40,7 +40,7 @@ export function merge(key: string, records: readonly Known[], needed: number): L
     key,
     remainingMs: remaining[needed - 1] ?? 0,
     heldMs: Math.max(...mine.map(({ heldMs }) => heldMs)),
-    ttlMs: Math.max(...mine.map(({ ttlMs }) => ttlMs)), // a healed node has only the rest of the ttl
+    ttlMs: Math.max(...mine.map(({ ttlMs }) => ttlMs)), // a lease that was copied to a node has a shorter ttl there
     changes,
     // The lease counts as revoked when too few nodes would still renew it.
     revoked: mine.filter(({ revoked }) => !revoked).length < needed,
@@ -72,8 +72,9 @@ interface Stream {
 }
 
 /**
- * Merges the sorted lists of all nodes. Failed nodes count as holding every lease, so that no lease is missed.
- * Rejects when fewer than a majority answer.
+ * Merges the sorted lists of all nodes. A node that has failed may be part of any lease's majority. So each failure
+ * lowers by one the number of nodes that must report a lease, and no lease is missed. Rejects when fewer than a
+ * majority answer.
  */
 export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerator<LeaseRecord> {
   checkCall(quorum, undefined, 'a list')

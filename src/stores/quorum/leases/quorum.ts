@@ -38,8 +38,8 @@ export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: nu
 }
 
 /**
- * Extends the timeout of the requests to the nodes by `lateMs`, the time in which the client can still use a late
- * answer.
+ * The client can still use an answer that arrives up to `lateMs` after the call's timeout. So a slow majority gets that
+ * much extra time.
  */
 export function extensionOf(quorum: Quorum, call: CallOptions | undefined): Extension | undefined {
   const { nodes, majority, waitsForMajority } = quorum
@@ -96,8 +96,8 @@ const errorsOf = <T>(replies: Replies<T>): HoldfastError[] =>
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
 /**
- * The error for a round without a decision. If the request itself was at fault, as with an invalid key, that error is
- * returned unchanged.
+ * Returns the error for a round that ended without a decision. If a node rejected the request itself, for example
+ * because of an invalid key, that node's error is returned unchanged.
  */
 export function noMajority(
   quorum: Quorum,
@@ -109,7 +109,7 @@ export function noMajority(
   const refused = errors.find((error) => !(error instanceof StoreError))
   if (refused !== undefined) return refused
   const why = [...(detail === '' ? [] : [detail]), ...errors.map(({ message }) => message)].join('; ')
-  // The error is permanent if the nodes without a permanent error are fewer than a majority.
+  // The error is permanent if so many nodes have permanent errors that the others cannot form a majority.
   const permanent = errors.filter((error) => error instanceof StoreError && error.permanent).length
   return new StoreError(
     `no majority (${quorum.majority}) of the ${quorum.nodes.length} nodes of the quorum for ${what}: ${why}`,
@@ -129,9 +129,11 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
 }
 
 /**
- * Returns the time since a node may have lost data, or undefined if that time is at least `waitAfterLossMs`. Other
- * clients may still rely on the lost votes, so the node must not vote until the lost leases have expired. Call this
- * after the node's answer, so that a restart just before the answer is noticed.
+ * A node that restarts may forget leases whose holders still rely on them. So the node must not vote for
+ * `waitAfterLossMs`, in which those leases expire. During that wait, this function returns the time since the restart.
+ * Otherwise it returns undefined.
+ *
+ * Call it after the node has answered, so that a restart just before the answer is noticed.
  */
 export async function timeSinceRestartMs(
   { waitAfterLossMs }: Quorum,
@@ -140,7 +142,8 @@ export async function timeSinceRestartMs(
 ): Promise<number | undefined> {
   if (waitAfterLossMs === 0 || store.keptForMs === undefined) return undefined
   const keptForMs = await store.keptForMs(call).catch((cause: unknown) => {
-    // The acquire or renewal before this request has been applied, so the outcome must not be `none`.
+    // Only this check has failed. The node has already applied the acquire or renewal, so the error must not have the
+    // outcome `none`, which means that nothing was applied.
     const permanent = cause instanceof StoreError && cause.permanent
     throw new StoreError(messageOf(cause), { outcome: 'unknown', permanent, cause })
   })

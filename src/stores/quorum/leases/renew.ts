@@ -57,7 +57,10 @@ export function renew(quorum: Quorum, leases: readonly RenewRequest[], call?: Ca
   })
 }
 
-/** Renews on one node. A recently restarted node renews too, but its answer is not counted. */
+/**
+ * Renews the leases on one node. If the node was restarted recently, its `renewed` answers become `unknown`, so that
+ * they do not count towards a majority.
+ */
 async function renewOn(quorum: Quorum, store: LeaseStore, leases: readonly RenewRequest[], call: CallOptions) {
   const outcomes = await store.renew(leases, call)
   const keptForMs = await timeSinceRestartMs(quorum, store, call)

@@ -29,8 +29,9 @@ import { Withdrawals } from './withdrawals.js'
 /** Options of `quorumStore`. */
 export interface QuorumStoreOptions {
   /**
-   * The timeout of one request to a node, in ms. An acquire caps it at a third of the caller's timeout. Default 500,
-   * and longer while a majority is slow: see the client's `callTimeoutMs`.
+   * The timeout of one request to a node, in ms. During an acquire, a request gets at most a third of the caller's
+   * timeout. Default 500. The default is extended while a majority of the nodes is slow: see the client's
+   * `callTimeoutMs`.
    */
   nodeTimeoutMs?: number
   /**
@@ -141,8 +142,9 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
 }
 
 /**
- * Waits for the requests in flight. A process may close as soon as a majority has confirmed a release. Without this
- * wait, a slower node could miss the release and keep the lease until it expires.
+ * Waits for the requests in flight. A release resolves as soon as a majority has confirmed it, and the application may
+ * then close the store at once. Without this wait, a slower node could miss the release and keep the lease until it
+ * expires.
  */
 async function waitForNodes(nodes: readonly Node[], clock: Clock, timeoutMs: number): Promise<void> {
   const idle = new AbortController()

@@ -1,4 +1,5 @@
-// The time of day of a quorum. A majority of the nodes must agree on it, so one wrong clock misleads no schedule.
+// Reads the time of day from the nodes of a quorum. A majority must agree on the time, so that one node with a wrong
+// clock cannot make a scheduled job run early or late.
 import type { CallOptions } from '../../../protocol/contract.js'
 import { answersOf, checkCall, type Quorum, round } from './quorum.js'
 

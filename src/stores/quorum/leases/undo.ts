@@ -26,7 +26,10 @@ export class Undo {
     this.#hasLaterAttempt = hasLaterAttempt
   }
 
-  /** Undoes one node's vote, unless a later attempt of this claim may count it. */
+  /**
+   * Undoes one node's vote. If a later attempt with the same claim is running, that attempt may need the vote. The node
+   * is then only noted in `stray`, and the later attempt decides.
+   */
   vote(index: number): void {
     if (this.#hasLaterAttempt()) {
       this.#state.stray.add(index)
@@ -53,8 +56,9 @@ export class Undo {
   }
 
   /**
-   * Ends the claim on one node. A node remembers each withdrawn claim, so withdrawals would bloat the record of a busy
-   * key. If no acquire of the claim can still reach the node, the vote is therefore released instead.
+   * Ends the claim on one node, by a release if possible. A node remembers each withdrawn claim, so many withdrawals
+   * would bloat the record of a busy key. A release is enough if the node has granted the claim and no further acquire
+   * of the claim is on its way to that node.
    */
   #endOn(index: number): void {
     const { withdrawals } = this.#quorum

@@ -31,7 +31,8 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
   const pending = count(votes, 'pending')
   if (pending + count(votes, 'granted') < majority) {
     const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
-    // A node that is down fails at once. Wait for the other nodes while they can still show that the key is held (G13).
+    // The claim cannot win, but a node that is down often fails before the others answer. If the pending nodes can
+    // still show that the key is held, wait for them. The caller then gets a refusal instead of an error (G13).
     return refusals < enough && refusals + pending >= enough ? OPEN : { is: 'impossible', refused: refusals >= enough }
   }
   if (count(votes, 'granted') < majority) return OPEN
@@ -49,10 +50,12 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
 const OPEN: Decision = { is: 'open' }
 
 /**
- * Whether a claim keeps its votes after a split vote, and asks the other nodes again. All claims but one have to
- * withdraw, or none would get a majority. The claim with the smallest token stays; among equal tokens, the first node
- * decides. The proposed tokens cannot be compared instead: a node may grant a higher token than was proposed, and
- * rivals see only the granted token.
+ * Whether this claim wins a split vote. The winner keeps its votes and asks the other nodes again. All other claims
+ * must withdraw, or no claim would get a majority.
+ *
+ * The claim with the smallest granted token wins. If tokens are equal, the claim on the node with the lowest index
+ * wins. Proposed tokens cannot be used for this: a node may grant a higher token than was proposed, and rivals see only
+ * the granted token.
  */
 export function isFirst(votes: readonly Vote[], majority: number): boolean {
   if (!isSplit(votes, majority)) return false
@@ -107,8 +110,8 @@ export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
 }
 
 /**
- * Whether the replaced claim was still the holder. False if so many nodes deny this that the claim cannot have had a
- * majority.
+ * For a request with `replaces`: whether the replaced claim still held the key. Returns false if so many nodes answer
+ * no that the other nodes are fewer than a majority. Returns undefined if no node has answered the question.
  */
 export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
   const answers = votes.flatMap((vote) => {

@@ -47,7 +47,8 @@ export async function* watch(quorum: Quorum, key: string, { claim, signal }: Wat
         yield
         continue
       }
-      // With too few watches left, the caller has to watch again. A watch that ends without an error was closed.
+      // If errors have left too few watches, throw, so that the caller starts a new watch. If all watches have ended
+      // without an error, their stores were closed.
       if (failed > 0 && running < Math.min(majority, watched.length)) throw cause
       if (running === 0) return
       await new Promise<void>((resolve) => {

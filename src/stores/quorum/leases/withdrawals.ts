@@ -1,5 +1,6 @@
-// Prevents orphaned leases on single nodes (G6). An abandoned claim is withdrawn in the background until each node has
-// confirmed it. Until then, grants of that node to that claim do not count.
+// Withdraws abandoned claims in the background, so that no node keeps a lease that has no holder (G6). A withdrawal is
+// retried until the node confirms it. While the withdrawal is pending, a grant from that node to that claim does not
+// count as a vote, because the withdrawal may still cancel the grant.
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -11,7 +12,8 @@ import { idOf } from './claims.js'
 
 const BACKOFF = { minMs: 100, maxMs: 5_000 }
 /**
- * A withdrawal is retried for at least this long. A node that misses it keeps an orphaned lease for up to one ttl.
+ * The retries of a failed withdrawal go on for at least this long. If they all fail, the node keeps an orphaned lease
+ * for up to one ttl.
  */
 const TRY_FOR_MS = 60_000
 

@@ -22,8 +22,8 @@ export const linkOf = (client: object): ClientLink =>
     const link: ClientLink = { breaks: 0, error: undefined }
     const emitter = client as Emits
     for (const event of BREAKS) emitter.on?.(event, () => link.breaks++)
-    // `errorMonitor` only observes. A listener for 'error' would keep the client from reporting errors that the
-    // application does not handle.
+    // If the application has no listener for 'error', the client throws or logs its errors. Adding such a listener here
+    // would suppress that. A listener for `errorMonitor` sees the errors without that side effect.
     emitter.on?.(errorMonitor, (error) => {
       link.error = error
     })

@@ -1,7 +1,11 @@
-// The Lua scripts of the cache. cache/backend/contract.ts specifies each script. An entry has up to three keys in one
-// slot: its text, the ticket in `:load`, and the hash `:writes`. The hash has a marker for each strong write in
-// progress: a field that maps the write's token to an expiry time. The hash's field `lock` names the holder of the
-// lock, and its field `next` names the first waiting writer.
+// The Lua scripts of the cache. cache/backend/contract.ts specifies each script.
+//
+// An entry has up to three keys, all in one Cluster slot. The first key holds the entry's text, which is the cached
+// value with a header. The key `:load` holds the ticket. The key `:writes` is a hash for strong writes, which are
+// writes in a namespace with the consistency 'strong'. The hash has these fields:
+// - One marker for each running write. The field's name is the write's token, and its value is an expiry time.
+// - `lock` names the write that has locked the entry.
+// - `next` names the first write that is waiting for the lock.
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
@@ -25,7 +29,10 @@ local function startCounter(key)
 end
 `
 
-/** Removes expired markers, lets the hash expire with its last marker, and returns whether a marker is left. */
+/**
+ * Removes expired markers from the hash `:writes`, and sets the hash to expire with its latest marker. Returns whether
+ * any marker is left.
+ */
 const PRUNE = `
 local function prune(writes, now)
   local fields, last = call('HGETALL', writes), 0
@@ -56,12 +63,17 @@ local identity = field('server', 'run_id') .. field('replication', 'master_repli
 const EPOCH_MS = 30 * 86_400_000
 
 /**
- * Keys: the number of the last message, the history (a hash of the servers' identities), the epoch of the cache, then
- * the epochs to read. Arguments: the identities of a Cluster's primaries, then the history and the message number that
+ * Keys:
+ * - The number of the last invalidation message.
+ * - The history, which is a digest of the servers' identities.
+ * - The epoch of the whole cache.
+ * - The epochs to read.
+ *
+ * Arguments: the identities of a Cluster's primaries, the history that the caller last saw, and the message number that
  * the caller last saw.
  *
- * A DEL comes before each SET. At maxmemory Redis still allows DEL, and after that first write it allows the rest of
- * the script too.
+ * The script must also work at maxmemory, where Redis refuses SET but allows DEL. Redis checks only a script's first
+ * write, so a DEL comes before each SET.
  */
 const STATUS = `${IDENTITY}
 local sequence = call('GET', KEYS[1])
@@ -94,8 +106,9 @@ return answer
 `
 
 /**
- * Keys: three for each entry. Arguments: token, timeout, then for each entry the start of a text that the caller has
- * already read and cannot use.
+ * Keys: the text, ticket and writes of each entry. Arguments: token, timeout, then one prefix for each entry. If the
+ * caller has read a text that it cannot use, such as an expired value, the prefix is the start of that text. The script
+ * treats a text with that prefix as missing.
  */
 const CLAIM = `${PRUNE}
 local now, own, answers = clock(), ARGV[1] .. ' ', {}
@@ -117,8 +130,10 @@ return answers
 `
 
 /**
- * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each entry. SET comes before DEL, so that
- * a full server refuses the new entry. Redis checks maxmemory only at a script's first write.
+ * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each entry.
+ *
+ * A full server should refuse the new entry, but Redis checks maxmemory only at a script's first write. So the SET
+ * comes before the DEL.
  */
 const FILL = `
 local now, answers = clock(), {}
@@ -156,8 +171,9 @@ const RECENT_TAGS_MS = 600_000
  * Keys: the tag counter, the hash of recent tag invalidations, then the tags. Arguments: the ttl of the tags in ms, and
  * the value that the counter had before the caller's load.
  *
- * Holdfast 0.2 increments the counter without adding to the hash. If the hash lacks an invalidation, the script assumes
- * that each missing tag may have been invalidated.
+ * If a tag has no key in Redis, the script looks in the hash to see whether the tag was invalidated during the load.
+ * The hash can have gaps, for example because Holdfast 0.2 increments the counter without adding to the hash. If there
+ * is a gap, the script assumes that the tag was invalidated.
  */
 const TAG_VERSIONS = `
 local counter = call('GET', KEYS[1]) or startCounter(KEYS[1])
@@ -209,8 +225,11 @@ return 1
 `
 
 /**
- * Runs a list of steps. A step consumes its kind from the arguments, then its own keys and arguments. Every step begins
- * with a command that Redis allows at maxmemory. After that write, Redis allows the rest of the script too.
+ * Runs a list of steps. For each step, the script takes the next argument as the step's kind, and then takes the keys
+ * and arguments which that kind needs.
+ *
+ * Invalidations must also work at maxmemory, where Redis checks only a script's first write. So every step begins with
+ * a write that Redis allows on a full server.
  */
 const INVALIDATE = `${PRUNE}
 local keysTaken, argsTaken = 0, 0
@@ -270,8 +289,8 @@ return {}
 `
 
 /**
- * The steps 'entry' and 'publish' for one entry. This is the most common write, so it has its own script, which
- * normally skips the cost of defining the Lua helpers.
+ * Does the steps 'entry' and 'publish' of `INVALIDATE` for a single entry. This is the most common write, so it has its
+ * own, faster script. The script defines the Lua helpers only in the rare case that the message counter is missing.
  */
 const INVALIDATE_ONE = `
 redis.call('DEL', KEYS[1], KEYS[2])
