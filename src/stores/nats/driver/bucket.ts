@@ -6,12 +6,13 @@ import { DAY_MS } from '../../shared/common.js'
 import type { NatsStatus } from './client.js'
 
 const MS_PER_NS = 1e-6
-/** The largest record: 4 KiB of meta, plus names and withdrawn claims. */
+/** The maximum size of a lease's record: 4 KiB of the user's `meta`, plus names and withdrawn claims. */
 export const RECORD_BYTES = 16_384
 
 /**
- * Whether compare-and-set is safe in a replicated bucket of this server version. Before 2.9.21 only the leader checks
- * the revision. Up to 2.10, a new leader answers before it has applied its log, and replicas can diverge.
+ * Whether compare-and-set is safe in a replicated bucket of this server version. Before 2.9.21, replicas other than the
+ * leader do not check the revision. Before 2.11, a new leader answers before it has applied its log, and replicas can
+ * diverge.
  */
 export function mayReplicate(version = ''): boolean {
   const [major = 0, minor = 0] = version.split('.').map(Number)
@@ -60,7 +61,10 @@ export class BucketCheck {
     return this.#replicas
   }
 
-  /** Refuses a ttl for which the bucket could drop the lease, or its withdrawn claims, too early. */
+  /**
+   * A bucket with `max_age` drops each entry at that age. Throws if the ttl is more than half of `max_age`, because the
+   * bucket could then drop a lease or its withdrawn claims too early.
+   */
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return
     throw new StoreError(

@@ -4,7 +4,7 @@
 export interface NatsEntry {
   readonly key: string
   readonly value: Uint8Array
-  /** The sequence of the stream at which it was written. */
+  /** The sequence number of this write in the bucket's stream. */
   readonly revision: number
   /** When it was written, by the server's clock. */
   readonly created?: Date
@@ -46,7 +46,7 @@ export interface NatsKv {
   keys(): Promise<NatsIterator<string>>
   watch(options: { key: string }): Promise<NatsIterator<NatsEntry>>
   status(): Promise<NatsStatus>
-  /** With `stream`, `jsm` and `subjectForKey`, `prune` can remove entries without leaving delete markers. */
+  /** If a bucket has `stream`, `jsm` and `subjectForKey`, the store's `prune` leaves no delete markers. */
   readonly stream?: string
   readonly jsm?: {
     readonly streams: {

@@ -18,7 +18,7 @@ const NOT_APPLIED = new Set([
   'JetStreamNotEnabled',
 ])
 
-/** Permanent errors, which end a wait. */
+/** Errors that a retry cannot fix. A caller that is waiting for a lease gets them at once. */
 const PERMANENT = new Set(['PermissionViolationError', 'AuthorizationError', 'ClosedConnectionError'])
 
 /** The server's codes for "wrong last sequence". */
@@ -44,7 +44,7 @@ export const isConflict = (error: unknown): boolean => CONFLICTS.has(codeOf(erro
 export const isKeyMissing = (error: unknown): boolean => codeOf(error) === 10_037
 export const isBucketMissing = (error: unknown): boolean => codeOf(error) === 10_059
 
-/** A full stream replaces existing entries, but accepts no new keys. */
+/** The error of a full bucket. Such a bucket refuses new keys, but existing keys can still be overwritten. */
 const FULL = /maximum (bytes|messages) exceeded/
 
 export function failure(error: unknown, what: string): StoreError {

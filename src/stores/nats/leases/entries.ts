@@ -1,6 +1,8 @@
-// Stores each key's record as JSON in a bucket, with compare-and-set on the stream sequence. A grant's token is the
-// sequence of the grant's write, which is unknown in advance. A grant therefore stores 0 as its token, and later writes
-// store the real token.
+// Stores each key's record as JSON in a bucket, with compare-and-set on the entry's revision.
+//
+// The fencing token is the revision of the write that granted the lease. The server assigns the revision, so that write
+// cannot contain the token and stores 0 instead. A read replaces the 0 with the entry's revision. Later writes of the
+// lease, such as renewals, store the real token.
 
 import { StoreError } from '../../../core/errors.js'
 import { foreignValueError } from '../../shared/common.js'
@@ -84,7 +86,7 @@ export function natsRecords(kv: NatsKv, bucket: BucketCheck): VersionedRecords {
       signal.addEventListener('abort', stop)
       try {
         if (signal.aborted) return
-        yield undefined // The watch has started, so the current record must be read.
+        yield undefined // Tells the caller that the watch has started, and that it must read the current record.
         for await (const entry of entries) yield readEntry(entry, key)
       } finally {
         signal.removeEventListener('abort', stop)

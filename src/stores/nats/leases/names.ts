@@ -1,6 +1,6 @@
 // Maps lease keys to bucket keys one-to-one, so different keys never collide. Letters, digits, `_`, `/` and `-` stay as
-// they are. Every other byte of UTF-8 becomes `=` and two hexadecimal digits, including the dot, which separates the
-// parts of a subject.
+// they are. Every other byte of UTF-8 becomes `=` and two hexadecimal digits: `a:b` becomes `a=3Ab`. Dots are escaped
+// too, because NATS uses them to separate the parts of a subject.
 
 import { unescapeKey } from '../../shared/escaped-keys.js'
 

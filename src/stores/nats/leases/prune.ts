@@ -1,5 +1,6 @@
-// Removes keys from a bucket. A bucket's `delete` leaves a permanent marker, so a full bucket would stay full. The
-// entry is therefore purged from the stream, but only up to the sequence that was read. A later write survives.
+// Removes keys from a bucket. A bucket's `delete` leaves a permanent marker, so a full bucket would stay full. This
+// file therefore first tries to purge the key from the bucket's stream. The purge stops at the revision that the caller
+// has read. If another client has written the key since then, that write survives.
 import type { NatsKv } from '../driver/client.js'
 import { failure, isConflict } from '../driver/failure.js'
 
@@ -15,7 +16,10 @@ export async function removeKey(kv: NatsKv, key: string, revision: number): Prom
   }
 }
 
-/** Returns false if nothing was purged, as when the user lacks permission or the bucket maps its subjects. */
+/**
+ * Returns false if nothing was purged. For example, the NATS user may lack the permission to purge, or a subject
+ * mapping may have stored the key under another subject.
+ */
 async function purge(kv: NatsKv, key: string, revision: number): Promise<boolean> {
   const { jsm, stream } = kv
   if (jsm === undefined || stream === undefined || kv.subjectForKey === undefined) return false

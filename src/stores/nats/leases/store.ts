@@ -17,7 +17,7 @@ import { timeMsOf } from './time.js'
 
 /** Options of `natsStore`. */
 export interface NatsStoreOptions {
-  /** The clock that measures how long a holder has not renewed. Default: this machine's. */
+  /** The clock that measures the time since a holder's last renewal. Default: this machine's. */
   readonly clock?: Clock
   /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
@@ -26,8 +26,10 @@ export interface NatsStoreOptions {
 /** A store in a bucket of NATS. */
 export interface NatsStore extends LeaseStore {
   /**
-   * Deletes free keys and returns their number. A key with withdrawn claims stays until this process has observed those
-   * claims for as long as they must be kept. Tokens keep rising, since they are sequences of the whole stream.
+   * Deletes the keys that have no holder, and returns how many it deleted. A withdrawn claim must be remembered for
+   * some time, which starts when this process first sees the claim. Its key is kept until that time is over.
+   *
+   * Tokens keep rising after a key is deleted, because all keys of the bucket draw them from one sequence.
    */
   prune(): Promise<number>
 }

@@ -3,12 +3,12 @@
 import type { NatsKv } from '../driver/client.js'
 import { failure } from '../driver/failure.js'
 
-/** No lease key maps to a name with a dot, so listings skip this entry. */
+/** Dots in lease keys are escaped, so this name cannot collide with a lease, and lists of leases skip it. */
 const CLOCK_KEY = 'holdfast.clock'
 
 /**
- * Returns NaN if the bucket refuses the entry permanently, as a full bucket does. An error would keep schedules on this
- * store from running.
+ * Returns the server's time in ms. After a permanent error, such as a full bucket that refuses the empty entry, it
+ * returns NaN. A schedule asks for this time and can do without it, but an error would keep the schedule from running.
  */
 export async function timeMsOf(kv: NatsKv): Promise<number> {
   try {

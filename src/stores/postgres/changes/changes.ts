@@ -17,9 +17,12 @@ export interface PostgresChangesOptions {
   readonly from?: 'triggers' | 'replication'
   /** The schema of Holdfast's own tables. Default `public`. */
   readonly schema?: string
-  /** The table of changes. The log, triggers and publication are named after it. Default `holdfast_changes`. */
+  /**
+   * The name of Holdfast's table that receives the changes. The log table, the triggers and the publication are named
+   * after it. Default `holdfast_changes`.
+   */
   readonly table?: string
-  /** The columns that triggers record, by the name of the handler. Default: whole rows. */
+  /** The columns that triggers record for each table, such as `{ users: ['id'] }`. Default: whole rows. */
   readonly columns?: Readonly<Record<string, readonly string[]>>
 }
 

@@ -1,4 +1,5 @@
-// The repair step of a change log in Postgres: it compares what is installed with what is wanted.
+// Installs and repairs the tables, triggers and publication that record row changes for `cache.follow` in Postgres. A
+// repair compares the installed objects with the wanted ones, and runs at the start and periodically afterwards.
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
@@ -37,7 +38,7 @@ const LIMIT_WAIT = "set local lock_timeout = '200ms';"
 
 export interface Wanted {
   readonly from: 'triggers' | 'replication'
-  /** The names of the handlers. */
+  /** The tables to follow, as the application named them in `cache.follow`. */
   readonly tables: readonly string[]
   readonly columns: ReadonlyMap<string, readonly string[]>
 }
@@ -100,8 +101,10 @@ export class Installation {
 
   async inspect(): Promise<Inspection> {
     const { structure, partitions, isRecorded } = await this.#describe(await this.#findTables())
-    // A trigger that cannot record a write takes this lock, and then raises a counter that `#describe` has just read.
-    // Reading in the opposite order ensures that a counted write whose transaction is still open is seen here.
+    // When a trigger cannot record a write, it takes the advisory lock 'missed' until its transaction ends. Then it
+    // increments the sequence `_missed`. This method reads in the opposite order: `#describe` has read the sequence,
+    // and the next query looks for the lock. So if the sequence included a write that is still uncommitted, the query
+    // finds that write's lock.
     const [open] = await this.#own.catalog(
       `select 1 from pg_locks join pg_database d on d.oid = database where datname = current_database()
       and locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = ${this.#own.lockKey('missed')} limit 1`,
@@ -117,7 +120,7 @@ export class Installation {
     for (const { obstacle, wasFollowed } of tables) if (obstacle !== undefined && !wasFollowed) throw refusal(obstacle)
   }
 
-  /** A table that a migration has made unfit for replication gets triggers. */
+  /** A migration can make a table unfit for replication. Triggers then record that table's changes instead. */
   #usesTriggers({ obstacle }: FoundTable): boolean {
     return this.#wanted.from === 'triggers' || obstacle !== undefined
   }
@@ -134,7 +137,10 @@ export class Installation {
     return own.create([inbox, log], changeTablesSql(own), [LIMIT_WAIT, firstBatchSql(log), ...steps])
   }
 
-  /** For a missing right, returns an error with the SQL of all steps, so that an administrator is needed only once. */
+  /**
+   * If the role lacks a privilege, returns an error that contains the SQL of all steps. An administrator can then run
+   * everything at once. Other errors are returned unchanged.
+   */
   async #explain(error: unknown, steps: readonly string[]): Promise<unknown> {
     const own = this.#own
     if (own.driver.classify(error) !== 'denied') return error
@@ -147,7 +153,9 @@ export class Installation {
   }
 
   /**
-   * Digests the tables' definitions. It uses the `xmin` of catalog rows, which reveals even a change that was undone.
+   * Hashes the tables' definitions, so that the caller can notice a migration. The hash includes the `xmin` of catalog
+   * rows. It therefore differs even after a change that was undone, such as a trigger that was disabled and enabled
+   * again.
    */
   async #describe(tables: readonly FoundTable[]): Promise<Omit<Inspection, 'isBlind'> & { isRecorded: boolean }> {
     const own = this.#own

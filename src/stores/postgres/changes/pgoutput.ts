@@ -5,7 +5,7 @@ import { parseExactly } from '../../../cache/follow/exact-json.js'
 const BOOLEAN = 16
 /** The types whose text is JSON: int8, int2, int4, json, float4, float8, numeric and jsonb. */
 const JSON_TYPES = new Set([20, 21, 23, 114, 700, 701, 1700, 3802])
-/** The types whose text is also their JSON string: bytea, name, text, bpchar, varchar and uuid. */
+/** The types whose text becomes a JSON string without conversion: bytea, name, text, bpchar, varchar and uuid. */
 const TEXT_TYPES = new Set([17, 19, 25, 1042, 1043, 2950])
 /** Postgres counts time from the year 2000. */
 const EPOCH_US = 946_684_800_000_000n
@@ -17,10 +17,13 @@ interface Relation {
 
 type Row = Record<string, unknown>
 
-/** The name of a table, followed by its changed rows or by null. */
+/** The name of a table, then its changed rows. Null in place of the rows means that any row may have changed. */
 export type ChangeRecord = readonly [table: string, ...rows: (Row | null)[]]
 
-/** A value that only the server can convert to JSON. Until that conversion, `value` holds the value's text. */
+/**
+ * A column value that only the server can convert to JSON, such as an array. `value` is the text from the replication
+ * message at first. The caller replaces it with the converted value.
+ */
 export interface TypedText {
   readonly type: number
   value: unknown

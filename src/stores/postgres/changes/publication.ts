@@ -14,7 +14,7 @@ export const slotNameSql = (own: CacheTables): string =>
 
 export const slotSql = (own: CacheTables): string => `from pg_replication_slots where slot_name = ${slotNameSql(own)}`
 
-/** The row of a table in the publication. */
+/** The `from` and `where` clauses of a query that finds a row if the table is in the publication. */
 export const memberSql = (publication: string, oid: string): string =>
   `from pg_publication_rel r join pg_publication p on p.oid = prpubid where pubname = '${publication}' and prrelid = ${oid}`
 
@@ -22,8 +22,8 @@ const hasColumnListSql = (oid: string): string =>
   `exists (select from pg_publication_rel r where prrelid = ${oid} and to_json(r)->>'prattrs' <> '')`
 
 /**
- * SQL condition: a publication would leave out a column of the table. With `replica identity full`, Postgres refuses
- * updates of such a table.
+ * An SQL condition: the table has a virtual column, or is in a publication with a column list. Either can leave a
+ * column unpublished. If such a table is published with `replica identity full`, Postgres refuses to update it.
  */
 export const isIncompleteSql = (oid: string): string =>
   `(exists (select from pg_attribute where attrelid = ${oid} and attgenerated = 'v') or ${hasColumnListSql(oid)})`
@@ -50,7 +50,10 @@ if (select to_json(p)->>'pubgencols' from pg_publication p where pubname = '${ow
   alter publication ${own.globalName} set (publish_generated_columns = stored);
 end if;`
 
-/** By default Postgres logs only the primary key of an old row, and a handler may need any column. */
+/**
+ * Adds the table to the publication, and sets `replica identity full`. Without that setting, Postgres logs only the
+ * primary key of an old row, but the handlers of `cache.follow` may need any column.
+ */
 export function publishSql(own: CacheTables, table: FollowedTable): string {
   const oid = `${literal(table.quoted)}::regclass`
   return `if (select relreplident from pg_class where oid = ${oid}) <> 'f' then
@@ -63,7 +66,7 @@ if not exists (select ${memberSql(own.globalName, oid)}) then
 end if;`
 }
 
-/** Undoes `publishSql`, so that the updates of an incomplete table work again. */
+/** Undoes `publishSql` for a table that meets `isIncompleteSql`, so that Postgres accepts updates of it again. */
 export function unpublishSql(own: CacheTables, table: FollowedTable): string {
   const oid = `${literal(table.quoted)}::regclass`
   return `if exists (select ${memberSql(own.globalName, oid)}) then
@@ -73,15 +76,20 @@ end if;`
 }
 
 /**
- * Also replaces a slot that was lost in a failover or to `max_slot_wal_keep_size`. Following caches are then cleared.
+ * Creates the slot unless a usable one exists. A slot can be lost in a failover, or by exceeding
+ * `max_slot_wal_keep_size`. Changes may be lost with it, so a new slot makes all caches that follow the log clear
+ * themselves.
  */
 export async function createSlot(own: CacheTables): Promise<void> {
   // A slot whose log the server has deleted has no restart_lsn.
   const usable = `select 1 ${slotSql(own)} and restart_lsn is not null and confirmed_flush_lsn is not null`
   if ((await own.catalog(usable)).length > 0) return
   const creates = "current_setting('holdfast.new_slot') <> ''"
-  // On a busy database the creation fails if its statement has any table open, so a setting carries the slot's name.
-  // The creation waits for all open transactions that have written.
+  // On a busy database, creating a slot fails if the same statement also reads a table. So an earlier statement looks
+  // up the slot's name and passes it on in the setting `holdfast.new_slot`. The setting is empty if a usable slot
+  // exists.
+  //
+  // Postgres creates the slot only after all open transactions that have written data have ended.
   const script = `set transaction isolation level read committed;
 select set_config('lock_timeout', '25s', true) where current_setting('lock_timeout') = '0';
 select pg_advisory_xact_lock(${own.lockKey('slot')}) where not exists (${usable});

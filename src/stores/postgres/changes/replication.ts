@@ -1,7 +1,8 @@
-// Copies changes from a logical replication slot into the change log's inbox table. Caches do not read the slot
-// directly, because a slot has one reader and cannot go back. The change log serves any number of caches, including one
-// that was restored from a backup.
-// The slot is streamed if a replication connection can be opened, and is otherwise polled through the pool.
+// Copies changes from a logical replication slot into the inbox, the table through which changes enter the change log.
+// Caches read the change log instead of the slot, because a slot has only one reader and cannot be rewound. The change
+// log serves any number of caches. It also serves a cache that was restored from a backup and needs older changes.
+//
+// If a replication connection can be opened, the changes are streamed. Otherwise the slot is polled through the pool.
 import { Buffer } from 'node:buffer'
 import { parseExactly } from '../../../cache/follow/exact-json.js'
 import type { Feed } from '../../../cache/follow/sql-log.js'
@@ -23,14 +24,14 @@ const MESSAGES_MAX = 50_000
 const FETCH_MAX = 500
 const VISIBILITY_POLLS_MAX = 100
 /**
- * Each poll decodes open transactions again. To bound the server's load, the pause after a poll is this many times as
- * long as the poll.
+ * At each poll, the server decodes all open transactions from their beginning. To limit that load, a poll that took 1 s
+ * is followed by a pause of `PAUSE_FACTOR` seconds.
  */
 const PAUSE_FACTOR = 9
 const PAUSE_MAX_MS = 30_000
 /**
- * The server logs each start of a decoding. If the role may not mute these lines, polling pauses this long after each
- * move of the slot.
+ * Each read or advance of the slot writes lines to the server's log file. If the role lacks the privilege for `MUTE`,
+ * polling pauses this long after each advance, so that the log file is not flooded.
  */
 const LOGGED_PAUSE_MS = 1_500
 /** Mutes the server's log until the transaction ends. Errors still reach the client. */
@@ -39,11 +40,11 @@ const STREAM_RETRY_MS = 60_000
 const BUSY_RETRY_MS = 500
 const PAGE_BYTES = 8_192n
 const SLOT_IN_USE = '55006'
-/** The classes of SQLSTATE after a migration has dropped or restricted the type of a logged value. */
+/** The SQLSTATE classes with which `convert` fails if a migration has since dropped or restricted a value's type. */
 const UNCONVERTIBLE = /^(22|23|3F|42|XX)/
 
 interface Copied {
-  /** The slot can move here. */
+  /** The position up to which all changes have been copied. The slot may be advanced to it. */
   readonly lsn: string
   readonly hasCopied: boolean
   readonly isMuted: boolean
@@ -58,12 +59,21 @@ export class Replication implements Feed {
   #streaming: { readonly stream: SlotStream; readonly output: PgOutput } | undefined
   #streamAtMs = 0
   #pollAtMs = 0
-  /** The pause after any process has moved the slot, so that more processes do not log more lines. */
+  /**
+   * How long polling pauses after the slot has advanced, even if another process advanced it. Otherwise each additional
+   * process would add lines to the server's log file.
+   */
   #afterMoveMs = 0
   #lastConfirmed = 0n
-  /** Makes the next copy record only which tables have changed, to get past a value that cannot be converted. */
+  /**
+   * Set when a value could not be converted. The next copy then leaves out the rows and records only which tables have
+   * changed. Otherwise every retry would fail on the same value.
+   */
   #omitsRows = false
-  /** The end of the write-ahead log at an earlier time, which the slot has yet to reach. */
+  /**
+   * Measures the lag. `lsn` was the end of the write-ahead log at the time `atMs`. When the slot reaches `lsn`, all
+   * changes from before `atMs` have been copied.
+   */
   #goal: { readonly lsn: bigint; readonly atMs: number } | undefined
   #completeAtMs: number
 
@@ -80,8 +90,9 @@ export class Replication implements Feed {
     const { end, confirmed } = parseState(state)
     const atMs = this.#clock.monoMs()
     const behindMs = atMs - this.#completeAtMs
-    // During an open transaction the write-ahead log is flushed in whole pages, which can cut off its last record. A
-    // stream cannot pass that record, so at a page boundary the goal is set two pages earlier.
+    // While a transaction is open, the server flushes the write-ahead log in whole pages. The flushed part can then end
+    // in the middle of a record. A stream stops before that record, so it would not reach a goal at `end`. If `end` is
+    // on a page boundary, the goal is therefore set two pages earlier.
     const lsn = end % PAGE_BYTES === 0n ? end - 2n * PAGE_BYTES : end
     if (confirmed >= lsn) this.#goal = { lsn, atMs }
     if (this.#goal !== undefined && confirmed >= this.#goal.lsn) {
@@ -107,7 +118,8 @@ export class Replication implements Feed {
     const { stream, output } = this.#streaming
     const taken = await stream.peek(isAtEnd ? 0n : end)
     const pool = executorFor(this.#own.driver, this.#own.call)
-    // Reading the same messages again would start from the wrong state, so a failure needs a new stream.
+    // `output` keeps state from the messages that it has parsed, so it cannot parse them a second time. After a failed
+    // copy, the stream is therefore closed. The next attempt starts with a new stream and a new parser.
     const hasCopied = await this.#copy(pool, output, taken.messages).catch(async (error: unknown) => {
       await stream.close()
       throw error
@@ -118,12 +130,15 @@ export class Replication implements Feed {
   }
 
   async release(): Promise<void> {
-    // The next reader measures its lag anew.
+    // If this process reads the slot again later, its lag is counted from this moment.
     this.#completeAtMs = this.#clock.monoMs()
     await this.#streaming?.stream.close()
   }
 
-  /** Returns whether streaming is possible. That includes the case that another process is using the slot. */
+  /**
+   * Tries to open a stream. Returns false if streaming is unavailable, and the caller must poll instead. If another
+   * process is using the slot, no stream is opened, but the result is true.
+   */
   async #openStream(): Promise<boolean> {
     const client = replicationClient(this.#client)
     const stream = client && new SlotStream(client, this.#clock)
@@ -135,7 +150,7 @@ export class Replication implements Feed {
     return isOpen !== undefined
   }
 
-  /** The slot moves after the copy has been committed, so a crash between the two only causes duplicates. */
+  /** Commits the copied changes first, and then advances the slot. A crash in between causes only duplicates. */
   async #poll(endLsn: string): Promise<boolean> {
     const own = this.#own
     const copied = await own.driver.transaction((tx) => this.#peekAndCopy(executorOf(tx), endLsn))
@@ -246,8 +261,10 @@ async function convert(executor: Executor, typed: readonly TypedText[]): Promise
 }
 
 /**
- * A commit is in the write-ahead log before queries can see it, for as long as it waits for a synchronous standby. An
- * invalidation in that time would let the old row be cached again. A transaction locks its own id until it is visible.
+ * Waits until queries can see the changes of these transactions. While a commit waits for a synchronous standby, it is
+ * already in the write-ahead log, but queries still return the old row. If a cache were invalidated then, it could load
+ * and store the old row again. A transaction holds a lock on its own id until its changes are visible, so this function
+ * polls `pg_locks`.
  */
 async function untilVisible(executor: Executor, xids: ReadonlySet<number>): Promise<void> {
   const sleepIfRunning = `select pg_sleep(0.01)::text where exists (select from pg_locks

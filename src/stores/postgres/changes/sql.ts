@@ -1,5 +1,7 @@
-// The PL/pgSQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
-// Each step checks first, so it needs no rights and no locks if there is nothing to do.
+// The PL/pgSQL that creates the tables and triggers of a change log. Triggers write a record of each changed row to the
+// inbox table. The records are later moved to the log table, which caches read (see cache/follow/sql-log.ts).
+//
+// Each step first checks whether it has anything to do. If not, the step needs no privileges and takes no locks.
 import { digest } from '../../../cache/follow/digest.js'
 import type { CacheTables } from '../driver/cache-tables.js'
 import type { Objects } from '../driver/catalog.js'
@@ -7,7 +9,7 @@ import { identifier, literal, NOW } from '../driver/names.js'
 
 export interface FollowedTable {
   readonly quoted: string
-  /** `schema.table`, as the records have it. */
+  /** The table's name in the records of the change log: `schema.table`. */
   readonly recordedName: string
   /** Undefined for whole rows. */
   readonly columns: readonly string[] | undefined
@@ -51,8 +53,9 @@ end if;`
 
 /** Brings the trigger function up to date, and creates the sequence that counts unrecorded writes. */
 export function upgradeSql(own: CacheTables): string {
-  // Earlier versions of Holdfast left the default privileges on these tables, so they are revoked here. A role that may
-  // insert keeps its rights, because a running cache may be using it to follow the log.
+  // If an earlier version of Holdfast created the inbox and the log, other roles may have access to them through
+  // default privileges. That access is revoked here. A role with the insert privilege keeps its access, because a
+  // running cache may be connected as that role.
   const isReaderByDefault = `case grantee when 0 then true else not has_table_privilege(grantee, oid, 'insert')
       and acl.grantee in (select given.grantee from pg_default_acl, aclexplode(defaclacl) given where defaclobjtype = 'r') end`
   return `if ${isOutdatedSql(own)} then
@@ -78,7 +81,7 @@ export const isOutdatedSql = (own: CacheTables, columns?: readonly string[]): st
 const versionOf = (own: CacheTables, columns?: readonly string[]): string =>
   `-- version ${digest(functionBody(own, columns))}`
 
-/** The function has the rights of its owner, so that the roles that write need none on the inbox. */
+/** The function runs as its owner, so the application's roles need no privileges on the inbox. */
 function createFunctionSql(own: CacheTables, columns?: readonly string[]): string {
   const body = `${versionOf(own, columns)}\n${functionBody(own, columns)}`
   return `create or replace function ${functionName(own, columns)}() returns trigger language plpgsql
@@ -87,11 +90,13 @@ revoke all on function ${functionName(own, columns)}() from public;`
 }
 
 /**
- * At the first changed row of a transaction, the trigger locks the inbox table and tests it with an empty insert. A
- * setting remembers the success. The real insert is outside the exception block, where it needs no extra transaction
- * id.
- * If the inbox is missing or locked, the application's write goes on unrecorded. The trigger then advances the sequence
- * `_missed` to tell the following caches. Its advisory lock shows them that the transaction is still open.
+ * The body of the trigger function. At the first changed row of a transaction, the trigger locks the inbox table and
+ * tests it with an insert of zero rows. If the test succeeds, a setting lets the rest of the transaction skip the test.
+ * The real insert is outside the exception block, because a write inside such a block uses up an extra transaction id.
+ *
+ * If the inbox is missing or locked, the application's write succeeds, but is not recorded. The trigger then increments
+ * the sequence `_missed`, which tells the caches that they have missed a change. The trigger also takes an advisory
+ * lock, which tells the caches that the transaction is still open.
  */
 function functionBody(own: CacheTables, columns?: readonly string[]): string {
   const inbox = own.name()
@@ -141,7 +146,10 @@ export const treeSql = (oid: string): string => `with recursive tree(id) as (
 
 const oidOf = ({ quoted }: FollowedTable): string => `to_regclass(${literal(quoted)})`
 
-/** The table's name is the argument of the triggers, so that its partitions report the same name. */
+/**
+ * The `from` and `where` clauses of a query for Holdfast's triggers on a table and its partitions. Each trigger has the
+ * table's name as its argument, so that a change in a partition is recorded under the table's name.
+ */
 const ownTriggersSql = (table: FollowedTable, name: string): string => `from pg_trigger where tgname = '${name}'
   and tgargs = convert_to(${literal(table.recordedName)}, getdatabaseencoding()) || decode('00', 'hex')`
 
@@ -156,8 +164,10 @@ export function hasTriggersSql(own: CacheTables, table: FollowedTable): string {
 }
 
 /**
- * Only a starting process narrows the recorded columns. A later repair that finds a trigger with other columns widens
- * it to whole rows. Otherwise two versions of the application would undo each other's work again and again.
+ * Installs the triggers of a table. Two versions of the application may run at once and want different columns
+ * recorded. If every repair installed its own choice, the two versions would keep replacing each other's trigger. So a
+ * process replaces a trigger with its own choice only at its start. If a later repair finds a trigger that records
+ * other columns, it switches the trigger to whole rows, which suit both versions.
  */
 export function triggersSql(own: CacheTables, table: FollowedTable, when: 'start' | 'later'): string {
   const trigger = (name: string, events: string, each: string, columns?: readonly string[]): string => {
@@ -189,6 +199,6 @@ end;`
   ].join('\n')
 }
 
-/** Tells the followers that changes of the table may have gone unrecorded. */
+/** Tells the caches that follow the log that changes of the table may have gone unrecorded. */
 export const recordGap = (own: CacheTables, { recordedName }: FollowedTable): string =>
   `insert into ${own.name()} (record) values (${literal(JSON.stringify([recordedName, null]))});`

@@ -1,6 +1,8 @@
-// A replication connection of pg that reads the slot. It holds the slot's advisory lock, so other processes do not
-// poll.
-// Messages are buffered until the follower takes them, and the slot moves only when the follower confirms them.
+// Streams changes from the replication slot over a replication connection of pg. The connection holds the slot's
+// advisory lock, which keeps other processes from polling the slot.
+//
+// Messages are buffered. The caller reads them with `peek`, copies them, and calls `confirm`. Only then does the slot
+// advance past them.
 import { Buffer } from 'node:buffer'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
@@ -11,10 +13,16 @@ import { slotNameSql } from './publication.js'
 
 const BUFFER_BYTES = 2 ** 20
 const CONNECT_MS = 5_000
-/** Must be shorter than the time after which another process replaces a reader that makes no progress. */
+/**
+ * How long `peek` and `close` wait for the server. If a reader of the change log makes no progress for some time,
+ * another process takes over from it. This wait must be shorter than that time.
+ */
 const WAIT_MS = 1_000
 const STATUS_MS = 1_000
-/** If the follower takes no messages for this long, this class or the server frees the slot. */
+/**
+ * If `peek` is not called for this long, the stream closes itself to free the slot. If the whole process is stalled for
+ * this long, the server ends the connection.
+ */
 const ABANDONED_MS = 10_000
 
 interface Protocol {
@@ -27,7 +35,7 @@ interface Protocol {
 
 export interface Messages {
   readonly messages: readonly Buffer[]
-  /** The slot can move here when the messages have been copied. */
+  /** The position to which the slot may advance once the messages have been copied. */
   readonly lsn: bigint
 }
 
@@ -35,7 +43,7 @@ export interface Messages {
 export function replicationClient(pool: PostgresClient): PgClient | undefined {
   const { options, Client } = pool as PgPoolExtras
   if (typeof Client !== 'function' || options === undefined) return undefined
-  // The pool's password is not enumerable.
+  // The pool makes `password` non-enumerable, so spreading `options` would leave it out.
   const { password } = options as { password?: unknown }
   const client = new Client({ ...options, password, replication: 'database', query_timeout: 0 })
   return typeof (client.connection as Partial<Protocol> | undefined)?.sendCopyFromChunk === 'function'
@@ -76,12 +84,14 @@ export class SlotStream {
     const key = own.lockKey('slot')
     try {
       await this.#client.connect()
-      // Behind a pooler that ignores the parameter `replication`, this fails before the session is changed.
+      // A pooler may ignore the parameter `replication` and supply an ordinary, shared session. This command fails in
+      // such a session, so it comes before the statements that take a lock and change a setting.
       await first('IDENTIFY_SYSTEM')
       const slot = await first(`select ${slotNameSql(own)}::text as value where pg_try_advisory_lock(${key})`)
       if (slot === undefined) return false
-      // A polling process frees the lock between copying changes and moving the slot. If a process is waiting for the
-      // lock, this stream gives way, since it would otherwise keep the lock indefinitely.
+      // A process that polls the slot releases the lock after copying changes, and needs it again to advance the slot.
+      // This stream may have taken the lock in between, and would keep it indefinitely. So the stream pauses briefly,
+      // and gives up if another process is then waiting for the lock.
       await first(`select pg_sleep(0.05), set_config('wal_sender_timeout', '${ABANDONED_MS}', false)`)
       const waiter = `select 1 as value from pg_locks where not granted and (classid::bigint << 32 | objid::bigint) = ${key}`
       if ((await first(waiter)) !== undefined) return false
@@ -105,7 +115,10 @@ export class SlotStream {
     }
   }
 
-  /** Returns the buffered messages, after a short wait for those up to `endLsn`. They stay until `confirm`. */
+  /**
+   * Waits briefly for the messages up to `endLsn`, and returns all buffered messages. They stay in the buffer until
+   * `confirm` is called.
+   */
   async peek(endLsn: bigint): Promise<Messages> {
     this.#takenMs = this.#clock.monoMs()
     const isReady = (): boolean => this.#receivedLsn >= endLsn || this.#bytes >= BUFFER_BYTES || this.isClosed
@@ -127,7 +140,7 @@ export class SlotStream {
     this.#sendStatus(false)
   }
 
-  /** Resolves when the server has freed the slot, or has not answered for a moment. */
+  /** Ends the connection, and waits up to `WAIT_MS` for the server to free the slot. */
   async close(): Promise<void> {
     if (this.isClosed) return
     this.isClosed = true

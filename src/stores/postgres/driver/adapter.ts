@@ -3,7 +3,7 @@ import type { Cells, Statement } from '../../shared/sql/driver.js'
 
 export type Row = Readonly<Record<string, unknown>>
 
-/** Reads a row by position, since `transform` of postgres.js can rename columns and replace null. */
+/** Reads a row by position. The `transform` option of postgres.js can rename columns and replace nulls. */
 export const cellsOf = (row: object): Cells => Object.values(row).map((cell: unknown) => cell ?? null)
 
 export interface RunOptions {
@@ -31,11 +31,17 @@ export interface Adapter {
 
 export interface ListenEvents {
   onMessage(payload: string): void
-  /** The connection was lost, so notifications may be missing. `reconnected`: the client has subscribed again. */
+  /**
+   * Called after the connection was lost, so notifications may have been missed. `reconnected` is true if the client
+   * library has already subscribed again.
+   */
   onLost(reconnected: boolean): void
 }
 
 export interface Subscription {
-  /** `halfOpen`: the connection receives nothing, so its other subscriptions must move to a new connection. */
+  /**
+   * Pass `halfOpen` if the connection has stopped receiving. The other subscriptions that share the connection must
+   * then move to a new one.
+   */
   close(halfOpen?: boolean): void
 }

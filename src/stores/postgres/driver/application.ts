@@ -1,4 +1,5 @@
-// Runs statements in an open transaction. Errors of the client library pass through: the application decides on a retry.
+// Runs statements in a transaction that the application has opened. Errors of the client library are not wrapped, so
+// that the application can recognize them and decide whether to retry.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { Executor, Statement } from '../../shared/sql/driver.js'
 import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
@@ -27,7 +28,8 @@ export async function join(tx: unknown): Promise<Executor> {
   ormOfTransaction(tx)
   const executor = executorOf(tx)
   if (isKnownToBeOpen(tx)) return executor
-  // The server refuses LOCK TABLE outside a transaction. Every role may read this catalog, which hardly ever changes.
+  // LOCK TABLE serves as a test, because the server refuses it outside a transaction. The lock on `pg_am` is harmless:
+  // every role may read that catalog, and it hardly ever changes.
   await executor.query('lock table pg_catalog.pg_am in access share mode').catch((error: unknown) => {
     throw codeOf(error) === '25P01' ? outsideTransaction(tx) : error
   })

@@ -1,4 +1,4 @@
-// Names and creates the tables of a change log or a journal.
+// Names and creates the cache's tables in Postgres: those of `postgresChanges` or of `postgresJournal`.
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { type Executor, executorFor } from '../../shared/sql/driver.js'
@@ -37,7 +37,9 @@ export class CacheTables {
     return `hashtextextended(${literal(hashed(`${this.globalName} ${purpose}`))}, 0)`
   }
 
-  /** Makes a query count as a write. A standby then refuses it, and the driver moves to the primary. */
+  /**
+   * Adds a delete of zero rows to a query. A standby then refuses the query, and the driver reconnects to the primary.
+   */
   asWrite(query: string): string {
     return withCte(`as_write as (delete from ${this.name()} where false)`, query)
   }
@@ -87,5 +89,8 @@ export async function textRows(executor: Executor, text: string, ...values: stri
   return (await executor.query(text, values)).rows.map((cells) => cells.map(String))
 }
 
-/** SQL for the array of a parameter's lines. The client libraries differ in how they send arrays. */
+/**
+ * SQL that splits a text parameter into an array of lines. Lists are passed as text, because the client libraries
+ * differ in how they send arrays.
+ */
 export const linesOf = (parameter: string): string => `string_to_array(${parameter}, chr(10))`

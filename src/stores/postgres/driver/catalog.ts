@@ -1,5 +1,6 @@
-// Creates and inspects the tables of a feature. Migration tools that drop all tables leave functions alone. So if a
-// function of the feature exists without its tables, the tables were lost, and this is not a first installation.
+// Creates and inspects the tables of a feature, such as leases or the change log. Missing tables can mean a first
+// installation, or that the tables were dropped and their data is lost. Migration tools that drop all tables leave
+// functions in place. So if one of the feature's functions exists, the missing tables were dropped.
 import { type Executor, INSTALL_TIMEOUT_MS } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
 import type { PostgresDriver } from './driver.js'
@@ -8,7 +9,7 @@ import { hashed, literal, type PostgresNames } from './names.js'
 /** The objects of a feature, by their quoted names. */
 export interface Objects {
   readonly tables: readonly string[]
-  /** Functions, any of which proves an earlier installation. */
+  /** If any of these functions exists, the feature has been installed before. */
   readonly functions: readonly string[]
   /** A row that one of the tables must have. */
   readonly requiredRow?: { readonly table: string; readonly where: string }
@@ -38,7 +39,10 @@ end`)}`
   return { name, sql }
 }
 
-/** Queries the catalogs, which gives one snapshot. `to_regclass` could see half of a concurrent installation. */
+/**
+ * Returns the names of the objects that exist. The query reads the catalog tables, so it sees a single snapshot. Calls
+ * of `to_regclass` do not share a snapshot, and could see only half of a concurrent installation.
+ */
 export async function existing(executor: Executor, { tables, functions }: Objects): Promise<string[]> {
   const exists = (catalog: string, prefix: string) => (name: string) =>
     `(exists (select from pg_${catalog} join pg_namespace n on n.oid = ${prefix}namespace
@@ -59,9 +63,9 @@ export async function inspectTables(executor: Executor, objects: Objects): Promi
 }
 
 /**
- * Returns a function that runs `sql` in the background at its first call, to update tables of an earlier version. The
- * tables must work without this SQL, and the SQL must not wait for locks. After a failure, the next process tries
- * again.
+ * Returns a function that upgrades the tables of an earlier Holdfast version. Its first call runs `sql` in the
+ * background, and later calls do nothing. A failure is ignored, and the next process that starts tries again. So the
+ * tables must also work without the upgrade. The SQL must not wait for locks.
  */
 export function migrateOnce(driver: PostgresDriver, sql: string): () => void {
   let hasStarted = false

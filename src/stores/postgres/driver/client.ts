@@ -9,7 +9,7 @@ import { pgAdapter } from './pg.js'
 import type { PgPool } from './pg-pool.js'
 import { type PostgresJs, postgresJsAdapter } from './postgres-js.js'
 
-/** A Pool of pg (node-postgres) 8, or the `sql` of postgres.js 3. Typed by the methods that are called. */
+/** A Pool of pg (node-postgres) 8, or the `sql` of postgres.js 3. The type lists only the methods that are used. */
 export type PostgresClient = PgPool | PostgresJs
 
 const EXPECTED = 'must be a Pool of pg (new Pool(...)), or the sql of postgres.js (postgres(...))'

@@ -11,10 +11,16 @@ import { classify, codeOf } from './failure.js'
 import { viaPrimary } from './proxies.js'
 import { inTransaction } from './transaction.js'
 
-/** After a failover, a statement may need one attempt per pooled connection. It gets this many more. */
+/**
+ * After a failover, every pooled connection may still lead to the old primary. A statement therefore gets one attempt
+ * per connection, plus this many.
+ */
 const SPARE_ATTEMPTS = 5
 
-/** A proxy has sent a prepared statement over a connection that has not parsed it. */
+/**
+ * The errors of a proxy that switches server connections between statements. A prepared statement is then unknown on
+ * the connection, or already exists there.
+ */
 const NOT_PREPARED = new Set(['26000', '42P05'])
 
 export class PostgresDriver implements Driver {
@@ -34,7 +40,10 @@ export class PostgresDriver implements Driver {
     this.#prepares = prepare
   }
 
-  /** While one batch is being committed, the next is executed. A pool of two connections gets one batch at a time. */
+  /**
+   * With two batches in flight, the server executes one while it commits the other. A pool of at most two connections
+   * sends only one batch at a time.
+   */
   get batchesInFlight(): number {
     return this.adapter.connections <= 2 ? 1 : 2
   }
@@ -55,8 +64,8 @@ export class PostgresDriver implements Driver {
   }
 
   /**
-   * Takes an error of `transaction`. If a standby caused it, ends old connections and returns whether the pool reaches
-   * the primary.
+   * Call this with an error that `transaction` threw. If the error came from a standby, this method ends the pool's old
+   * connections to the standby. Returns true if it then reaches the primary, so that a retry can succeed.
    */
   async failOver(error: unknown): Promise<boolean> {
     if (!isReadOnly(codeOf(error) ?? '', false)) return false

@@ -5,15 +5,20 @@ import { StoreError } from '../../../core/errors.js'
 import type { Adapter } from './adapter.js'
 import { viaPrimary } from './proxies.js'
 
-/** A standby answers a write with 25006, and `begin read write` with 0A000. */
+/**
+ * A standby refuses a write with the code 25006. It refuses `begin read write`, which is sent for an `isolated`
+ * statement, with 0A000.
+ */
 export const isReadOnly = (code: string, isolated: boolean): boolean =>
   code === '25006' || (isolated && code === '0A000')
 
 /**
- * `$1` is an age in ms. Returns `primary`, `read-only` for a primary whose sessions are read-only by default, or
- * `standby`. A connection to a standby that is older than `$1` ends itself instead. The sleep keeps that connection
- * from
- * sending a row first. Otherwise postgres.js would treat the row as part of the next answer.
+ * Asks which kind of server a connection leads to. The answer is `primary`, `standby`, or `read-only` for a primary
+ * whose sessions are read-only by default.
+ *
+ * If the server is a standby and the connection is more than `$1` ms old, the query terminates the connection instead
+ * of answering. The sleep keeps the query from returning a row before the termination takes effect. postgres.js would
+ * treat such a row as part of the next query's answer.
  */
 const CHECK = `select case
   when not pg_is_in_recovery() then case current_setting('default_transaction_read_only') when 'on' then 'read-only' else 'primary' end
@@ -22,8 +27,8 @@ const CHECK = `select case
 from pg_stat_activity where pid = pg_backend_pid()`
 
 /**
- * Returns the kind of server that the pool reaches, as `CHECK` names it. First ends connections to a standby that are
- * older than the call, one at a time.
+ * Runs `CHECK` until a connection answers, and returns the answer. Each run that gets no answer has ended one
+ * connection to a standby. Connections that were opened after `call.sinceMonoMs` are not ended.
  */
 export async function serverBehind(
   adapter: Adapter,
@@ -42,7 +47,7 @@ export async function serverBehind(
       })
       return row?.[0]
     } catch (error) {
-      // An unknown outcome means that the connection has ended itself, so the next one is checked.
+      // An unknown outcome means that `CHECK` has terminated its connection. The loop then checks the next connection.
       if (!(error instanceof StoreError) || error.outcome === 'none') return 'standby'
     }
   }

@@ -1,5 +1,6 @@
-// Turns the errors of server and client library into StoreErrors, which say whether the statement was applied.
-// After an error of the server, the statement was rolled back. After a shutdown or a broken connection, that is unknown.
+// Turns errors of the server and of the client library into StoreErrors, which say whether the statement was applied.
+// If the server reported an ordinary error, it has rolled the statement back. If the server shut down or the connection
+// broke, the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
@@ -39,9 +40,9 @@ const ADVICE: readonly (readonly [string, string])[] = [
 ]
 
 /**
- * Permanent errors, which end a wait at once: a refused login, a missing database, schema, table or right, another
- * program's table of the same name, a name that the encoding cannot carry. A standby is not among them, since it may be
- * promoted.
+ * Errors that a retry cannot fix. A caller that is waiting for a lease gets them at once. They are: a refused login; a
+ * missing database, schema, table or privilege; another program's table with the same name; a name that the database's
+ * encoding cannot represent. Errors from a standby are not permanent, because the standby may be promoted.
  */
 const PERMANENT = /^(28|3D000|3F000|42501|42883|42P01|4270[34]|22021|22P05)/
 
@@ -68,7 +69,7 @@ const KINDS: Readonly<Record<string, FailureKind>> = {
   '42P01': 'missing', // a table
   '42883': 'missing', // a function
   '42704': 'missing', // the row type of a table, in a function that survived the table
-  '23502': 'missing', // the first token of a key is null, since the meta table is empty
+  '23502': 'missing', // the row of the meta table, without which a key's first token is null
   '40001': 'conflict',
   '40P01': 'conflict',
   '42501': 'denied',
@@ -76,7 +77,10 @@ const KINDS: Readonly<Record<string, FailureKind>> = {
 
 export const classify = (error: unknown): FailureKind => KINDS[codeOf(error) ?? ''] ?? 'other'
 
-/** Whether a single key can cause the error of a batch, by its data or by a concurrent insert of its row. */
+/**
+ * Whether one key may have made a whole batch fail. For example, the key's data was invalid, or another transaction was
+ * inserting the key's row.
+ */
 export const isPerKeyError = (error: StoreError): boolean => /^(22|23|54|P0|55P03)/.test(codeOf(error) ?? '')
 
 /** The client libraries raise these errors before they send a statement. */

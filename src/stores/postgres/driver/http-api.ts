@@ -1,16 +1,17 @@
-// Revokes the access of HTTP API roles to Holdfast's tables. Supabase and Neon offer all tables of `public` over HTTP,
-// and grant these roles all rights on new tables. An HTTP client could then read a lease's claim and use it to release
-// the lease.
+// Keeps Holdfast's tables out of the HTTP APIs of Supabase and Neon. These services expose all tables of `public` over
+// HTTP, and grant the API's roles (`ROLES`) all privileges on new tables. Any HTTP client could then read a lease's
+// claim and use it to release the lease.
 import { literal } from './names.js'
 
 const ROLES = "('anon', 'anonymous', 'authenticated')"
 
-/** How long the change may wait for a table lock, since renewals queue behind it. */
+/** Keeps the wait for a table lock short, because lease renewals queue behind the waiting statement. */
 const LOCK_TIMEOUT_MS = 200
 
 /**
- * Takes quoted table names. The SQL does nothing if the current role does not own the tables, or if they are locked.
- * A later `grant ... on all tables` would undo the revocation, so a policy keeps these roles out as well.
+ * Returns SQL that revokes the API roles' privileges on `tables`, whose names must be quoted. A later `grant ... on all
+ * tables` would restore the privileges, so the SQL also adds a row security policy against these roles. The SQL does
+ * nothing if the current role does not own the tables, or if the tables are locked.
  */
 export const denyApiRolesSql = (tables: readonly string[]): string =>
   `do ${literal(`declare

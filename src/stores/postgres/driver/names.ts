@@ -93,8 +93,8 @@ export function namesOf(given: PostgresNames = {}): Names {
 }
 
 /**
- * A short name for a text of any length. Postgres truncates the names of channels and prepared statements, so two
- * long names with the same beginning would collide.
+ * Hashes any text into a short name for a channel or a prepared statement. Postgres truncates long names, so two
+ * unhashed names with the same beginning could collide.
  */
 export function hashed(text: string): string {
   let hash = 0xcbf29ce484222325n // FNV-1a, 64 bits

@@ -6,7 +6,10 @@ import type { ListenEvents, Subscription } from './adapter.js'
 import { failure } from './failure.js'
 import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
 
-/** A LISTEN that is not answered in time ends the connection, since pg sends nothing else before the answer. */
+/**
+ * pg sends one query at a time, so an unanswered LISTEN blocks the connection. After this long, the connection is
+ * ended.
+ */
 const LISTEN_TIMEOUT_MS = 5_000
 
 interface Subscriber {
@@ -16,9 +19,9 @@ interface Subscriber {
 }
 
 /**
- * The listening connection of a pool, which other copies of this library share. Raise the number in
- * 'postgres.listener.1' when the
- * methods of SharedConnection change.
+ * Returns the object that holds a pool's listening connection. If an application loads several copies of Holdfast, they
+ * share this object, even if their versions differ. So when the methods of SharedConnection change, raise the number in
+ * 'postgres.listener.1'.
  */
 const connectionOf = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
@@ -55,7 +58,7 @@ class SharedConnection {
   readonly #subscribers = new Set<Subscriber>()
   readonly #opened: Promise<PgConnection>
   #lastQuery: Promise<unknown> = Promise.resolve()
-  /** Ends the connection, or returns it to the pool. Undefined after the end. */
+  /** Ends the connection, or returns it to the pool. `#stop` calls it once and then clears it. */
   #end: ((abruptly: boolean) => void) | undefined
   #hasEnded = false
 

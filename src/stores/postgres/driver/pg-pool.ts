@@ -38,15 +38,16 @@ export type PooledConnection = Awaited<ReturnType<PgPool['connect']>>
 type ConnectCallback = (error: unknown, connection: PooledConnection | undefined) => void
 
 /**
- * Takes a connection from the pool, by callback where the pool supports it. A server that shuts down can send its error
- * right after the handshake. A promise would resolve too late to attach a listener for that error.
+ * Takes a connection from the pool and attaches an error listener to it. A server that is shutting down can send an
+ * error right after the handshake. Without a listener, that error would crash the process. The promise of
+ * `pool.connect()` resolves too late to attach the listener, so the callback form is used if the pool supports it.
  */
 export function connected(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {
     const take = (connection: PooledConnection) => {
       if (!withErrorListener.has(connection)) {
         withErrorListener.add(connection)
-        connection.on('error', () => {}) // the running query rejects as well
+        connection.on('error', () => {}) // the error also rejects the running query, and is handled there
       }
       resolve(connection)
     }

@@ -51,7 +51,8 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
               tx.unsafe(text, values as never[], options),
             ) as Promise<readonly Row[]>
         : () => sql.unsafe(text, values as never[], options)
-      // postgres.js does not say when a statement gets its connection, so the wait and the statement share one timeout.
+      // With `spareMs`, the wait for a connection may take `timeoutMs + spareMs`, and the statement another
+      // `timeoutMs`. postgres.js does not report when the wait ends, so a single timer covers the sum.
       const limitMs = spareMs > 0 ? 2 * timeoutMs + spareMs : timeoutMs
       return (await run(label, limitMs, send)).map(cellsOf)
     },
@@ -85,9 +86,9 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
 }
 
 /**
- * postgres.js remembers a LISTEN that failed on a standby, and rejects later ones with that error even after a
- * promotion. So the channel is removed from its memory. As a side effect, another store on the same channel gets no
- * notifications until it next tests its subscription.
+ * A LISTEN fails on a standby. postgres.js remembers the failure, and rejects every later LISTEN on that channel, even
+ * after the standby is promoted. So this function deletes the channel from the library's internal list. As a side
+ * effect, another store on the same channel gets no notifications until that store next tests its subscription.
  */
 function removeFailedChannel({ listen }: { listen: unknown }, channel: string): void {
   delete (listen as { channels?: Record<string, unknown> }).channels?.[channel]
