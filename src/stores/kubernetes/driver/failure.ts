@@ -40,7 +40,7 @@ const UNCOUNTED_QUOTA = /status unknown for quota/
  */
 const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
 
-/** Parses the response in a client's error: `code` (`statusCode` for a watch) and `body`. Undefined if there is none. */
+/** Parses the HTTP response in an error, if any. The status is in `code`, or in `statusCode` for a watch. */
 function refusalOf(error: unknown): Refusal | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   const { statusCode, body, headers, ...rest } = error as Partial<Record<'code' | 'statusCode' | 'body', unknown>> & {
