@@ -1,5 +1,6 @@
-// Keeps proxies from answering in place of the primary. Cloudflare Hyperdrive answers a repeated SELECT from its cache
-// unless a parameter has changed, and Pgpool-II sends a SELECT to a replica unless a comment precedes it.
+// Keeps proxies from answering in place of the primary. Cloudflare Hyperdrive answers a repeated SELECT from its cache,
+// so each query gets a unique parameter. Pgpool-II sends a SELECT to a replica, and a leading SQL comment prevents
+// that.
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import type { Statement } from '../../shared/sql/driver.js'
 
@@ -10,7 +11,10 @@ export const isQuery = (text: string): boolean => /^(select|with|insert|update|d
 export const withCte = (cte: string, query: string): string =>
   query.startsWith('with ') ? `with ${cte}, ${query.slice('with '.length)}` : `with ${cte} ${query}`
 
-/** Adds the comment and a unique parameter to a query. The parameter is in an unused CTE, which the planner drops. */
+/**
+ * Adds the comment for Pgpool-II and the unique parameter for Hyperdrive to a query. The parameter is in an unused CTE,
+ * which the planner drops.
+ */
 export function viaPrimary(statement: Statement): Statement {
   const { text, values } = statement
   if (!isQuery(text)) return statement

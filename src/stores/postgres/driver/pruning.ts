@@ -1,14 +1,15 @@
-// Finds the keys for a background pass of pruning, with no memory of earlier passes. The expiry has no index, because
-// every renewal would have to update it. Instead, a pass samples a few pages to find one expired row, and then examines
-// the keys around that row.
+// Chooses where to look for expired rows. Expired rows are deleted in the background, in passes that each examine a
+// limited range of keys. A process may be short-lived, so a pass cannot rely on knowing where the previous pass
+// stopped. The expiry column has no index, because every renewal would have to update that index. Instead, a pass
+// samples a few pages of the table to find one expired row, and then examines the keys around that row.
 import { literal } from './names.js'
 
-/** A pass samples one page for this many of its keys. A page has about 40 rows. */
+/** Sets the size of the sample: a pass of 80 keys samples about 10 pages. A page has about 40 rows. */
 const KEYS_PER_SAMPLED_PAGE = 8
 
 /**
- * SQL for the key after which a pass of `limit` keys begins, so that an expired row is in its middle. Null if the sample
- * has no expired row.
+ * SQL for the key after which a pass of `limit` keys begins. It picks an expired row from the sample, and goes back by
+ * `limit / 2` keys. The result is null if the sample has no expired row.
  */
 export const passStartSql = (table: string, isExpired: string, limit: string): string => `(
   select coalesce((select key from ${table} where key < sample.key order by key desc offset ${limit} / 2 limit 1), '')

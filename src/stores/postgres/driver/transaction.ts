@@ -24,8 +24,9 @@ export type PostgresTransactionOf<Client> = Client extends {
       : PostgresTransaction
 
 /**
- * Runs `use` in a new transaction, and commits if it resolves. A caller that abandons work inside `use` aborts the
- * signal and rejects `use`. That work then cannot send further statements.
+ * Runs `use` in a new transaction, and commits if `use` resolves. A caller may stop waiting for work that is still
+ * running inside `use`, for example after a timeout. The caller must then abort `signal` and make `use` reject. The
+ * abandoned work cannot send further statements after that.
  */
 export function inTransaction<T>(
   client: PostgresClient,
@@ -36,9 +37,10 @@ export function inTransaction<T>(
 }
 
 /**
- * postgres.js 3.4 goes on using a transaction whose connection has closed. The next statement then throws outside of any
- * promise, or runs on a new connection without the fence. So after a close, `tx` refuses all statements. The callback of
- * `begin` stays pending, which keeps postgres.js from sending COMMIT or ROLLBACK.
+ * Works around a flaw of postgres.js 3.4, which goes on using a transaction after its connection has closed. The next
+ * statement would throw outside of any promise, or would run on a new connection, outside the transaction and its fence
+ * check. So once the connection has closed, `tx` refuses all statements. The callback that is passed to `begin` then
+ * never settles, because postgres.js would follow it with COMMIT or ROLLBACK.
  */
 async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
   const ended = new AbortController()
@@ -49,7 +51,8 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
       working = Promise.resolve(tx.unsafe(IDLE_LIMIT))
         .then(async () => {
           const result = await use(guarded(tx, AbortSignal.any([ended.signal, returned.signal])))
-          // A statement runs only when it is awaited. Statements in a returned array are run, as `begin` does.
+          // postgres.js sends a statement only when it is awaited. Its own `begin` also runs the statements in an array
+          // that the callback returns, so the same is done here.
           if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
           return result
         })
@@ -66,14 +69,18 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
 
 /** Settles like `working`. If the signal has aborted by then, it calls `onAborted` and stays pending. */
 async function pendingIfAborted<T>(working: Promise<T>, signal: AbortSignal, onAborted?: () => void): Promise<T> {
-  // A statement can fail just before postgres.js reports that its connection has closed.
+  // When a connection closes, its statement can fail just before postgres.js reports the close. So after a failure,
+  // give the signal a moment to abort.
   await working.catch(() => sleep(systemClock, 0))
   if (!signal.aborted) return working
   onAborted?.()
   return new Promise<never>(() => {})
 }
 
-/** A statement of postgres.js. Its `handler` sends it when it is awaited, which can be long after it was built. */
+/**
+ * A statement of postgres.js. Awaiting the statement calls `handler`, which sends it. That can happen long after the
+ * statement was built.
+ */
 interface Statement {
   handler(statement: Statement): void
   reject(error: unknown): void
@@ -104,7 +111,10 @@ function guarded<Target extends object>(target: Target, signal: AbortSignal): Ta
   })
 }
 
-/** A savepoint has its own `tx` and its own ROLLBACK. It takes a template, or an optional name and a function. */
+/**
+ * Wraps `tx.savepoint`, which needs the same guards as `begin`: postgres.js gives a savepoint a new `tx`, and sends a
+ * ROLLBACK if its callback rejects. The arguments are a tagged template, or an optional name and a callback.
+ */
 function guardedSavepoint(savepoint: Method, signal: AbortSignal): Method {
   return (...values) =>
     new Promise((resolve, reject) => {
@@ -125,7 +135,8 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
     if (!isReleased) connection.release(destroy)
     isReleased = true
   }
-  // Abandoned work still has the connection, so the pool must not lend it again.
+  // After an abort, the abandoned work may go on using the connection. So the connection is closed, and the pool cannot
+  // lend it to another caller.
   const destroy = (): void => release(true)
   signal?.addEventListener('abort', destroy)
   try {

@@ -37,11 +37,11 @@ export interface PostgresFenceOptions {
   readonly schema?: string
   /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
   readonly table?: string
-  /** The names that `postgresStore` was given, for `whileHeld`. */
+  /** The schema and table names that you passed to `postgresStore`. `whileHeld` needs them to find the leases. */
   readonly leases?: PostgresNames
 }
 
-/** The check as an SQL statement, for libraries that `admit` does not know. */
+/** The fence's check as an SQL statement, for database libraries that `admit` does not support. */
 export interface PostgresFenceStatement {
   /** With parameters `$1`, `$2`, … */
   readonly sql: string
@@ -57,9 +57,9 @@ export interface PostgresFencePredicate {
   /** The token. */
   readonly value: number
   /**
-   * The outcome of the UPDATE. Takes the number of changed rows, and a function that reads the row's fence column
-   * (undefined: no such row). Rejects with StaleTokenError when the row was written under a bigger token. `not
-   * matched`: another condition of the WHERE was false.
+   * Tells the outcome of the UPDATE. `changes` is the number of changed rows. `read` must return the row's fence
+   * column, or undefined if the row does not exist. Rejects with StaleTokenError when the row was written under a
+   * bigger token. The result `not matched` means that another condition of your WHERE was false.
    */
   verify(
     changes: number | bigint | null,
@@ -74,11 +74,12 @@ export interface PostgresFence {
   /** Runs `schema` through a pool or an ORM. Call it once, before the first `admit`. `transaction` needs no such call. */
   install(db: PostgresTransaction | OrmObject): Promise<void>
   /**
-   * Runs `work` in a new transaction in which the grant's writes are admitted, and commits. Rolls back and rejects with
-   * StaleTokenError when a later holder has written, and with the error of `work` when that fails. Creates the fence's
-   * table if it is missing. Transactions of one holder run side by side, but they wait while the holder's very
-   * first `work` is running. Give several grants as a list. The server ends a transaction that
-   * sends no statement for 30 seconds.
+   * Opens a transaction, checks the grant against the fence, runs `work`, and commits. Rolls back and rejects with
+   * StaleTokenError when a later holder has written. If `work` fails, rolls back and rejects with that error. Creates
+   * the fence's table if it is missing. `grant` may be a list of grants.
+   *
+   * Transactions of one holder run concurrently. The exception is the holder's first transaction: later ones may have
+   * to wait until it ends. The server ends a transaction that sends no statement for 30 seconds.
    */
   transaction<Client extends PostgresClient, Result = undefined>(
     client: Client,
@@ -86,9 +87,9 @@ export interface PostgresFence {
     work?: (tx: PostgresTransactionOf<Client>) => Result | PromiseLike<Result>,
   ): Promise<Result>
   /**
-   * Admits the grant's writes in this transaction, of a driver or an ORM. Rejects with StaleTokenError when a bigger
-   * token was admitted before, or an equal one of another claim: let that error roll the transaction back. Further
-   * checks of the same resource wait for the end of the transaction. Rejects with InvalidArgumentError outside a
+   * Checks the grant against the fence in `tx`, an open transaction of a driver or an ORM. Rejects with StaleTokenError
+   * if the fence has admitted a bigger token, or the same token with another claim. Let that error roll the transaction
+   * back. Other checks of the same resource wait until `tx` ends. Rejects with InvalidArgumentError outside a
    * transaction.
    */
   admit(tx: PostgresTransaction | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
@@ -102,16 +103,19 @@ export interface PostgresFence {
    */
   predicate(grant: Grant, options?: { readonly column?: string }): PostgresFencePredicate
   /**
-   * The SQL of a trigger that refuses each UPDATE of `table` that lowers its fence column, also from code without the
-   * check.
+   * The SQL of a trigger that refuses any UPDATE of `table` that lowers the fence column. The trigger also applies to
+   * code that does not use `predicate`.
    */
   trigger(options: { readonly table: string; readonly schema?: string; readonly column?: string }): string
   /**
-   * Ties this transaction to the lease, if both are in the same database: no other client is granted the lease before
-   * the transaction ends, even if the lease expires. Renewals and the release do not wait. Rejects with LeaseLostError
-   * when the grant no longer holds the lease, and with InvalidArgumentError outside a transaction. Above READ COMMITTED
-   * a transaction sees the lease as it was at its start: if another client has acquired it since, the call rejects with
-   * a serialization failure; an expiry since then is not noticed.
+   * Ties the transaction `tx` to the lease: no other client is granted the lease before `tx` ends, even if the lease
+   * expires. The leases must be in the database of `tx`. Renewing or releasing the lease does not wait for `tx`.
+   * Rejects with LeaseLostError when the grant no longer holds the lease, and with InvalidArgumentError outside a
+   * transaction.
+   *
+   * At REPEATABLE READ and SERIALIZABLE, `tx` sees the lease as it was when `tx` began. If another client has acquired
+   * the lease since then, the call rejects with a serialization failure. If the lease has only expired, the call
+   * succeeds.
    */
   whileHeld(tx: PostgresTransaction | OrmObject, grant: Grant): Promise<void>
 }
@@ -180,8 +184,9 @@ admitted as (
 select f.resource, f.token::text as admitted, asked.token::text as asked, f.token = asked.token and f.claim = asked.claim as ok
 from admitted f, asked`
 
-  // Parameters: resource, token. Takes an advisory lock, exclusively if the token has to be raised. With row locks
-  // alone an old holder could starve the next one, since Postgres grants new shared row locks while a writer waits.
+  // Parameters: resource, token. Takes an advisory lock on the resource. A new holder has to raise the stored token,
+  // and takes the lock exclusively. Other transactions share the lock. Row locks alone would let an old holder starve
+  // the new holder, since Postgres grants further shared row locks while a writer waits.
   const lockKey = `hashtextextended(${literal(name)} || $1::text, 0)`
   const lockText = `select case when exists (select from ${name} where resource = $1::text and token >= $2::bigint)
   then pg_advisory_xact_lock_shared(${lockKey})::text || 'shared'
@@ -189,12 +194,13 @@ from admitted f, asked`
     || case current_setting('transaction_isolation') when 'read committed' then 'exclusive' else 'outdated' end
   end`
 
-  // Parameters and columns are those of `statementText`. It returns no row if the token has to be raised.
+  // The check under the shared lock, with the parameters and columns of `statementText`. It writes nothing, and returns
+  // no row if the stored token is missing or lower than the grant's.
   const sharedText = `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
 from ${name} where resource = $1 and token >= $2::bigint for share`
 
-  // Above READ COMMITTED, the transaction sees the expiry as of its snapshot. The lease may have been renewed since,
-  // so the expiry is not checked at those levels.
+  // At REPEATABLE READ and SERIALIZABLE, the transaction reads the expiry from its snapshot. A lease that has been
+  // renewed since could look expired. So the expiry is checked only at READ COMMITTED.
   const heldText = `with lease as materialized (
   select claim, expires_us, revoked from ${leases} where key = $1 and token = $2 for key share
 ), timed as materialized (
@@ -218,7 +224,10 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     return { driver, database, migrate: migrateOnce(driver, marker.sql) }
   }, new WeakMap())
 
-  /** Admits a grant for `transaction`, with a shared lock if its token is in the table already. */
+  /**
+   * Checks a grant for `transaction`, and returns the kind of lock that it took. The lock is exclusive only if the
+   * stored token has to be raised.
+   */
   async function lockFence(tx: Executor, grant: Grant): Promise<FenceLock> {
     const values = valuesOf(grant)
     const lock = String((await tx.query(lockText, [grant.key, grant.token])).rows[0]?.[0]) as FenceLock
@@ -252,7 +261,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
               for (const one of grants) locks.push(await lockFence(executorOf(tx), one))
               return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
-          // The transaction has been rolled back, so the table is created outside of it.
+          // Runs after a failed check has rolled the transaction back. Returns whether to try again.
           async repair(error) {
             if (classify(error) !== 'missing') return classify(error) === 'conflict' || driver.failOver(error)
             await database.install()
@@ -289,8 +298,9 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       checkOptions(triggerOptions, ['table', 'schema', 'column'])
       const { table: guarded, schema: guardedSchema = 'public', column = 'fence' } = triggerOptions
       const on = `${identifier('schema', guardedSchema)}.${identifier('table', guarded)}`
-      // `create or replace trigger` needs Postgres 14. The statement reads the column to catch a misspelt name.
-      // With a wrong name, the trigger would admit every update.
+      // The trigger is dropped and created again, because `create or replace trigger` needs Postgres 14. With a
+      // misspelt column name, the trigger would admit every update. So `perform` reads the column first, which fails if
+      // the name is wrong.
       return `do ${literal(`begin
   if to_regproc(${literal(trigger)}) is null then
     raise exception 'the function of this trigger is missing: run fence.install() once, before' using errcode = '42883';

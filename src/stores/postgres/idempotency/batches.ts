@@ -1,5 +1,6 @@
-// Lets concurrent claims, and concurrent results, share a statement. That statement decides the common cases only, and
-// gives up on a locked row. Each operation that it leaves undecided is then sent alone, and delays no other key.
+// Batches operations on idempotency records: concurrent requests to claim a key share one statement, and so do
+// concurrent requests to store a result. The batch statement handles only the common cases, and gives up on a locked
+// row. Each operation that the batch leaves undecided is then sent alone, so that it delays no other key.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
@@ -42,7 +43,10 @@ export class RecordBatches<Op, Answer> {
     })
   }
 
-  /** An operation without concurrent ones is sent alone, which takes one round trip in every case. */
+  /**
+   * If no other operation is in flight, `op` is sent alone. That saves a round trip whenever a batch would have left
+   * `op` undecided.
+   */
   async run(op: Op, call: CallOptions | undefined): Promise<Answer> {
     const { clock, read, sendAlone } = this.#options
     try {
@@ -60,7 +64,8 @@ export class RecordBatches<Op, Answer> {
     const statement = { text, values: [JSON.stringify(ops)], prepared: true }
     const { rows } = await database.attempt({ label, timeoutMs, spareMs }, (leftMs) =>
       driver.run(statement, { label, timeoutMs: leftMs, spareMs }).catch((error: unknown) => {
-        // The server has rolled the statement back, possibly because of a single key.
+        // The server has rolled the whole batch back, although a single key may be the cause. Returning no rows leaves
+        // all operations undecided, so each is sent again alone.
         if (error instanceof StoreError && (isPerKeyError(error) || driver.classify(error) === 'conflict'))
           return { rows: [] }
         throw error

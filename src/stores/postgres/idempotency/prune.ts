@@ -16,7 +16,8 @@ export const pruningOf = (driver: PostgresDriver, sql: RecordsSql, call?: CallOp
       const [forgotten, last] = rows[0] ?? []
       return { forgotten: Number(forgotten), last: typeof last === 'string' ? last : undefined }
     } catch (error) {
-      // The transaction that creates the table may still be open.
+      // The table may have been created in a transaction of the application that has not committed yet. A background
+      // pass, which has no `after`, then cannot see the table and has nothing to delete.
       if (after === undefined && driver.classify(error) === 'missing') return { forgotten: 0, last: undefined }
       throw error
     }

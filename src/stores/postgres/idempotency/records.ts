@@ -1,5 +1,6 @@
-// Idempotency records in Postgres, for `once` through the application's pool and for `onceInTransaction` in its
-// transaction. The server's clock decides. No state is kept in a session, so that any proxy works.
+// Idempotency records in Postgres. `once` reaches them through the application's pool, and `onceInTransaction` through
+// the application's transaction. Expiry is measured by the server's clock. No state is kept in a database session, so
+// the records work behind any proxy.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
@@ -204,12 +205,13 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     },
 
     inTransaction: {
-      // The statement `beginInside` itself checks that the transaction is open, which saves the round trip of `join`.
+      // `tx` must be an open transaction. The statement `beginInside` checks that itself, which saves a round trip.
       async begin(tx, request) {
         ormOfTransaction(tx)
         const executor = executorOf(tx)
-        // An error for a missing table would abort the transaction, so `mark` checks for the table first. A missing
-        // table is created in this transaction, because the pool may have no second connection.
+        // A query on a missing table would abort the application's transaction. So the statement `mark` first asks
+        // whether the table exists. A missing table is created in this same transaction, because the pool may have no
+        // second connection.
         const { rows } = await executor.query(sql.mark, [request.claim])
         if (Number(rows[0]?.[0]) !== 1) await database.repair(executor)
         const begun = await begin(within(executor), sql.beginInside, request)
@@ -249,7 +251,10 @@ const recordIn = (found: unknown): Loaded =>
 
 const recordOf = (row: Found): Loaded => decodeRow(row, exact(row.token), String)
 
-/** Returns undefined if the request has to be sent again, since another client changed the row during the statement. */
+/**
+ * Reads the answer of a `begin` statement. Returns undefined if another client changed the row while the statement ran.
+ * The request must then be sent again.
+ */
 function readBegun(found: unknown, request: BeginRequest): Begun | undefined {
   if (typeof found !== 'string') return undefined
   const row = JSON.parse(found) as Found

@@ -1,5 +1,6 @@
 // The table of idempotency records and its statements. Each operation is one statement that follows the rules of
-// idempotency/protocol.ts. If a statement changes nothing, the client reads the row, and those rules give the reason.
+// idempotency/protocol.ts. If a statement changes nothing, the client reads the row and applies the same rules in
+// TypeScript to find out why.
 import { checkOptions } from '../../../core/options.js'
 import type { RunId, StoredEnd } from '../../../idempotency/contract.js'
 import { COLUMNS } from '../../shared/sql/record-rows.js'
@@ -20,8 +21,8 @@ export interface PostgresRecordsNames {
 export const RECORDS_OPTIONS = ['schema', 'table', 'migrate', 'prepare', 'clock'] as const
 
 /**
- * The statements on one table. Their parameters are in parentheses.
- * Columns that end in `_us` are µs of the server's clock, and parameters are in ms.
+ * The statements for one table. Each comment lists the statement's parameters in parentheses, and its result after the
+ * arrow. Durations in parameters are in ms. Columns that end in `_us` are times of the server's clock, in µs.
  */
 export interface RecordsSql {
   /** Creates the table, as one transaction. It can run again. */
@@ -30,7 +31,8 @@ export interface RecordsSql {
   readonly migration: string
   readonly objects: Objects
   /**
-   * (claim) → 1 if the table exists. Sets a variable that lasts until the end of the transaction, for `beginInside`.
+   * (claim) → 1 if the table exists. Also stores the claim in a setting that lasts until the transaction ends.
+   * `beginInside` reads that setting to tell whether a transaction is open.
    */
   readonly mark: string
   /**
@@ -41,8 +43,9 @@ export interface RecordsSql {
   /** The same in the application's transaction, with a second column: 1 if a transaction is open, else 0. */
   readonly beginInside: string
   /**
-   * (JSON array of `BeginRequest`) → for each request its number, the token if the key was new, and the row as JSON if
-   * it has a short result.
+   * (JSON array of `BeginRequest`) → a row for each request, with three columns. The first is the request's position,
+   * counted from 1. The second is the token, if the key was new. The third is the existing record as JSON, if that
+   * record holds a result of at most `BATCHED_TEXT_MAX` bytes.
    */
   readonly beginMany: string
   /** (key, claim, ttl, retention) → a row if extended. */
@@ -57,7 +60,10 @@ export interface RecordsSql {
   readonly withdraw: string
   /** (key) → the row as JSON. */
   readonly look: string
-  /** (limit, previous key or null for a background pass) → the number of deleted rows, and the last examined key. */
+  /**
+   * (limit, key to start after) → the number of deleted rows, and the last examined key. If the key is null, the
+   * statement chooses its own start.
+   */
   readonly prune: string
 }
 
@@ -66,12 +72,13 @@ export interface Done extends RunId, StoredEnd {
   readonly retentionMs: number
 }
 
-/** A longer result travels alone, so that other operations do not wait for its bytes. */
+/** The longest result that goes into a batch. A longer result is sent alone, so that it delays no other operation. */
 export const BATCHED_TEXT_MAX = 4_096
 
 /**
- * How long a batch of claims waits for a key that an open transaction has written. An insert cannot skip such a key.
- * The time is far below `deadlock_timeout`, so the batch gives way before the server would cancel that transaction.
+ * How long `beginMany` waits for a key that another open transaction has written. An insert cannot skip such a key.
+ * That transaction may in turn be waiting for a key of the batch, which is a deadlock. The wait is far shorter than
+ * `deadlock_timeout`, so the batch gives up before the server would cancel the other transaction.
  */
 const BATCH_LOCK_WAIT_MS = 20
 
@@ -93,19 +100,22 @@ const tableText = (name: string) => `create table if not exists ${name} (
 ) with (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.1)`
 
 /**
- * Whether the variable that `mark` has set still exists: outside a transaction it lasts for that statement only.
- * (Comparing the start of transaction and statement does not work: with the extended protocol they differ outside a
- * transaction too.)
+ * Whether a transaction is open. The preceding statement, `mark`, has stored the claim in a transaction-local setting.
+ * Outside a transaction, that setting is gone as soon as `mark` ends.
+ *
+ * Comparing the start times of the transaction and the statement would not work. With the extended query protocol,
+ * these times differ outside a transaction too.
  */
 const IN_TRANSACTION = "coalesce(current_setting('holdfast.run', true), '') = $2"
 
 /**
- * Whether the request repeats the claim that is running. With `takeOver` ($7), that holds only until the ttl is over.
+ * Whether the request is a repeat of the claim that is running. If the request has `takeOver` ($7) and the claim's ttl
+ * is over, the request counts as a new attempt instead.
  */
 const REPEATED = `r.state = 1 and r.claim = excluded.claim
       and ${NOW} < case when $7::boolean then r.term_us else r.keep_us end`
 
-/** How long an ended claim is remembered: ENDED_RETENTION_MS of idempotency/protocol.ts. */
+/** How long the row of a freed key remembers its claim. Equals ENDED_RETENTION_MS of idempotency/protocol.ts. */
 const ENDED_US = 60_000_000
 
 /**
@@ -115,7 +125,10 @@ const ROW = `json_build_object(${COLUMNS.split(', ')
   .map((column) => `'${column}', ${column}`)
   .join(', ')}, 'us', ${NOW})`
 
-/** If the claim won, the answer omits the columns that the caller sent. */
+/**
+ * The answer of `begin`. If the caller may run its work, the answer omits the values that the caller itself sent.
+ * Otherwise the answer is the whole row.
+ */
 const FOUND = `case when found.ran then json_build_object('ran', true, 'token', token, 'attempt', attempt, 'after_unknown', after_unknown)
   when not found.ran then ${ROW} end::text as found`
 
@@ -155,8 +168,9 @@ select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as ins
 
   return {
     schema: [beginInstallSql(inSchema, `holdfast ${name}`), tableText(name), ...additions],
-    // The cast stops the migration while the table's creation is uncommitted. Otherwise the marker function could
-    // outlive a rollback of that creation, and the table would be reported as lost.
+    // The migration adds the marker: an empty function that proves that the table once existed. But the table may have
+    // been created in a transaction that is still open. If that transaction rolled back, the marker would remain, and
+    // the table would be reported as lost. The cast prevents that: it fails until the table is committed.
     migration: [`select ${literal(name)}::regclass`, ...additions].join(';\n'),
     objects: { tables: [name], functions: [marker.name] },
     mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,
@@ -183,8 +197,9 @@ from asked left join ran on ran.key = asked.key and ran.claim = asked.claim`,
 where key = $1 and claim = $2 and state = 1 and term_us > ${NOW} returning 1 as one`,
     done: `update ${name} set state = $4::smallint, end_text = $5::text, term_us = 0, keep_us = ${NOW} + $3::bigint * 1000
 where key = $1 and claim = $2 and state = 1 and keep_us > ${NOW} returning 1 as one`,
-    // The rows exist and are locked, so each insert becomes an update through the index. A joined update would keep the
-    // plan of a young table, which reads all rows.
+    // This is an update, written as an upsert. The rows exist and are locked, so each insert conflicts and updates its
+    // row through the index. An UPDATE with a join could be planned as a full scan while the table is small, and the
+    // prepared statement would keep that plan as the table grows.
     doneMany: `with asked as (
   select * from rows from (json_to_recordset($1::text::json)
     as (key text, claim text, "retentionMs" bigint, "is" text, "text" text)) with ordinality

@@ -21,12 +21,14 @@ import type { PostgresTransactionOf } from '../driver/transaction.js'
 import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql } from './sql.js'
 
 /**
- * A transaction of the journal waits this long for a lock of the application. That is far below Postgres's
- * `deadlock_timeout` of 1 s, so in a deadlock the journal's transaction usually gives up first. Postgres checks a
- * waiting statement for deadlocks once. If that happens during the journal's wait, it aborts the application instead.
+ * How long a transaction of the journal waits for a lock that the application holds. If the two deadlock, the journal
+ * should be the one to give up. Postgres checks a waiting statement for a deadlock once, after `deadlock_timeout` (1
+ * s), and aborts that statement if it finds one. The journal's wait is far shorter, so the journal usually times out
+ * first. But if the check of the application's statement falls within this short wait, Postgres aborts the
+ * application's transaction.
  */
 const LOCK_TIMEOUT_MS = 50
-/** A lock timeout, and a deadlock. */
+/** The SQLSTATE codes of a lock timeout and of a deadlock. */
 const LOCK_CONFLICTS: readonly unknown[] = ['55P03', '40P01']
 
 /** The options of `postgresJournal`. */
@@ -42,7 +44,7 @@ export interface PostgresJournalOptions<Key, Value, Transaction> {
    * connection's current schema.
    */
   readonly owner?: string
-  /** The pause of each process after it has saved all entries. Default 1,000. */
+  /** How long a process pauses after it has saved all entries, before it looks for new ones. Default 1,000. */
   readonly everyMs?: number
   /** The most entries that one transaction saves. Default 500. */
   readonly maxEntries?: number
@@ -110,15 +112,17 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   const ownerOf = ({ prefix }: JournalScope): string => ownerSql(options.owner, prefix)
 
   /**
-   * Runs `use` in a transaction that has the lock of the scope. Returns undefined if the lock is taken and `wait` is
-   * false.
+   * Runs `use` in a transaction with an advisory lock, so that only one process at a time saves or drops the entries of
+   * this cache and namespace. Returns undefined if the lock is taken and `wait` is false.
    */
   function whileLocked<T>(
     scope: JournalScope & { readonly wait: boolean; readonly signal: AbortSignal },
     use: (tx: never, executor: Executor) => Promise<T>,
   ): Promise<T | undefined> {
     const { wait, signal } = scope
-    // Version 0.2 has no owners, and locks the whole namespace exclusively. The shared lock keeps such processes out.
+    // There are two locks. The exclusive lock is for the owner, which is the cache that wrote the entries. Processes
+    // that run Holdfast 0.2 know no owners, and lock the whole namespace exclusively. A shared lock on the namespace
+    // keeps those processes out.
     const namespaceKey = own.lockKey(`save ${scope.namespace}`)
     const ownerKey = `hashtextextended(${ownerOf(scope)}, ${namespaceKey})`
     const lock = wait
@@ -172,7 +176,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     },
 
     async drop(request, use) {
-      // Only a statement of the pool creates a missing table.
+      // `query` creates the table if it is missing. The transaction below would only fail.
       await query(`select 1 from ${table} where false`)
       await whileLocked({ ...request, wait: true }, async (tx, executor) => {
         await executor.query(dropSql(table, ownerOf(request)), [request.names.join('\n')])

@@ -1,16 +1,21 @@
-// The table of the journal and its statements. An entry is the JSON array `[key, value, addedAtMs, [owner]]`, with the
-// owner in hex digits. Version 0.2 reads and writes only the first two elements, and its entries belong to any owner.
-// The owner names the cache that wrote the entry. It has no column of its own, because adding a column needs a lock and
-// rights that the application's role may lack.
+// The table and statements of the journal, which holds the unsaved values of a write-behind cache.
+//
+// An entry is the JSON array `[key, value, addedAtMs, [owner]]`. The owner names the cache that wrote the entry, and is
+// encoded in hex. The owner has no column of its own, because adding a column to an existing table needs a lock, and
+// rights that the application's role may lack. Holdfast 0.2 reads and writes only `[key, value]`. Every owner treats
+// such an entry as its own.
 import { linesOf } from '../driver/cache-tables.js'
 import { literal } from '../driver/names.js'
 
 const NOW_MS = '(extract(epoch from clock_timestamp()) * 1000)::bigint'
 
-/** The index has the hash of a name, because a long name would not fit. */
+/** Matches the name `wanted`. The index is on the hash of the name, because an index entry has a size limit. */
 const IS_WANTED = 'hashtextextended(name, 0) = hashtextextended(wanted, 0) and name = wanted'
 
-/** SQL for the text that each entry of this owner ends with. The other functions take this SQL as `owner`. */
+/**
+ * An SQL expression for the suffix that all entries of one owner have. The other functions of this file take that
+ * expression as their parameter `owner`.
+ */
 export function ownerSql(given: string | undefined, prefix: string): string {
   const name = given === undefined ? `${literal(`${prefix}@`)} || coalesce(current_schema(), '')` : literal(given)
   return `(select ',["' || encode(convert_to(${name}, 'UTF8'), 'hex') || '"]]')`
@@ -28,8 +33,8 @@ export const tableSql = (table: string): string => `create table ${table} (
 create index on ${table} (hashtextextended(name, 0), id);`
 
 /**
- * The lock puts the ids in the order of the commits. Otherwise an older entry could appear after a newer one has been
- * saved, and overwrite it.
+ * Entries are saved in the order of their ids. The lock makes appends commit in that same order. Without the lock,
+ * entry 1 could commit after entry 2 has been saved, and the older value would then overwrite the newer value.
  */
 export const appendSql = (table: string, owner: string, lockKey: string): string =>
   `insert into ${table} (namespace, name, entry) select $1, name, left(entry, -1) || ',' || (select ${NOW_MS}) || ${owner}
@@ -40,7 +45,10 @@ export const newestSql = (table: string, owner: string): string =>
   `select name, entry from unnest(${linesOf('$1')}) wanted,
   lateral (select name, entry from ${table} where ${IS_WANTED} and ${belongsTo(owner)} order by id desc limit 1) newest`
 
-/** Returns the owner's oldest entry as `own`, and the namespace's oldest entry as `foreign` if it has another owner. */
+/**
+ * Returns up to two rows of kind, age in ms and owner. The kind `own` describes the oldest entry of `owner`. The kind
+ * `foreign` describes the oldest entry of the whole namespace, and appears only if another owner wrote that entry.
+ */
 export function backlogSql(table: string, owner: string): string {
   const oldest = (condition: string): string =>
     `select entry from ${table} where namespace = $1 and ${condition} order by id limit 1`
@@ -52,8 +60,10 @@ export function backlogSql(table: string, owner: string): string {
 }
 
 /**
- * The planner's statistics for a queue table are often wrong. So rows are deleted by `ctid` instead of by a join.
- * The limit is hidden in a subquery. Otherwise a planner that expects fewer rows would read and sort the whole journal.
+ * Deletes and returns the owner's oldest entries. The planner's statistics are often wrong for a table that serves as a
+ * queue, so the statement leaves the planner little choice. It deletes rows by `ctid` instead of by a join. It also
+ * hides the limit in a subquery: a planner that expects fewer rows than the limit would read and sort the whole
+ * journal.
  */
 export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
   const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`

@@ -1,5 +1,6 @@
-// Sends acquires, renewals and releases in batches. Keys whose rows were locked are sent again one at a time, with short
-// waits and on two connections at most. So a locked row does not exhaust the application's pool.
+// Sends acquires, renewals and releases in batches. A batch skips any key whose row another transaction has locked.
+// Skipped keys are sent again, one key per statement. Those statements wait only briefly for the lock, and use at most
+// two connections. So a locked row cannot exhaust the application's pool.
 import type { Clock } from '../../../core/clock.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { LOCKED } from '../../shared/answer-codes.js'
@@ -10,7 +11,7 @@ import { codeOf, isPerKeyError } from '../driver/failure.js'
 import type { LeaseDatabase } from './database.js'
 import { isLocked, type Reply, repliesOf } from './reply.js'
 
-/** How long the server waits for the row lock of a single key: at the first attempt, and at later ones. */
+/** How long a statement for a single key waits for the row lock. Retries use the longer time. */
 const LOCK_WAIT_MS = 50
 const LOCK_WAIT_AGAIN_MS = 250
 
@@ -25,7 +26,10 @@ export interface Operation {
   readonly label: string
 }
 
-/** `encode` returns the function's argument `ops`: an array for each field. */
+/**
+ * Batches the calls of one PL/pgSQL function. `encode` builds that function's JSON argument, which has an array for
+ * each field of the operations.
+ */
 export function batchesOf<Op extends { readonly key: string; readonly claim: string }>(
   { database, clock, fn, label }: Operation,
   encode: (ops: readonly Op[]) => Readonly<Record<string, readonly unknown[]>>,

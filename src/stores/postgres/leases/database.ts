@@ -27,7 +27,8 @@ export class LeaseDatabase extends VersionedDatabase {
   async callWith(statement: Versioned, call: Call): Promise<Cells | undefined> {
     const wasIsolated = this.driver.isolates
     const [row] = (await this.runVersioned(statement, call)).rows
-    // A function returns null, and changes nothing, unless the transaction is READ COMMITTED.
+    // The functions work only at READ COMMITTED. At another isolation level they change nothing and return null. In
+    // that case the call is repeated, and the driver wraps all further statements in a READ COMMITTED transaction.
     if (row?.[0] !== null || wasIsolated) return row
     this.driver.isolates = true
     return this.callWith(statement, call)
@@ -39,8 +40,9 @@ export class LeaseDatabase extends VersionedDatabase {
   }
 
   /**
-   * The statement names all tables, so it fails as soon as one is dropped, even if this call does not need that table.
-   * The server resolves these names only when it parses the statement.
+   * Builds the statement that calls a function. Its WHERE clause mentions every table of the store. So if any table is
+   * dropped, the next call fails, even if that call does not need the table. The check is cheap, because the server
+   * looks up the names only when it parses the statement.
    */
   #callText(name: string, version: number, values: readonly Value[]): string {
     const known = this.#callTexts.get(name + version)

@@ -1,4 +1,5 @@
-// Reads the records of keys. Concurrent calls share a statement, since many schedules read at the same moment.
+// Reads the lease records of keys. Concurrent calls share a statement, because many scheduled tasks may read their keys
+// at the same moment.
 import type { Clock } from '../../../core/clock.js'
 import type { CallOptions, LeaseRecord } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'

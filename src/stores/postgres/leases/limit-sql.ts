@@ -1,10 +1,13 @@
 // PL/pgSQL functions for keys that are held with a `limit`, which allows several holders at once. They follow the rule
-// of `protocol/limit.ts`. Their callers in one-key-sql.ts have locked the key's row `r`, and write it back.
-// `stores/shared/sql/shared-rows.ts` describes the rows.
+// of `protocol/limit.ts`. Each holder has a row in the table of holders. The key's own row has the placeholder claim
+// SHARED and the latest expiry of those holders (see `stores/shared/sql/shared-rows.ts`).
+//
+// The callers in one-key-sql.ts lock the key's row, pass it as `r`, and write it back. `c` is a claim, and `us` is the
+// server's time in µs.
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { literal, type Sql } from '../driver/names.js'
 
-/** Whether the key has holders with a limit at the time `us`. Only then is the table of holders read. */
+/** Whether the key is held with a limit at the time `us`. The table of holders is read only if this is true. */
 export const IS_SHARED = `r.claim = '${SHARED}' and us < r.expires_us`
 
 const countHolders = (holders: string): string => `if ${IS_SHARED} then
@@ -12,8 +15,8 @@ const countHolders = (holders: string): string => `if ${IS_SHARED} then
   end if;`
 
 /**
- * For a key without an exclusive holder: whether the claim may become one more holder. Waiters ahead of the claim count
- * as holders.
+ * Whether the limit has room for the claim `c` as one more holder. Waiters that are queued ahead of `c` count as
+ * holders. Call it only for a key without an exclusive holder.
  */
 const HAS_ROOM: Sql = ({ leases, waiters, holders, fn }) => `
 create or replace function ${fn('has_room')}(r ${leases}, c text, lim int, us bigint) returns boolean language plpgsql as $body$
@@ -47,8 +50,10 @@ end $body$;
 `
 
 /**
- * Adds the grant that `granted` describes to the holders of `r`, and returns the key's new row. `revoke` sets `revoked`
- * only in the key's row. That flag is copied to the earlier holders here, so that it does not affect the new holder.
+ * Adds a holder to the key, and returns the key's new row. `granted` is the key's row with the new grant filled in.
+ *
+ * Revoking a key sets `revoked` only in the key's row, where the flag applies to all holders. The new holder must not
+ * inherit the flag. So this function moves the flag to the rows of the earlier holders.
  */
 const SHARE: Sql = ({ leases, holders, fn }) => `
 create or replace function ${fn('share')}(r ${leases}, inout granted ${leases}, lim int, us bigint) language plpgsql as $body$
@@ -86,7 +91,10 @@ begin
 end $body$;
 `
 
-/** Returns 1 when renewed, else why the lease is lost. A holder's final renewal (`is_last`) may shorten the lease. */
+/**
+ * Returns 1 when renewed, or else the code of `why_lost` (one-key-sql.ts). `is_last` marks a holder's final renewal,
+ * which may shorten the lease.
+ */
 const RENEW: Sql = ({ leases, waiters, holders, channel, fn }) => `
 create or replace function ${fn('renew_shared')}(r ${leases}, c text, ttl bigint, is_last boolean, us bigint) returns int language plpgsql as $body$
 declare own ${holders} := ${fn('holder')}(r, c, us);

@@ -1,12 +1,14 @@
-// PL/pgSQL functions that decide about one key, by the rules of `protocol/protocol.ts`. Each locks the key's row before
-// it reads the clock, so a wait for the lock neither shortens a new lease nor hides an expiry. That lock also guards the
-// key's rows in the other tables.
+// PL/pgSQL functions that decide about one key, by the rules of `protocol/protocol.ts`. An operation locks the key's
+// row first, and only then reads the clock. A time from before the wait for the lock would shorten a new lease, or make
+// an expired lease look valid. The row lock also guards the key's rows in the other tables.
 //
-// Databases keep their stored functions, so a change of behaviour needs a new version: see `shared/sql/schema-version.ts`.
+// Databases keep their stored functions, so a change of behaviour needs a new version: see
+// `shared/sql/schema-version.ts`.
 //
-// Times are in µs of the server's clock, as tokens are; `ttl` and `poll` are in ms. A key is free when `claim` is empty
-// or `expires_us` has passed, and has been free since `expires_us`. `more` is true if the key may have waiters, ended
-// claims or watchers (clients that want a wake-up without being queued). If it is false, only one table is read.
+// `r` is the key's row, `c` is a claim, and `us` is the current time. Times and tokens are in µs of the server's clock;
+// `ttl` and `poll` are in ms. A key is free when `claim` is empty or `expires_us` has passed. For a free key,
+// `expires_us` tells when it became free. `more` is true if the key may have waiters, ended claims or watchers (clients
+// that want a wake-up without being queued). If `more` is false, the tables of waiters and ended claims can be skipped.
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { literal, NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
@@ -40,8 +42,8 @@ end $body$;
 `
 
 /**
- * Reserves a free key for the first waiter, until its next poll is due. A waiter that missed its reservation, or has
- * stopped polling, loses its place in the queue.
+ * Reserves a free key for the first waiter, for one poll interval of that waiter. A waiter that lets its reservation
+ * expire is removed from the queue. So is a waiter that has stopped polling.
  */
 const PASS_TURN: Sql = ({ leases, waiters, fn }) => `
 create or replace function ${fn('pass_turn')}(inout r ${leases}, us bigint) language plpgsql as $body$
@@ -131,8 +133,9 @@ end $body$;
 `
 
 /**
- * The answer to a refused acquire: the code `because`, the name of the holder or first waiter, the key's token, and the
- * ms until the lease or reservation ends.
+ * Builds the answer to a refused acquire: [because, name, token, ms, replaced]. For a held key, `name` is the holder
+ * and `ms` is the time left on the lease. For a reserved key, they are the first waiter and the time left on the
+ * reservation.
  */
 const REFUSAL: Sql = ({ leases, waiters, holders, fn }) => `
 create or replace function ${fn('refusal')}(r ${leases}, because int, us bigint, replaced int) returns jsonb language plpgsql as $body$
@@ -155,7 +158,8 @@ end $body$;
 `
 
 /**
- * Whether the claim has released the key itself and was the last to hold it: a repeated release then succeeds again.
+ * Whether the claim `c` was the last to give up the key, and was not forced out by a revocation. If so, a repeated
+ * release of `c` reports success again.
  */
 const HAS_RELEASED: Sql = ({ leases, ended, fn }) => `
 create or replace function ${fn('has_released')}(r ${leases}, c text) returns boolean language sql as $body$
@@ -179,9 +183,14 @@ end $body$;
 `
 
 /**
- * An acquire with all its cases. Returns [1, token, replaced] when granted, [-8] when no token is left, else a
- * refusal. Returns null if the row is locked and `waits` is false. `replaced` is about the claim that
- * the request names in `replaces`: 1 if that claim held the key, 0 if not, and -1 if the request names none.
+ * Decides any acquire, including the cases that the fast paths of operations-sql.ts skip. Returns one of:
+ * - [1, token, replaced] if the lease is granted.
+ * - [-8] if the next token would exceed 2^53 - 1.
+ * - The array of `refusal` if the acquire is refused.
+ * - Null if another transaction has locked the row and `waits` is false.
+ *
+ * A request may name another claim in `replaces`, which is ended first. `replaced` is 1 if that claim held the key, 0
+ * if it did not, and -1 if the request names no such claim.
  */
 const ACQUIRE_ONE: Sql = ({ leases, waiters, holders, ended, fn }) => `
 create or replace function ${fn('acquire_one')}(k text, c text, h text, ttl bigint, poll bigint, other jsonb, waits boolean)
@@ -300,7 +309,10 @@ begin
 end $body$;
 `
 
-/** Opens a function with the locked row in `r` and the time in `us`. Returns 0 without a row, and -7 if it is locked. */
+/**
+ * The start of a function body: locks the key's row, and sets `r` and `us`. The function returns 0 (expired) if the key
+ * has no row. It returns -7 if another transaction has locked the row and `waits` is false.
+ */
 const beginWithRow = (leases: string): string => `declare
   r ${leases};
   us bigint;

@@ -1,25 +1,22 @@
-// The PL/pgSQL functions that the store calls: one per operation, for a batch of keys. The common cases (a free key, a
-// lease that is held) are decided for all keys by one statement; the functions of one-key-sql.ts decide the others, key
-// by key.
+// The PL/pgSQL functions that the store calls: one per operation, for a batch of keys. One statement decides the common
+// cases for all keys, such as acquiring a free key. The functions of one-key-sql.ts decide the other cases, key by key.
 //
-// A batch never waits for a row lock while it holds other locks: it skips locked rows and answers -7, and the store
-// sends
-// those keys again, one at a time. A call with one key does wait, for up to `wait` ms.
+// A batch never waits for a row lock while it holds other locks. It skips a locked row and answers -7 for that key. The
+// store then sends that key again alone. A call with one key does wait for the lock, for up to `wait` ms.
 //
-// `ops` is a JSON object with an array for each field: k keys, c claims, h holders, t ttls, p poll intervals, l whether
-// a renewal is the holder's final one, o the rest (replaces, meta, limit, and floor: the lowest acceptable token).
+// The argument `ops` is a JSON object of parallel arrays, with one element for each operation:
+// - `k`: keys, `c`: claims, `h`: holders, `t`: ttls, `p`: poll intervals.
+// - `l`: whether a renewal is the holder's final one.
+// - `o`: the other options of an acquire, which are `replaces`, `meta`, `limit` and `floor` (the lowest token allowed).
 //
-// The answer has two columns. `plain` is a JSON array with a number for each operation, or null if the answer needs
-// more
-// than a number. `rest` is a JSON object with those longer answers, by index. If the transaction is not READ COMMITTED,
-// both columns are null and nothing was changed.
+// The result has two columns. `plain` is a JSON array with one element for each operation: a token or a code. If an
+// answer needs more than a number, its element is null, and the JSON object `rest` has the answer under the same index.
+// If the transaction is not READ COMMITTED, both columns are null and nothing was changed.
 
 import { NOW, type Sql } from '../driver/names.js'
 import { IS_SHARED } from './limit-sql.js'
 
-/**
- * Plans are cached. Without these settings, a plan that was made for a small table would go on scanning it as it grows.
- */
+/** Forces index lookups. Postgres caches plans, and would keep a full scan that it chose while the table was small. */
 const INDEX_PLANS =
   'set enable_seqscan = off set enable_indexonlyscan = off set enable_hashjoin = off set enable_mergejoin = off set jit = off'
 
@@ -32,21 +29,21 @@ const NOT_READ_COMMITTED = `if current_setting('transaction_isolation') <> 'read
 const keyIs = (key: string) => `l.key = any(array[${key}])`
 
 /**
- * Whether the row's header shows no lock. This check is cheaper than locking the row. But if another transaction locks
- * the row just afterwards, the update waits, and then uses the time from before the wait. That is safe only for a
- * release.
- * A renewal could revive a lease that expired during the wait. An acquire must take the lock that conflicts with the
- * fence's `whileHeld`.
+ * Whether the row's header shows no lock. This check is cheaper than locking the row, but another transaction may lock
+ * the row just afterwards. The update then waits, and goes on with a time that it read before the wait.
+ *
+ * Only a release can use this check. A renewal could revive a lease that expired during the wait. An acquire must lock
+ * the row FOR UPDATE, so that it is blocked by transactions that called `fence.whileHeld` for the old lease.
  */
 const UNLOCKED = '(l.xmax = 0 or l.xmax = l.xmin)'
 
 /**
- * Whether all operations are for one key, which happens if the key has several holders. Such a batch waits for the
- * key's row.
+ * Whether all operations of the batch are for the same key, as when several holders of one key renew together. Such a
+ * batch locks only one row, so it may wait for the lock.
  */
 const ONE_KEY = `jsonb_build_array(j->'k'->0) @> (j->'k')`
 
-/** The last token that leaves room for another one below 2^53. */
+/** 2^53 - 2. A token below this value can be raised by one and still be a safe integer in JavaScript. */
 const TOKEN_MAX = '9007199254740990'
 
 const ACQUIRE: Sql = ({ leases, meta, fn }) => `
@@ -168,8 +165,8 @@ end $body$;
 `
 
 /**
- * Follows the statement for all keys, which has decided the operations in `places`. If those are all, the function
- * returns. Otherwise `done` is null for each operation that is left.
+ * Runs after the statement for the common cases, which lists the operations that it has decided in `places`. If it has
+ * decided them all, the function returns. Otherwise `done` gets 1 for each decided operation, and null for the others.
  */
 const MARK_DONE = `if cardinality(places) = n then
     plain := array_to_json(array_fill(1, array[n]));
@@ -181,7 +178,7 @@ const MARK_DONE = `if cardinality(places) = n then
     done[places[i]] := 1;
   end loop;`
 
-/** Answers: 1 renewed, -7 locked, or why the lease is lost (0 to -3, see one-key-sql.ts). */
+/** Answer codes: 1 renewed, -7 row locked. A lost lease gets 0 (expired), -1 (taken), -2 (revoked) or -3 (released). */
 const RENEW: Sql = ({ leases, fn }) => `
 create or replace function ${fn('renew_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$
 begin
@@ -228,8 +225,9 @@ end $body$;
 `
 
 /**
- * Answers: 1 released, else as for a renewal. A release is committed without waiting for the disk. If a crash undoes
- * it, the key stays taken until the lease expires. The commit of the next acquire makes the release durable too.
+ * Answers 1 when released. The other codes are those of a renewal. A release commits without waiting for the disk. If a
+ * crash undoes the release, the key stays taken until the lease expires. The next acquire does wait for the disk, which
+ * makes the release durable too.
  */
 const RELEASE: Sql = ({ leases, fn }) => `
 create or replace function ${fn('release_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$

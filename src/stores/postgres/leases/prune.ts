@@ -1,5 +1,6 @@
-// Deletes the rows of keys that have long been unused. The meta table keeps the biggest deleted token, and a new row
-// starts above it. So tokens rise even if the server's clock was set back.
+// Deletes the rows of keys that have long been unused. Tokens come from the server's clock, which may be set back after
+// a key's row is gone. So the meta table remembers the biggest token of any deleted row, and a new row gets a bigger
+// token than that.
 import type { Prunable } from '../../shared/pruning.js'
 import { NOW } from '../driver/names.js'
 import { passStartSql } from '../driver/pruning.js'
@@ -11,7 +12,8 @@ const KEYS_PER_PASS = 1_000
 export function pruningOf(database: LeaseDatabase, olderThanMs: number): Prunable<string> {
   const { leases, meta, fn } = database.names
   const isOld = `expires_us <= (select ${NOW} - $1::bigint * 1000) and token <= (select ${NOW})`
-  // If the meta table is empty, the statement returns no row, and deletes nothing.
+  // If the meta table has lost its row, deleted tokens cannot be remembered. The statement then deletes nothing and
+  // returns no row, and `pass` repairs the tables.
   const text = (version: number) => `with start as materialized (
     select coalesce($3::text, ${passStartSql(leases, isOld, '$2::int')}) as after
   )

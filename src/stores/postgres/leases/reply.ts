@@ -1,4 +1,5 @@
-// Reads the answers of the store's functions. They come as JSON, in which tokens are exact.
+// Parses the answers of the lease store's PL/pgSQL functions. The answers are JSON text, which carries tokens without
+// rounding.
 
 import type { Granted, Json, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
 import {
@@ -13,8 +14,8 @@ import type { Cells } from '../../shared/sql/driver.js'
 import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
 
 /**
- * The answer to one operation of a batch: for an acquire its token, or the array that `acquire_one` returns; for the
- * others a code.
+ * The answer to one operation of a batch. An acquire gets either its token, or the array that the SQL function
+ * `acquire_one` returns. A renewal or a release gets a numeric code.
  */
 export type Reply = number | readonly unknown[]
 

@@ -77,9 +77,11 @@ insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
 `
 
 /**
- * Upgrades the tables of schema version 1. It recognizes them by their columns, since the meta table may have been
- * lost.
- * Acquires queue behind its table lock, so this step comes last and waits only briefly for that lock.
+ * Upgrades the tables of schema version 1. That version is recognized by the columns of the table of waiters, because
+ * the meta table with the version number may have been lost.
+ *
+ * `alter table` needs a table lock, which blocks acquires from the moment it is requested until the commit. So this
+ * step comes last in the transaction, and waits only briefly for the lock.
  */
 const UPGRADE: Sql = ({ waiters, meta }) => `
 do $do$ begin
@@ -108,8 +110,8 @@ export function postgresSchema(options: PostgresNames = {}): string {
 }
 
 /**
- * The SQL without `begin` and `commit`. Sent as one query, it still is one transaction. With an explicit `begin`, a
- * failure would leave that transaction open.
+ * The SQL of `postgresSchema` without `begin` and `commit`. Postgres runs the statements of one query as one
+ * transaction anyway. After an explicit `begin`, a failed statement would leave the transaction open.
  */
 export function schemaText(names: Names): string {
   const parts = [TABLES, ...LIMIT_FUNCTIONS, ...ONE_KEY_FUNCTIONS, ...OPERATION_FUNCTIONS, UPGRADE]
@@ -122,7 +124,8 @@ export const tablesOf = ({ leases, waiters, holders, ended, meta }: Names, versi
   version === 1 ? [leases, waiters, ended, meta] : [leases, waiters, holders, ended, meta]
 
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
-  // The SQL function `withdraw` has no table in its signature, so it survives `drop table ... cascade`.
+  // The function `withdraw` shows which versions were installed, even if the tables are gone. It has no table type in
+  // its signature, so `drop table ... cascade` does not remove it.
   const functions = [1, VERSION].map((version) => names.fn('withdraw', version))
   const found = await existing(executor, { tables: [], functions })
   const tables = tablesOf(names, found.length === 1 && found[0] === functions[0] ? 1 : VERSION)
