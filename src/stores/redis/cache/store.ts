@@ -35,9 +35,12 @@ export interface RedisCacheStoreOptions {
   readonly prefix?: string
 }
 
-/** Names both the channel of the invalidation messages and the key that holds the number of the last message. */
+/** Invalidation messages go to the channel of this name. A key of the same name holds the latest message's number. */
 const MESSAGES = '{meta}:changes'
-/** The identity of the servers on which the epoch of the cache began. */
+/**
+ * This key holds a hash of the servers' ids. After a restart or a failover the ids differ, and invalidations may have
+ * been lost. The `status` script then starts a new epoch, which turns all older entries into misses.
+ */
 const HISTORY = '{meta}:history'
 const TAG_COUNTER = '{meta}:tags'
 const RECENT_TAGS = '{meta}:recent-tags'
@@ -150,13 +153,15 @@ class RedisCacheStore implements Backend {
         return this.#run('invalidateOne', [name, ticketKey(name), MESSAGES], [name])
       }
       const steps = part.map(stepOf)
-      // In a Cluster, a script can use only one slot. Only tags and epochs share the slot of `MESSAGES`, so the message
-      // for entries needs a separate call.
+      // In a Cluster, all keys of a script must be in one slot. Names that start with `{meta}` (cache tags and epochs)
+      // are in the slot of `MESSAGES`, so the script that invalidates them can also publish the message. Entries are in
+      // other slots, so their message is published by a separate call below.
       if (!this.#server.clustered || name.startsWith('{meta}')) steps.push(publishing(part))
       else isPublished = false
       return this.#runSteps(steps)
     })
-    // The message comes last. Otherwise a process could drop its copy and then read the old entry again.
+    // A process that receives the message drops its in-memory copy of the entry. If Redis still had the old entry, the
+    // process could copy it again. So the message is published only after all entries are invalidated.
     if (!isPublished) await this.#runSteps([publishing(invalidations)])
   }
 
@@ -177,7 +182,8 @@ class RedisCacheStore implements Backend {
   }
 
   subscribe(onMessage: MessageListener): () => void {
-    // The cache notices missing messages by their numbers, and then subscribes again.
+    // A failed subscription can be ignored. Messages are numbered, so the cache notices that it is missing some, and
+    // subscribes again.
     const subscribe = (): void => void subscriber.subscribe(this.#prefix + MESSAGES).catch(() => {})
     const subscriber = this.#server.driver.subscriber(false, {
       onUp: subscribe,
@@ -192,8 +198,8 @@ class RedisCacheStore implements Backend {
 
   async probe(): Promise<void> {
     await this.#run('probe', ['{meta}:probe'], [])
-    // Reads need an answer from every primary, so the probe asks them all. Otherwise the store would count as up, and
-    // reads would wait again for a primary that does not answer.
+    // After an outage, the cache uses the store again as soon as a probe succeeds. In a Cluster, a read may go to any
+    // primary, and would stall if that primary were still down. So the probe needs an answer from every primary.
     if (this.#server.driver.cluster) await this.#identitiesOfPrimaries()
   }
 

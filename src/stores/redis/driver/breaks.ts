@@ -11,8 +11,9 @@ interface Emits {
 }
 
 /**
- * Returns the client's counter, which starts at the first call. The client emits `event` when a connection breaks. To
- * count two clients together, pass the other client's counter as `breaks`.
+ * Returns the client's counter. Counting begins when this function is first called for the client. `event` is the event
+ * that the client emits when a connection breaks. To count the breaks of two clients together, pass the first client's
+ * counter as `breaks` in the call for the second client.
  */
 export const breaksOf = (client: object, event: string, breaks: Breaks = { count: 0 }): Breaks =>
   memoizeOnClient(client, 'redis.breaks', () => {

@@ -17,8 +17,8 @@ const EXPECTED =
   'must be a client of ioredis 5 or 6 (new Redis, new Cluster) or of node-redis 5 or 6 (createClient, createCluster, createSentinel)'
 
 /**
- * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` is the function name
- * that error messages use.
+ * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` names the public
+ * function that received the client, and appears in error messages.
  */
 export function driverOf(client: unknown, store = 'redisStore'): Driver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED)

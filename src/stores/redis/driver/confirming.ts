@@ -6,8 +6,8 @@ import type { Command, Confirmer, Driver } from './driver.js'
 import { codeOf } from './failure.js'
 
 /**
- * How often to check whether the application has closed its client. This connection then closes, so the process can
- * exit.
+ * How often to check whether the application has closed its client. If it has, the connection for WAIT is closed too,
+ * because an open connection would keep the process alive.
  */
 const CHECK_EVERY_MS = 1_000
 
@@ -20,7 +20,10 @@ export class ConfirmingConnection {
   #own: Confirmer | undefined
   #timer: Timer | undefined
   #inFlight = 0
-  /** A store has closed, so the connection closes after the last call. Another store's next call reopens it. */
+  /**
+   * Set when a store calls `close`. The connection then closes as soon as no call is in flight. If another store sends
+   * a command later, the connection is opened again.
+   */
   #isClosing = false
 
   constructor(driver: Driver) {
@@ -51,7 +54,10 @@ export class ConfirmingConnection {
     return this.#driver.confirmer(database)
   }
 
-  /** Asks the server for the client's database. A duplicate of the client does not inherit a SELECT. */
+  /**
+   * Asks the server which database the application's client uses. The application may have switched databases with
+   * SELECT, and a duplicate of the client would still connect to the database in the client's options.
+   */
   async #database(): Promise<number | undefined> {
     if (this.#driver.cluster) return undefined
     try {
@@ -59,7 +65,7 @@ export class ConfirmingConnection {
       return database === undefined ? undefined : Number(database)
     } catch (error) {
       if (codeOf(error) === undefined) throw error
-      return undefined // The user may not run CLIENT INFO.
+      return undefined // The server refused CLIENT INFO, for example because of an ACL.
     }
   }
 

@@ -20,7 +20,7 @@ export interface Driver {
   masters(): Promise<((command: Command) => Promise<unknown>)[]>
   /** Opens a connection for subscriptions. If `sharded`, it uses SSUBSCRIBE at each channel's shard. */
   subscriber(sharded: boolean, events: SubscriberEvents): Subscriber
-  /** Returns undefined if the client can send commands, and otherwise the reason with advice. */
+  /** If the client cannot send commands, returns a message that says why and what to do. Otherwise undefined. */
   unusable(): string | undefined
 }
 

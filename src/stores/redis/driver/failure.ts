@@ -4,7 +4,8 @@ import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
 /**
- * The error code of a fenced script that was sent twice, and whose first answer is not stored (see
+ * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
+ * returns the stored answer of the first run. If that answer is not stored, the server returns this error code (see
  * fence/deduplicate.ts).
  */
 export const RAN_BEFORE = 'RANBEFORE'
@@ -60,12 +61,15 @@ export function codeOf(error: unknown): string | undefined {
   return (wrapped ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(message))?.[1]
 }
 
-/** The code of the last redirection, when ioredis has followed too many of them and given up. */
+/**
+ * ioredis gives up on a command after too many Cluster redirections. Its error message then quotes the server's last
+ * error. Returns the code of that error, such as MOVED.
+ */
 const lastRedirection = (message: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(message)?.[1]
 
 /**
- * Returns the node to which a Cluster redirects a command. MOVED: that node owns the slot. ASK: the slot is migrating,
- * and that node has this key already.
+ * Returns the address to which a Cluster redirects a command. After MOVED, the node at that address owns the slot.
+ * After ASK, the slot is still migrating to that node, which accepts the command only if ASKING is sent first.
  */
 export function redirectionOf(error: unknown): { readonly asks: boolean; readonly address: string } | undefined {
   const [, kind, address] = /^(MOVED|ASK) \d+ (\S+)/.exec(messageOf(error)) ?? []
@@ -97,8 +101,9 @@ export const isNoScript = (error: unknown): boolean => messageOf(error).startsWi
 export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(codeOf(error) ?? '')
 
 /**
- * Converts an error for the caller. `what` names the command, such as "an acquire". `operations` is the size of the
- * batch. A batch can fail after some of its operations were applied.
+ * Converts an error for the caller. `what` names the command, such as "an acquire". `operations` says how many
+ * operations the command carried. A command with several operations (a batch) can fail after it has applied some of
+ * them.
  */
 export function failure(error: unknown, what: string, operations = 1): HoldfastError {
   if (error instanceof HoldfastError) return error
@@ -119,7 +124,8 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   const advice = code === undefined ? undefined : ADVICE[code]
   if (advice !== undefined) {
     const outcome = operations > 1 && isForbiddenInScript(message) ? 'unknown' : 'none'
-    // The permission may be missing for only one key of the batch, so the other keys must be retried.
+    // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
+    // succeed in a retry, so NOPERM is not permanent for a batch.
     const permanent = PERMANENT.has(code as string) && (operations === 1 || code !== 'NOPERM')
     return new StoreError(`Redis refused ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }

@@ -3,8 +3,8 @@ import { StoreError } from '../../../core/errors.js'
 import type { Server } from './server.js'
 
 /**
- * The fields of INFO that identify a server. The replication id is preferred, because a replica shares it with its
- * primary. The run id differs for each process.
+ * The fields of INFO that identify a server, in order of preference. A primary and its replicas hold the same data, so
+ * they should count as one server. They have the same replication id, whereas each process has its own run id.
  */
 const FIELDS = [
   ['replication', 'master_replid'],

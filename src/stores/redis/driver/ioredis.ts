@@ -72,11 +72,12 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     },
 
     subscriber(sharded, events) {
-      // A subscription may take longer than a command. So it has no timeout, and is repeated only after the connection
-      // has broken.
+      // Subscribing may take longer than the application's `commandTimeout` allows, so this connection has no timeout.
+      // A SUBSCRIBE is sent again only after the connection has broken.
       const noTimeout = { commandTimeout: undefined }
       const options = { ...noTimeout, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
-      // ioredis 5 replaces `redisOptions` as a whole, so the password and TLS options are copied.
+      // The `duplicate` of an ioredis 5 Cluster replaces `redisOptions` instead of merging them. The original options
+      // are copied here, so that the password and the TLS settings are kept.
       const shards = {
         redisOptions: { ...redisOptions, ...noTimeout },
         shardedSubscribers: sharded,
@@ -130,8 +131,9 @@ function confirmer(
       } catch (error) {
         const redirection = redirectionOf(error)
         if (!cluster || redirection === undefined) throw error
-        // A pipeline ignores a redirection if its WAIT succeeded. So a single PTTL is sent, which follows the
-        // redirection and updates the client's map of slots.
+        // The Cluster has redirected the command. ioredis does not follow a redirection in a pipeline in which another
+        // command, here WAIT, has succeeded. So a harmless PTTL for the same key is sent alone. ioredis follows the
+        // redirection of the PTTL, and updates its map of slots.
         await own.call('pttl', key)
         if (!redirection.asks) return await both(own)
         const node = nodeAt(own as unknown as IoredisCluster, redirection.address)

@@ -6,8 +6,9 @@ import type { Subscriber, SubscriberEvents } from './driver.js'
 /** One store's view of the shared connection. */
 export interface Listener extends Subscriber {
   /**
-   * Ends the store's use of the connection. The last store closes it. Pass `halfOpen` if the connection has stopped
-   * receiving. The other stores then get a new connection.
+   * Ends this store's use of the connection. The connection closes when no store uses it. Pass `halfOpen` if the
+   * connection looks open but delivers no messages. It is then closed at once, and the other stores get a new
+   * connection.
    */
   close(halfOpen?: boolean): void
 }
@@ -15,8 +16,9 @@ export interface Listener extends Subscriber {
 interface Member {
   readonly events: SubscriberEvents
   /**
-   * The last connection that this store saw come up. When the store reports a half-open connection, it means this
-   * connection.
+   * The connection that was current when this store joined or last received `onUp`. Several stores may report the same
+   * half-open connection, one after another. The first report replaces the connection. Later reports are compared with
+   * this field, so that they do not close the replacement.
    */
   lastUp: Subscriber | undefined
   readonly channels: Set<string>

@@ -107,7 +107,7 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
   return {
     client: kind === 'client' ? 'the node-redis client' : `the node-redis ${kind} client`,
     cluster: kind === 'cluster',
-    // The other clients never repeat a command that may have been applied.
+    // Breaks matter only if the client may resend a command that was already applied. Only the Sentinel client does so.
     breaks: kind === 'sentinel' ? breaksOf(client, 'client-error') : NONE,
 
     send(key, command) {
@@ -244,13 +244,15 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
     await connected
     if (!sharded) return void (await listener.subscribe(channel, onMessage))
     await listener.sSubscribe(channel, onMessage)
-    // node-redis resubscribes after a shard reconnects, but only the shard's own connection emits an event.
+    // When the connection to a shard comes back, node-redis subscribes again, but messages may have been missed. The
+    // Cluster client emits no event for this, so `onUp` is tied to the 'ready' event of the shard's own connection.
     const shard = listener.slots?.[slotOf(channel)]?.master?.pubSub?.client
     if (shard === undefined || shards.has(shard)) return
     shards.add(shard)
     shard.on('ready', () => events.onUp())
   }
-  // In a Cluster, a subscription can open another connection.
+  // `close` has to wait for sockets that are still connecting (see `destroyAfter`). In a Cluster, subscribing can open
+  // another socket, so this set also holds the subscriptions in progress.
   const opening = new Set<Promise<unknown>>([connected])
   return {
     subscribe(channel) {
@@ -262,7 +264,8 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
       await (sharded ? listener.sUnsubscribe(channel, onMessage) : listener.unsubscribe(channel, onMessage))
     },
     close() {
-      // The connection may still come up. Its events are dropped, because the receiver would otherwise subscribe again.
+      // A connection that is still opening may come up after `close`. Its `onUp` would make the receiver subscribe
+      // again, so all further events are dropped.
       events = { onMessage() {}, onUp() {} }
       destroyAfter(opening, listener)
     },
@@ -270,8 +273,9 @@ function listen(listener: Listener, sharded: boolean, receiver: SubscriberEvents
 }
 
 /**
- * Subscribes at the current primary, and at the new primary after a failover. The client's own subscriptions are
- * unsuitable: they emit no event after a reconnect, and a half-open connection cannot be replaced.
+ * Subscribes on a separate connection to the current primary, and moves to the new primary after a failover. The
+ * Sentinel client has a `subscribe` method too, which is unsuitable for two reasons. The client emits no event when the
+ * connection for subscriptions has reconnected. And it offers no way to replace that connection if it is half-open.
  */
 function listenToPrimary(client: Sentinel, events: SubscriberEvents): Subscriber {
   let opening: Promise<Subscriber> | undefined

@@ -22,7 +22,10 @@ interface RunOptions {
   readonly confirm?: boolean
 }
 
-/** Sets the outcome `unknown` for a command that the client may have resent. The first copy may have been applied. */
+/**
+ * Changes an error's outcome to `unknown`. If a connection broke while a command was in flight, the client may have
+ * sent the command again. The error then describes only the second attempt, and the first may have been applied.
+ */
 function afterRepeat(error: Error): Error {
   if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
   return new StoreError(`${error.message}; sent before, over a connection that broke, it may have been carried out`, {
@@ -67,7 +70,10 @@ export class Server {
     this.scripts = this.#scriptsFor('PUBLISH')
   }
 
-  /** Checks the server at the first use. Returns undefined once the check has passed. */
+  /**
+   * Returns a promise for the check of the server's version and mode. After one check has passed, returns undefined, so
+   * that callers need not wait. Throws if the client cannot send commands.
+   */
   ready(): Promise<void> | undefined {
     const why = this.driver.unusable()
     if (why !== undefined) throw new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
@@ -111,7 +117,7 @@ export class Server {
     }
   }
 
-  /** Closes the connection for replicas. The client stays open: it is the application's. */
+  /** Closes the extra connection on which WAIT is sent. The application's client stays open. */
   close(): void {
     this.#confirming?.close()
   }

@@ -28,7 +28,8 @@ export function slotOf(key: string): number {
 let tags: string[] | undefined
 
 /**
- * Returns a short hash tag that puts any key into this slot. Stored keys contain these tags, so they must never change.
+ * Returns a short hash tag for the slot: a key with this tag in braces belongs to the slot. The tags are part of key
+ * names that are already stored in Redis, so the tag of a slot must never change.
  */
 export function tagOf(slot: number): string {
   tags ??= findTags()

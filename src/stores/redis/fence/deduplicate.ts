@@ -1,18 +1,20 @@
-// Makes a fenced script run once, although clients and proxies repeat commands whose answer was lost. Each call carries
-// a number, which the server stores with the answer in a Redis key, the call key. A repeated call gets the stored
-// answer. Call keys are reused, so a process has only as many call keys as it has had concurrent calls.
+// Keeps a fenced script from running twice. When the answer to a command is lost, a client or a proxy may send the
+// command again. To recognize such a repeat, each call carries a number and names a Redis key, the call key. The server
+// stores the number and the script's answer in the call key, and replies to a repeat with the stored answer. When a
+// call has ended, a later call reuses its call key. So the number of keys grows only with the number of concurrent
+// calls.
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 import { RAN_BEFORE } from '../driver/failure.js'
 
 /** How long a call key lives. Most repeats come within seconds, a few after a long outage. */
 const CALL_TTL_MS = 86_400_000
-/** If an answer has more bytes than this, only the number of the call is stored. */
+/** A larger answer is not stored. A repeat of that call gets the error `RAN_BEFORE` instead of the answer. */
 const ANSWER_BYTES_MAX = 10_000
 
 /**
- * Wraps a script so that it runs once for each call. The last of KEYS is the call key, and the last of ARGV the number
- * of the call. A script that fails counts as run, since it may have written data before it failed.
+ * Wraps a script so that it runs once for each call. The last element of KEYS is the call key, and the last element of
+ * ARGV is the number of the call. A script that fails may already have written data, so it is not run again either.
  */
 export const deduplicateScript = (text: string): string => `local function run()
 ${text}

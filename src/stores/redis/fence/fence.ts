@@ -1,7 +1,10 @@
-// Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. The
-// highest admitted token of a resource is stored with the data, without a ttl. If Redis loses its data, the fences are
-// lost too. An old holder could then write before the current holder does. To prevent that, the fence stores the time
-// at which the dataset began (the birth mark), and refuses older tokens.
+// Fences for data that the application keeps in Redis. A script checks the token and writes in one atomic step. For
+// each resource, the highest admitted token is stored in the same Redis as the data, without a ttl.
+//
+// If Redis loses its data, those tokens are lost too, and the fence would admit an old holder that writes first. To
+// prevent that, the fence stores the time at which it first used the dataset. This time is called the birth mark, and
+// it is set anew after a loss of data. The tokens of most stores are timestamps. If a resource has no stored token, the
+// fence refuses a token that is older than the birth mark.
 
 import { checkBoolean, checkInteger } from '../../../core/checks.js'
 import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
@@ -23,9 +26,10 @@ export interface RedisFenceOptions {
   /** The prefix of the keys in which the fence stores tokens. Default `holdfast-fence:`. */
   readonly prefix?: string
   /**
-   * Whether to refuse a token that is older than the dataset, if the resource has no stored token. Default true. This
-   * works only for tokens that follow a clock. The tokens of etcd, NATS and Kubernetes are counters, so after a loss of
-   * data the fence admits any of them.
+   * After Redis has lost its data, a resource has no stored token to compare with. If this option is true, the fence
+   * then refuses a token that was issued before the dataset began. Default true. The check works only for tokens that
+   * are timestamps. The tokens of etcd, NATS and Kubernetes are counters, so after a loss of data the fence admits any
+   * of them.
    */
   readonly birthMark?: boolean
 }
@@ -41,13 +45,14 @@ export interface FencedScript {
 /** A fence for the application's data in Redis. */
 export interface RedisFence {
   /**
-   * Stores the time as the birth mark of the dataset, unless it has one. Call it before the first lease is acquired,
-   * for instance at each start. In a Cluster it sends a command for each of the 16,384 slots.
+   * Records the current time as the beginning of the dataset (the birth mark), unless a mark is already stored. The
+   * fence refuses tokens from before that time, so call `install` before the first lease is acquired, for instance
+   * whenever the application starts. In a Cluster, `install` sends a command for each of the 16,384 slots.
    */
   install(): Promise<void>
   /**
    * Sets a key if the grant is admitted. Throws StaleTokenError if the fence has admitted a higher token, or the same
-   * token of another claim. Redis deletes the value after `ttlMs`. Default: never.
+   * token with another claim. The key expires after `ttlMs`. Without `ttlMs`, it never expires.
    */
   set(
     grant: Grant,
@@ -67,15 +72,16 @@ export interface RedisFence {
 }
 
 /**
- * Tokens that follow a clock are µs since 1970. This value is in 1973, so a smaller token must be a counter, whose age
- * is unknown.
+ * Tells the two kinds of token apart. A timestamp token counts µs since 1970, and such timestamps passed this value in
+ * 1973. So a smaller token must come from a counter, and says nothing about when it was issued.
  */
 const CLOCK_TOKEN_MIN = 1e14
 
 /**
- * The time in µs, followed by ".0". With this suffix, tokens that are counters are not compared with the mark. Older
- * versions of Holdfast store the time without the suffix, and such a mark refuses every smaller token. All versions
- * read both forms as a number.
+ * The Lua expression for a new birth mark: the server's time in µs, followed by ".0". The suffix tells the fence to
+ * skip the birth mark check for tokens that are counters. Older versions of Holdfast write the mark without the suffix.
+ * A mark without the suffix refuses every smaller token, including counters. All versions can parse both forms as a
+ * number.
  */
 const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
@@ -91,10 +97,17 @@ for i = 1, #KEYS, 1000 do count = count + redis.call('DEL', unpack(KEYS, i, math
 return count`
 
 /**
- * Wraps an application's script in the check of the token. Keys: the fence, the birth mark, the script's keys, the call
- * key (deduplicate.ts). Arguments: token, claim, whether to check the birth mark, the script's arguments, the call
- * number.  Returns a code and a value. 1: admitted, with the script's answer. 0: stale, with the admitted token. -2:
- * older than the dataset, with the birth mark. -9: a value that Holdfast did not write, with its key.
+ * Wraps an application's script, so that it runs only if the token is admitted.
+ *
+ * KEYS holds the key of the highest admitted token, the key of the birth mark, and then the application's keys. ARGV
+ * holds the token, the claim, whether to check the birth mark, and then the application's arguments. Both lists end
+ * with one more element, which only deduplicate.ts uses.
+ *
+ * The reply is a code and a value:
+ * - Code 1: the token is admitted. The value is the answer of the application's script.
+ * - Code 0: the token is stale. The value is the highest admitted token.
+ * - Code -2: the token is older than the dataset. The value is the birth mark.
+ * - Code -9: a key of the fence holds data that Holdfast did not write. The value is that key's name.
  */
 const withFenceCheck = (text: string) => `local function write(KEYS, ARGV)
 ${text}
@@ -129,12 +142,15 @@ for i = 4, #ARGV - 1 do args[i - 3] = ARGV[i] end
 return { 1, (write(keys, args)) }
 `
 
-/** Stores the birth mark if it is missing. Returns 1 while the clock is in the millisecond of the mark. */
+/** Stores the birth mark if it is missing. Returns 1 if the mark was set in the current millisecond, otherwise 0. */
 const INSTALL = scriptOf(`local time = redis.call('TIME')
 if redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') then return 1 end
 local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
 return math.floor(born / 1000) == time[1] * 1000 + math.floor(time[2] / 1000) and 1 or 0`)
-/** Far more round trips than fit into a millisecond. The bound is for a server whose clock stands still. */
+/**
+ * `install` repeats its script until the server's clock reaches the next millisecond, which takes far fewer calls than
+ * this. The limit ends the loop if the server's clock stands still.
+ */
 const INSTALL_REPEATS_MAX = 200
 
 /**
@@ -218,8 +234,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const call = beginCall(calls)
     const allKeys = [fenceOf(resource, slot), markOf(slot), ...keys, call.key]
     const allArgs = [String(token), claim, birthMark ? '1' : '0', ...args, call.number]
-    // A script that fails may already have written data. `operations: 2` makes such a failure count as that of a batch,
-    // whose outcome is unknown.
+    // A script that fails may already have written data, so the error must report the outcome as unknown. `server.run`
+    // does that for a batch of several operations. `operations: 2` makes it treat this call as such a batch.
     const reply = await server
       .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { operations: 2 })
       .finally(() => endCall(calls, call))
@@ -243,13 +259,14 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   return {
     async install() {
       const mark = (...keys: string[]) => server.run('a birth mark', INSTALL, keys, [])
-      // The tokens of some stores count whole milliseconds. A token from the same millisecond as the mark would look
-      // older than the mark. So `install` waits until that millisecond is over.
+      // Some stores round the time in their tokens down to a whole millisecond. A token issued just after the mark, in
+      // the same millisecond, would then look older than the mark. So `install` waits until that millisecond is over.
       const markAndOutlast = async (...keys: string[]) => {
         for (let i = 0; i < INSTALL_REPEATS_MAX; i++) if (Number(await mark(...keys)) === 0) return
       }
       await retryIfCluster(async () => {
-        // The second key is in another slot, so that a Cluster refuses the command.
+        // The server may be a Cluster behind a single address. To find out, the command names an unused second key in
+        // another slot. A Cluster refuses such a command, and `retryIfCluster` then runs this function again.
         if (!server.clustered) return await markAndOutlast(markOf(0), otherSlot(markOf(0)))
         const slots = Array.from({ length: SLOTS }, (_, slot) => slot)
         for (const some of chunks(slots, MARKS_AT_ONCE)) await Promise.all(some.map((slot) => mark(markOf(slot))))

@@ -3,13 +3,24 @@
 // A run is one execution of the caller's function for a key.
 import { type Script, scriptOf } from '../leases/scripts.js'
 
-/** How long an ended claim is refused after its run would have expired, in µs: ENDED_RETENTION_MS of the protocol. */
+/**
+ * After a claim is withdrawn or its run is forgotten, a delayed `begin` with that claim may still arrive. To refuse
+ * that request, the record is kept for this many µs beyond the run's expiry, or from the present if that is later. The
+ * same duration as ENDED_RETENTION_MS in idempotency/protocol.ts.
+ */
 const ENDED_US = '60000000'
 
 /**
- * The stored string: a mark, the state (0 free, 1 running, 2 returned, 3 threw), the expiry of the run and of the
- * record (µs), token, attempts, whether the outcome of an earlier run is unknown, claim, fingerprint, holder; then the
- * text of the result.
+ * The `struct` format of a stored record. The fields are, in order:
+ * - the byte 0xF2, which shows that Holdfast wrote the value
+ * - `state`: 0 free, 1 running, 2 returned, 3 threw
+ * - `expires`: when the run expires, in µs
+ * - `keep`: when the record expires, in µs
+ * - `token` and `attempt`
+ * - `after`: 1 if this run took over from a run whose outcome is unknown
+ * - `claim`, `fingerprint` and `holder`, each preceded by its length
+ *
+ * The text of the result follows the packed fields.
  */
 const FORM = '>BBdddI4BHc0Hc0Hc0'
 
@@ -18,8 +29,8 @@ const READ = `local v = redis.pcall('GET', key)
 `
 
 /**
- * Splits the stored string into local variables. `state` is nil when there is no record, or when it has expired.
- * `write` stores a record that expires at `keep`.
+ * Splits the stored string into local variables. `state` is nil if the record is missing or has expired. Also defines
+ * `write`, which stores a record that expires at the time `keep`.
  */
 const RECORD = `local state, expires, keep, token, attempt, after, claim, fingerprint, holder, at, _
 if v then
@@ -37,13 +48,17 @@ local function free() write(0, 0, math.max(expires, now) + ${ENDED_US}, token, a
 
 const START = READ + RECORD
 
-/** Shared arguments: holder, ttl, ttl of the record, whether to take over a run whose outcome is unknown. */
+/**
+ * Reads the arguments that all keys of a batch share: the holder, the ttl of the run, the ttl of the record, and
+ * whether to take over a run whose outcome is unknown.
+ */
 const BEFORE_BEGIN = `local ownHolder, ttl, keptMs, takesOver = ARGV[1], ARGV[2] * 1000, ARGV[3], ARGV[4] == '1'
 local retention = keptMs * 1000 - ttl`
 
 /**
- * Most keys are new: for those the script stores the record and returns only the token. An error of that write is
- * ignored, since a server without free memory can still replay a result.
+ * Most keys are new, so the script first tries SET NX. If that succeeds, the reply is the token alone. A server that is
+ * out of memory refuses the SET even if the key exists. The script ignores that error and goes on to read the record,
+ * so that such a server can still return a stored result.
  */
 const BEGIN = `local stored = redis.pcall('SET', key, struct.pack('${FORM}', 0xF2, 1, now + ttl,
   now + ttl + retention, now, 1, 0,
@@ -74,7 +89,7 @@ write(1, expires, expires + retention, token, attempt, after, claim, fingerprint
 return { 1, number(token), attempt, after }
 `
 
-/** Shared arguments: ttl, retention. */
+/** Reads the arguments that all keys of a batch share: the ttl of the run, and the retention. */
 const BEFORE_EXTEND = 'local ttl, retention = ARGV[1] * 1000, ARGV[2] * 1000'
 
 const EXTEND = `${START}
@@ -84,7 +99,10 @@ write(1, expires, expires + retention, token, attempt, after, claim, fingerprint
 return 1
 `
 
-/** Shared arguments: end (0 forgotten, 1 unknown, 2 returned, 3 threw), retention. */
+/**
+ * Reads the arguments that all keys of a batch share: how the run ended (0 forgotten, 1 unknown, 2 returned, 3 threw),
+ * and the retention. "Forgotten" means that the key is freed and no result is stored.
+ */
 const BEFORE_FINISH = `local ending, keptMs = ARGV[1] + 0, ARGV[2]
 local keptUntil = now + keptMs * 1000
 local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
@@ -126,7 +144,8 @@ return 1
 `
 
 /**
- * Returns state (4 unknown), fingerprint, holder, token, attempts, remaining ms and text. Returns nil without a record.
+ * Returns the state, fingerprint, holder, token, attempt, remaining ms and result text, or nil if there is no record. A
+ * run that has expired without a result is reported as state 4 (unknown).
  */
 const INSPECT = `${START}
 if state == nil or attempt == 0 then return false end
@@ -136,8 +155,9 @@ return { over and 4 or state, fingerprint, holder, number(token), attempt, numbe
 `
 
 /**
- * Runs an operation on several keys. The arguments that all keys share come first, and `setUp` reads them. The arguments
- * of each key follow, and `own` names them. For a single key, the reply is not wrapped in a list.
+ * Builds a script that runs `body` once for each key. ARGV begins with the arguments that all keys share, which the Lua
+ * code in `setUp` reads. The arguments of each key follow. `body` sees them under the names listed in `own`. For a
+ * single key, the reply is not wrapped in a list.
  */
 function batched(body: string, own: readonly string[], setUp = ''): Script {
   const values = own.map((_, n) => `, ARGV[at + ${n + 1}]`).join('')

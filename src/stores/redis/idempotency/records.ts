@@ -1,6 +1,6 @@
-// Idempotency records in Redis, by the server's clock. Redis deletes a record by its ttl when the retention is over. A
-// run is one execution of the caller's function. After a run has expired, its record is still kept for the retention.
-// Otherwise the key of a crashed run would look new.
+// Idempotency records in Redis, timed by the server's clock. A run is one execution of the caller's function. After a
+// run has finished, its record is kept for `retentionMs`, and then expires in Redis. If the process crashes, the run
+// expires instead of finishing. Its record is kept for `retentionMs` too, since the key would otherwise look unused.
 
 import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
@@ -75,7 +75,7 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   const batcher = new Batcher(server)
   let large = 0
 
-  /** `read` converts the reply, which saves the caller a promise. */
+  /** Runs an operation on one key. `read` converts the reply here, because a `then` in the caller costs a promise. */
   function run<T>(call: ScriptCall, key: string, args: readonly string[], read: (reply: unknown) => T): Promise<T> {
     if (closed) return Promise.reject(recordsClosedError())
     return batcher.run(call, prefix + key, args).then((reply) => {
@@ -127,8 +127,9 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
 const lastCalls: Partial<Record<Kind, ScriptCall>> = {}
 
 /**
- * `args` are the arguments that a batch shares. A run waits for `begin` and `finish`, so these two calls are urgent.
- * They are also the calls that replicas must confirm.
+ * `args` are the arguments that a batch shares. The caller of `once` has to wait for the answers to `begin` and
+ * `finish`. So these two are marked `urgent`, which makes the batcher send them sooner. They are also the only
+ * operations that replicas must confirm.
  */
 function callOf(kind: Kind, args: readonly string[]): ScriptCall {
   const last = lastCalls[kind]

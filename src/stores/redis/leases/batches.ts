@@ -10,8 +10,9 @@ export const BATCH_MAX = 128
 /** Urgent batches are small, so that the server can execute one batch while this process writes the next. */
 const URGENT_BATCH_MAX = 16
 /**
- * After a Cluster refuses a batch, the slot is probably migrating. So operations with the same slot and call are sent
- * singly for this many flushes.
+ * If a Cluster refuses a batch, the slot is probably migrating, and the next batch would be refused too. So the next
+ * operations with the same slot and the same `ScriptCall` are sent one by one. Batching resumes after this many calls
+ * of `#flush` have included such operations.
  */
 const UNBATCHED_TIMES = 32
 
@@ -31,7 +32,8 @@ export interface ScriptCall {
   /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm: boolean
   /**
-   * Set if a caller waits for the answer. Batches are then small, and an idle connection sends the operation at once.
+   * Set if a caller waits for the answer. Urgent operations go in smaller batches. If no other operation is queued or
+   * in flight, an urgent operation is sent at once.
    */
   readonly urgent?: boolean
 }
@@ -53,7 +55,7 @@ const sharedArgs = ({ args, argOfSlot }: ScriptCall, key: string): string[] =>
 export class Batcher {
   readonly #server: BatchServer
   #waiting: Operation[] = []
-  /** For each group with a refused batch, the remaining number of unbatched sends. */
+  /** Counts down from `UNBATCHED_TIMES` for each group (slot and call id) whose batch a Cluster has refused. */
   readonly #unbatched = new Map<string, number>()
 
   constructor(server: BatchServer) {
@@ -61,9 +63,10 @@ export class Batcher {
   }
 
   /**
-   * Runs an operation on one key, and returns its part of the reply. The script's arguments are `call.args`, then the
-   * `args` of each operation. `rare` is an argument that most operations leave empty. If any operation sets it, the
-   * `rare` of each operation follows.
+   * Runs an operation on one key, and returns that operation's part of the reply. The script's ARGV begins with
+   * `call.args`, followed by the `args` of each operation in the batch. `rare` is an extra argument that most
+   * operations leave empty. If it is empty for the whole batch, it is not sent. Otherwise ARGV ends with one `rare`
+   * value for each operation.
    */
   run(call: ScriptCall, key: string, args: readonly string[], rare = ''): Promise<unknown> {
     if (call.urgent && this.#waiting.length === 0 && this.#server.idle && rare === '')

@@ -1,6 +1,7 @@
-// The arguments of the scripts that acquire, renew and release. Each argument costs time. So the shared values of a
-// batch are sent once, followed by the claims. Rarely used values come last, and only if needed. The store's settings
-// are in the scripts.
+// Builds the arguments of the scripts that acquire, renew and release. Every argument makes a call slower, so as few as
+// possible are sent. One script call carries a batch of operations. The values that the operations share are sent once,
+// followed by the claim of each operation. Rarely used options come last, and only if an operation sets them. The
+// store's settings are not sent at all, because they are part of the scripts' text.
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import type { ScriptCall } from './batches.js'
 
@@ -26,8 +27,12 @@ export class LeaseCalls {
   }
 
   /**
-   * Arguments: holder; ttl of the lease; ttl of the record in Redis; the waiter's poll interval and wake-up channel, or
-   * 0 if the caller does not wait; the name of the Redis key that stores the lower bound for tokens.
+   * The shared arguments of an acquire are, in order:
+   * - the holder
+   * - the ttl of the lease
+   * - the ttl of the Redis key that stores the lease, which is longer by the retention
+   * - the caller's poll interval and wake-up channel, or 0 if the caller will not wait for a busy key
+   * - the name of the Redis key that stores the lower bound for new tokens
    */
   acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
     const last = this.#last
@@ -47,7 +52,7 @@ export class LeaseCalls {
     return call
   }
 
-  /** Arguments: ttl, and ttl of the record. */
+  /** The shared arguments of a renewal are the ttl of the lease, and the ttl of the Redis key that stores it. */
   renew(ttlMs: number): ScriptCall {
     return { id: `renew ${ttlMs}`, label: 'a renewal', script: 'renew', args: this.#ttls(ttlMs), confirm: true }
   }
@@ -58,8 +63,8 @@ export class LeaseCalls {
 }
 
 /**
- * Encodes the rarely used options. If only `tokenFloor` is set, the result is that number. If only `replaces` is set,
- * the result is `=` and that claim. Other combinations are JSON.
+ * Encodes the rarely used options of an acquire as one argument, which is empty if none is set. Two cases have a short
+ * form: `tokenFloor` alone becomes `42`, and `replaces` alone becomes `=<claim>`. All other cases become JSON.
  */
 export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
   const { replaces, tokenFloor, restores, limit = 1, meta = null } = request
@@ -77,8 +82,8 @@ export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
 }
 
 /**
- * Encodes the rarely used options of a renewal. For a local handover, the result is the new token and the previous
- * claim. With the option `last`, it is the text `last`.
+ * Encodes the rarely used options of a renewal as one argument. A renewal that records a local handover sends the new
+ * holder's token and the previous holder's claim. A renewal with the option `last` sends the word `last`.
  */
 export function rareOfRenewal({ succeeds, last }: RenewRequest): string {
   if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`

@@ -23,16 +23,17 @@ type Scan = (args: readonly string[]) => Promise<unknown>
 type Send = (command: Command) => Promise<unknown>
 
 /**
- * The sorted names of the keys in Redis that begin with `prefix`. Where possible, a script filters the names by
- * `selection`. In a Cluster behind a proxy, a script sees only one shard. So there the names of all string keys with
- * the prefix are returned.
+ * Returns the sorted names of the Redis keys that begin with `prefix`. Where possible, SCAN runs inside a script, which
+ * also filters the names by `selection`. In a Cluster behind a proxy, a script would see only one shard, so a plain
+ * SCAN is used. The result is then unfiltered: it names every string key with the prefix.
  */
 async function namesOf(server: Server, prefix: string, selection: Selection): Promise<string[]> {
   await server.ready()
   if (!server.clustered) {
-    // The address may be a proxy in front of a Cluster. Two dummy keys in different slots detect that: a Cluster
-    // refuses the script with CROSSSLOT, and the code below runs instead. If the prefix has a hash tag, both keys are
-    // in one slot and the script runs. Its result is then complete, because all keys with the prefix are in that slot.
+    // The address may be a proxy in front of a Cluster. To find out, the script is given two dummy keys that hash to
+    // different slots. A Cluster refuses the call with CROSSSLOT, and the scan of each master below runs instead. If
+    // the prefix contains a hash tag, both dummy keys are in one slot, and a Cluster accepts the call. The listing is
+    // still complete, because every key with that prefix is in the same slot.
     const keys = [`${prefix}\0a`, `${prefix}\0b`]
     try {
       return await scanAll([(args) => server.run('a listing', 'scan', keys, [selection, ...args])], prefix)
@@ -50,8 +51,9 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
 
 /**
  * Returns a scan of the master that `send` addresses. The scan script is sent without keys, so that it may read all
- * slots of that master. But a call without keys might be routed to another master. To detect that, CLUSTER MYID is sent
- * both directly and inside a script. If the two ids differ, a plain SCAN is used instead of the script.
+ * slots of that master. But a script without keys might be routed to another master. To detect such routing, CLUSTER
+ * MYID is sent twice: as a plain command, and inside a script. If the two ids differ, a plain SCAN is used instead of
+ * the scan script.
  */
 async function scanOf(server: Server, send: Send, selection: Selection): Promise<Scan> {
   const plain: Scan = (args) => send(['scan', ...args])
@@ -63,7 +65,7 @@ async function scanOf(server: Server, send: Send, selection: Selection): Promise
   return (args) =>
     send(['evalsha', sha, '0', selection, ...args])
       .catch((error) => (isNoScript(error) ? send(['eval', text, '0', selection, ...args]) : Promise.reject(error)))
-      // The script fails on a key of a slot that is migrating.
+      // The script fails if it meets a key whose slot is migrating. A plain SCAN then repeats this step.
       .catch(() => plain(args))
 }
 
@@ -100,7 +102,7 @@ export async function* list(
   }
 }
 
-/** Deletes the records of free keys that were last used `olderThanMs` ago or earlier. Returns their number. */
+/** Deletes the records of free keys that have been unused for at least `olderThanMs`. Returns how many it deleted. */
 export async function prune(server: Server, prefix: string, olderThanMs: number): Promise<number> {
   let count = 0
   for (const page of chunks(await namesOf(server, prefix, 'all'), PAGE)) {
