@@ -1,6 +1,8 @@
-// A fence for the application's own SQLite database. The check runs in the transaction of the writes, so the check and
-// the writes are one atomic step (guarantee G7).
-// The fence is synchronous like the drivers, whose transactions would commit at the first `await`.
+// A fence for the application's own SQLite database. The check runs in the same transaction as the application's
+// writes, so the check and the writes are one atomic step (guarantee G7).
+//
+// The SQLite drivers are synchronous: their transaction helpers commit as soon as the callback returns, and an async
+// callback returns at its first `await`. So on a driver's connection, the fence is synchronous too.
 
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
@@ -26,7 +28,7 @@ export interface SqliteFenceOptions {
   readonly table?: string
 }
 
-/** The fence's check as SQL, for libraries that `admit` does not know. */
+/** The fence's check as an SQL statement. Use it if `admit` does not support your database library. */
 export interface SqliteFenceStatement {
   readonly sql: string
   readonly params: readonly (string | number)[]
@@ -57,7 +59,10 @@ export interface SqliteFencePredicate {
 export interface SqliteFence {
   /** The SQL that creates the fence's table if it is missing. */
   readonly schema: string
-  /** Creates the fence's table. Given a connection of a driver, `admit` does so too. */
+  /**
+   * Creates the fence's table. This is optional if you pass a driver's connection to `admit`, because `admit` then
+   * creates a missing table.
+   */
   install(db: SqliteFenceDatabase): void
   /**
    * Begins a transaction, admits the grant, runs `work` and commits. If a later holder has written, rolls back and
@@ -84,8 +89,8 @@ export interface SqliteFence {
   /** Checks the rows of `statement`, and throws StaleTokenError if the grant was refused (G7). */
   verify(rows: readonly unknown[]): void
   /**
-   * The check as parts of an UPDATE of your own row, which keeps the token in a column. The claim is not stored, so two
-   * claims with the same token are both admitted.
+   * Returns the check as parts of an UPDATE of your own row. The row stores the token in a column, but does not store
+   * the claim. So if two different claims have the same token, this check admits both.
    */
   predicate(grant: Grant, options?: { readonly column?: string }): SqliteFencePredicate
   /** The SQL of a trigger that refuses every UPDATE of `table` that lowers its fence column. */
@@ -99,11 +104,11 @@ export interface SqliteOrmFence extends SqliteFence {
   /** Creates the fence's table through an asynchronous ORM. */
   install(db: OrmObject): Promise<void>
   /**
-   * Admits the grant's writes for the rest of this transaction, or throws StaleTokenError (G7). On a connection of a
-   * driver it creates a missing table. With Drizzle, call `install` once before.
+   * Admits the grant's writes for the rest of this transaction, or throws StaleTokenError (G7). If `db` is a driver's
+   * connection, `admit` creates the fence's table when it is missing. If you use Drizzle, call `install` at startup.
    */
   admit(db: SqliteFenceDatabase | SynchronousDrizzle, grant: Grant | readonly Grant[], options?: AdmitOptions): void
-  /** The same in the transaction of an asynchronous ORM. Call `install` once before. */
+  /** Admits the grant's writes in the transaction of an asynchronous ORM. Call `install` at startup. */
   admit(tx: OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
 }
 
@@ -163,7 +168,10 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
     yield [schema]
   }
 
-  /** Reads the row back, since ORMs differ in how they report changed rows and big integers. */
+  /**
+   * ORMs differ in how they report the number of changed rows, and in how they return big integers. So this function
+   * learns whether a grant was admitted by reading the fence's row after the write, with the token as text.
+   */
   function* admitThroughOrm(tx: unknown, grants: Grant | readonly Grant[], options?: AdmitOptions): Steps<void> {
     const sorted = inKeyOrder(grants, options)
     yield* checkOrmTransaction(tx)
@@ -180,7 +188,8 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
     }
   }
 
-  // The results of both functions are promises for an asynchronous ORM, as the overloads of the interface say.
+  // `install` and `admitAll` return a promise if `db` belongs to an asynchronous ORM. The overloads in `SqliteOrmFence`
+  // give the exact types.
   function install(db: unknown): unknown {
     return ormOf(db) ? runSteps(db, installThroughOrm()) : void (db as SqliteFenceDatabase).exec(schema)
   }

@@ -1,4 +1,4 @@
-// The statements of `onceInTransaction` in the transaction of an ORM.
+// Reads and writes the idempotency records of `onceInTransaction` through the transaction of an ORM.
 import type { Clock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import type { RecordState, RecordStep } from '../../../idempotency/protocol.js'
@@ -6,7 +6,7 @@ import { repairTrouble } from '../../shared/sql/schema.js'
 import { checkOrmTransaction, lacksTable, runSteps, type Steps } from '../driver/orm.js'
 import { decodeRecord, encodeRecord, type RecordsSql } from './sql.js'
 
-/** Applies a rule of the protocol to the record of a key. */
+/** A function from idempotency/protocol.ts. Takes a key's record, and returns the next record and an answer. */
 export type Rule<Answer> = (record: RecordState | undefined, nowMs: number) => RecordStep<Answer>
 
 interface RecordsTable {
@@ -14,7 +14,7 @@ interface RecordsTable {
   readonly sql: RecordsSql
   readonly loss: string
   readonly clock: Clock
-  /** How many expired records a step deletes at most. */
+  /** The maximum number of expired records that one operation deletes. */
   readonly prunedMax: number
 }
 
@@ -23,8 +23,9 @@ type OrmStep = <Answer>(tx: unknown, key: string, rule: Rule<Answer>) => Answer 
 /** Returns a function that reads a record, applies a rule and writes the result. */
 export function ormStepOn({ name, sql, loss, clock, prunedMax }: RecordsTable): OrmStep {
   /**
-   * SQLite's `schema_version` at a time when the table existed. If the table is missing later, a higher version means
-   * that it was dropped. A lower version means that its creation was rolled back, which needs no warning.
+   * The value that SQLite's `schema_version` had when the table was known to exist. If the table is missing later, the
+   * version shows why. A higher version means that the table was dropped, which causes a warning. A lower version means
+   * that the transaction that created the table was rolled back, which needs no warning.
    */
   let existedAt: number | undefined
 
@@ -33,8 +34,9 @@ export function ormStepOn({ name, sql, loss, clock, prunedMax }: RecordsTable): 
   }
 
   /**
-   * Runs first, because a write takes the database's lock. A concurrent request with the same key then waits. If it
-   * began with a read, it would get an outdated snapshot.
+   * Must run before the record is read. The DELETE takes the database's write lock, so a concurrent request with the
+   * same key waits here until the first request has committed. If the second request began with a read instead, it
+   * would get a snapshot that lacks the first request's record.
    */
   function* deleteExpired(): Steps<void> {
     try {

@@ -28,7 +28,7 @@ export interface SqliteTransactionRecordsOptions {
 
 /** Records in an application's SQLite database. */
 export interface SqliteTransactionRecords extends SyncTransactionRecords<SqliteTransactionDatabase> {
-  /** The SQL that creates the table if it is missing. The first use runs it too. */
+  /** The SQL that creates the table if it is missing. Holdfast also runs this SQL when it first needs the table. */
   readonly schema: string
   /** Deletes the records past their retention and returns their number. Works inside or outside a transaction. */
   prune(db: SqliteTransactionDatabase): number
@@ -44,14 +44,16 @@ export interface SqliteOrmTransactionRecords
 const NO_LIMIT = -1
 
 /**
- * Each recorded run deletes up to this many expired records, in the transaction that holds the write lock already.
- * A background pass would be unsafe on the application's connection, which may be closed or in another transaction.
+ * The maximum number of expired records that are deleted while a result is stored. The application's transaction
+ * already holds the write lock at that point. Deleting in the background would be unsafe, because by then the
+ * application may have closed its connection or begun another transaction on it.
  */
 const PRUNED_PER_RUN = 100
 
 /**
- * Keeps the records of `onceInTransaction` in the application's database, through its connection or ORM. A
- * repeat in another process waits for the first transaction like any write, and then gets the stored result.
+ * Keeps the records of `onceInTransaction` in the application's database, through its connection or ORM. If a
+ * second process repeats a request while the first transaction is open, the second process waits for SQLite's write
+ * lock. After the first transaction has committed, the second process gets the stored result.
  *
  * @example
  * ```ts

@@ -1,5 +1,6 @@
-// Idempotency records in an SQLite file, decided by idempotency/protocol.ts under SQLite's write lock. `begin` for a
-// new key and `finish` each take a single statement.
+// Keeps idempotency records in an SQLite file. An operation takes SQLite's write lock, reads the record, applies a
+// function of idempotency/protocol.ts and writes the record back. Two common cases have a fast path that needs only one
+// statement: `begin` for a new key, and `finish` with a result or an error.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -27,7 +28,10 @@ export interface SqliteRecordsOptions {
   path: string
   /** The class of the driver, as for `sqliteStore`. */
   Database?: SqliteDatabaseClass | undefined
-  /** `normal`: a crash of the machine may undo the last records. `full`, the default: each write is synced to disk. */
+  /**
+   * With `full`, the default, each write is synced to disk. With `normal`, the most recent records may be lost if the
+   * machine crashes.
+   */
   synchronous?: 'normal' | 'full'
   /** The clocks and timers. Default: this machine's. */
   clock?: Clock
@@ -173,7 +177,10 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
   }
 }
 
-/** The index finds the expired records, so a pass needs no cursor. `last: true` only says that more may be left. */
+/**
+ * Each pruning pass finds the expired records through an index, so it needs no position to continue from. A pass that
+ * reaches its limit returns `true` in place of a position, which makes `pruneAll` run another pass.
+ */
 const pruningOf = (writes: WriteQueue, call?: CallOptions): Prunable<true> => ({
   start: true,
   rowsPerPass: RECORDS_PER_PASS,

@@ -4,7 +4,11 @@ import type { RecordState } from '../../../idempotency/protocol.js'
 import { identifier } from '../driver/application.js'
 import type { Cells, SqliteValue } from '../driver/client.js'
 
-/** `state`: 0 free, 1 running, 2 done. `end_is`: 0 none, 1 returned, 2 threw. Times are ms of the file's clock. */
+/**
+ * `state` is 0 for free, 1 for running and 2 for done. `end_is` says how the user's function ended: 0 if there is no
+ * result, 1 if it returned and 2 if it threw. `term_ms` is when the run expires, and `keep_ms` is when the record
+ * expires. Both are Unix times in ms.
+ */
 const recordsTable = (name: string): string => `CREATE TABLE IF NOT EXISTS ${name} (
   key TEXT NOT NULL COLLATE BINARY PRIMARY KEY,
   state INTEGER NOT NULL,
@@ -29,13 +33,16 @@ export interface RecordsSql {
   readonly index: string
   /** (key) → the record. */
   readonly load: string
-  /** (key) → the same columns as a JSON array, which no ORM converts. */
+  /** (key) → the record as the text of a JSON array. ORMs may convert numbers, but they return text unchanged. */
   readonly loadAsJson: string
   /** (key, record) */
   readonly save: string
-  /** (key, fingerprint, claim, holder, token, expiry, keep until, token): inserts a key that has no row. */
+  /**
+   * (key, fingerprint, claim, holder, token, expiry, keep until, token): inserts a running record. Changes nothing if
+   * the key already has a row, or if a pruned row had an equal or higher token.
+   */
   readonly insert: string
-  /** (keep, end_is, text, key, claim, now): records the result of this claim's run. */
+  /** (keep until, end_is, text, key, claim, now): stores the result if the record is running under this claim. */
   readonly done: string
   /** (now, limit) → rowid and token of rows past their retention. */
   readonly expired: string

@@ -1,16 +1,17 @@
-// Runs an uncontended acquire, renewal or release as a single statement. That takes half the time of a transaction that
-// reads, decides and writes. The WHERE clause matches only where the result equals that of protocol/protocol.ts.
-// Otherwise the statement changes nothing, and the store falls back to the protocol. A property test compares the two
-// paths.
+// Runs an uncontended acquire, renewal or release as a single statement. The general path is a transaction that reads
+// the row, applies protocol/protocol.ts and writes the row back, which takes twice as long. Each statement here changes
+// the row only in cases where the general path would have the same result. In all other cases the statement changes
+// nothing, and the store falls back to the general path. A property test compares the two paths.
 //
-// The clock is read before the statement takes the write lock, and the process can be paused in between. So a statement
-// applies only if the key has not been written since that time. This keeps the writes of a key in time order (G1, G4).
+// A process reads the clock before its statement takes the write lock. If the process is paused in between, another
+// process may write the key with a later time. So each statement requires that the row's last write (`at_ms`) is no
+// later than the time that was read. This keeps the writes of a key in time order (G1, G4).
 import type { Granted, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
 import type { SqliteDatabase, SqliteStatement } from '../driver/client.js'
 
 /**
- * (key, token, claim, holder, ttl, now, expiry, now, offset, token): the key is free, without waiters or withdrawn
- * claims.
+ * (key, token, claim, holder, ttl, now, expiry, now, offset, token): grants the key if it is free and has neither
+ * waiters nor withdrawn claims.
  */
 const ACQUIRE = `INSERT INTO holdfast_lease
   SELECT ?, ?, ?, ?, ?, ?, ?, 0, 1, NULL, '', NULL, NULL, 0, ? FROM holdfast_file WHERE offset_ms = ? AND pruned_token < ?
@@ -20,12 +21,15 @@ const ACQUIRE = `INSERT INTO holdfast_lease
   WHERE token < excluded.token AND expires_ms <= excluded.at_ms AND at_ms <= excluded.at_ms
     AND last_ended <> excluded.claim AND ended IS NULL AND queue IS NULL`
 
-/** (now + ttl, ttl, now, key, claim, now, now, offset): held by this claim, not revoked. */
+/**
+ * (now + ttl, ttl, now, key, claim, now, now, offset): renews the lease if this claim holds the key and has not been
+ * revoked.
+ */
 const RENEW = `UPDATE holdfast_lease SET expires_ms = max(expires_ms, ?), ttl_ms = ?, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND revoked = 0
     AND (SELECT offset_ms FROM holdfast_file) = ?`
 
-/** (now, key, claim, now, now, offset): held by this claim, without waiters. */
+/** (now, key, claim, now, now, offset): releases the key if this claim holds it and no caller is waiting. */
 const RELEASE = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked = 0, last_ended = claim, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND queue IS NULL
     AND (SELECT offset_ms FROM holdfast_file) = ?`
@@ -37,7 +41,11 @@ export interface FastAcquire {
   readonly ttlMs: number
 }
 
-/** `nowMs` is the machine's clock plus `offsetMs`, a cached value that makes up for a clock that was set back. */
+/**
+ * `nowMs` is the machine's clock plus `offsetMs`. The file stores this offset, and the store raises it when the
+ * machine's clock has been set back. `offsetMs` is a cached copy, so each statement checks that it still equals the
+ * value in the file.
+ */
 export interface FastPathTime {
   readonly nowMs: number
   readonly offsetMs: number

@@ -1,6 +1,9 @@
 // Tokens are based on the time in µs. This file derives that time from a clock that counts in ms.
 
-/** Counts the calls within one ms, so that the fast path gets a higher token without reading the previous token. */
+/**
+ * Returns a function that converts ms to µs. Repeated calls within one ms add 1, 2, 3 and so on, up to 999. So two
+ * grants in the same ms get rising tokens, and the store does not have to read the key's previous token first.
+ */
 export function microsecondClock(): (nowMs: number) => number {
   let lastMs = 0
   let grants = 0

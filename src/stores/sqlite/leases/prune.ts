@@ -1,5 +1,6 @@
-// Deletes the rows of unused keys. The file remembers the highest deleted token, and a key without a row starts above
-// it. So tokens keep rising (G2), even if the machine's clock is set back.
+// Deletes the rows of unused keys. The database file stores the highest token of all deleted rows. When a key without a
+// row is granted, it gets a token above that stored token. So a key's tokens keep rising after its row was deleted
+// (G2), even if the machine's clock is set back.
 
 import type { CallOptions } from '../../../protocol/contract.js'
 import { isForgettable } from '../../../protocol/protocol.js'
@@ -37,10 +38,16 @@ function pruneNextPage(connection: Connection, limit: number, olderThanMs: numbe
   return pass
 }
 
-/** Keeps a row whose token is ahead of the clock, because deleting it would raise the tokens of all new keys. */
+/**
+ * Deletes the unused keys among the next `limit` keys.
+ *
+ * A token is normally the time of its grant in µs, but a key can have a far higher token. Deleting that key's row would
+ * force every new key to start above this token. So a row is kept until the clock has reached its token.
+ */
 function prunePage(connection: Connection, limit: number, after: string, olderThanMs: number): Pass<string> {
   const nowMs = connection.nowMs()
-  // Read before the delete, which would move the end of the page beyond the examined rows.
+  // Find the page's last key before deleting. After the delete, the same query would return a later key, and the next
+  // pass would skip keys that were never examined.
   const last = connection.read(sql.PAGE_END, after, limit - 1)[0]?.[0] as string | undefined
   const old = connection
     .read(sql.PRUNE_CANDIDATES, after, limit, nowMs - olderThanMs)

@@ -7,10 +7,13 @@ import * as protocol from '../../../protocol/protocol.js'
 import type { Connection } from '../driver/connection.js'
 import type { WriteQueue } from '../driver/write-queue.js'
 
-/** Keeps a transaction at about 2 ms. */
+/** A transaction with this many renewals takes about 2 ms. */
 const BATCH_SIZE = 200
 
-/** If one batch of several fails, its leases get the outcome `unknown`. If the only batch fails, the call rejects. */
+/**
+ * Renews the leases in batches. If all leases fit in one batch and that batch fails, the call rejects. If there are
+ * several batches, the call resolves, and the leases of a failed batch get the outcome `unknown`.
+ */
 export async function renewAll(
   writes: WriteQueue,
   leases: readonly RenewRequest[],
@@ -25,7 +28,10 @@ export async function renewAll(
   return (await Promise.all(batches)).flat()
 }
 
-/** Groups the renewals that miss the fast path by key, so that a row with many holders is rewritten only once. */
+/**
+ * First tries to renew each lease with a single UPDATE (the fast path). The remaining leases are grouped by key, so
+ * that the row of a key with many holders is rewritten only once.
+ */
 function renewBatch(connection: Connection, leases: readonly RenewRequest[]): RenewOutcome[] {
   const outcomes: RenewOutcome[] = []
   const byKey = new Map<string, Map<number, RenewRequest>>()

@@ -10,8 +10,9 @@ const APPLICATION_ID = 0x486c6466
 const FORMAT_VERSION = 1
 
 /**
- * A transaction writes one or two pages. With the default of 4 KiB, a third of its time goes into copying and
- * checksumming unchanged bytes. CHECKPOINT_PAGES is raised in proportion, so the log keeps its default size.
+ * A transaction changes a few bytes in one or two pages, but SQLite copies and checksums whole pages. With the default
+ * page size of 4 KiB, that takes a third of the transaction's time. These pages are a quarter of the default size.
+ * CHECKPOINT_PAGES is four times its default, so the write-ahead log keeps its default size in bytes.
  */
 const PAGE_BYTES = 1024
 const CHECKPOINT_PAGES = 4000
@@ -20,12 +21,13 @@ const CHECKPOINT_PAGES = 4000
 export const LOG_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
 
 /**
- * `holdfast_lease` holds the states of `protocol/protocol.ts`, one row for each key. Times are ms of the store's clock.
- * `meta`, `ended` and `queue` are JSON, or NULL if empty. `at_ms` is when the row was last written. shared-holders.ts
- * describes the row of a key with several holders.
+ * `holdfast_lease` has one row for each key, with the key's state as protocol/protocol.ts defines it. `meta`, `ended`
+ * and `queue` are JSON, or NULL if empty. `at_ms` is when the row was last written. shared-holders.ts describes the row
+ * of a key with several holders.
  *
- * `holdfast_file` has one row. `offset_ms` is added to the machine's clock: it grows when that clock is set back.
- * `pruned_token` is the highest token of any deleted row. A key without a row starts above that token.
+ * `holdfast_file` has one row. All stored times are the machine's clock in ms plus `offset_ms`. When the machine's
+ * clock has been set back, the store raises `offset_ms` to compensate. `pruned_token` is the highest token of any
+ * deleted row. When a key without a row is granted, it gets a token above `pruned_token`.
  */
 export const SCHEMA = `\
 CREATE TABLE IF NOT EXISTS holdfast_lease (
@@ -56,8 +58,10 @@ PRAGMA user_version = ${FORMAT_VERSION};
 `
 
 /**
- * `holdfast_meta` is created on demand, so files of earlier versions need no migration. The row `pruned_up_to` is the
- * key after which the next pruning pass starts. The row `has_records` says that `holdfast_record` should exist.
+ * `holdfast_meta` is created when it is first needed, so files from earlier versions of Holdfast need no migration. The
+ * row `pruned_up_to` holds the key after which the next pruning pass starts. The row `has_records` is added when
+ * `holdfast_record`, the table of idempotency records, is created. If that table is missing later, the row shows that
+ * the table was dropped.
  */
 export const META_TABLE = 'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
 export const MARK_HAS_RECORDS = `${META_TABLE}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
@@ -73,8 +77,8 @@ const LOSSES: Readonly<Record<string, string>> = {
 export const lossOf = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
 
 /**
- * Returns the tables that were dropped or lack their required row. For a file that Holdfast never used, the list is
- * empty.
+ * Returns the tables that were dropped. `holdfast_file` also counts as lost if its only row was deleted. For a file
+ * that Holdfast never used, the list is empty.
  */
 export function findLostTables(db: SqliteDatabase): string[] {
   if (pragma(db, 'application_id') !== APPLICATION_ID) return []
@@ -83,15 +87,17 @@ export function findLostTables(db: SqliteDatabase): string[] {
   const lost: string[] = []
   if (!exists('holdfast_lease')) lost.push('holdfast_lease')
   if (!exists('holdfast_file') || !hasRow('FROM holdfast_file')) lost.push('holdfast_file')
-  // The row `has_records` is written after its table, so it is read first. Otherwise a table that another process is
-  // just creating could look lost.
+  // Another process may be creating `holdfast_record` at this moment. That process creates the table first, and then
+  // adds the row `has_records`. So look for the row first. In the opposite order, this code could miss the table, then
+  // find the row, and wrongly report the table as lost.
   if (exists('holdfast_meta') && hasRow(HAS_RECORDS) && !exists('holdfast_record')) lost.push('holdfast_record')
   return lost
 }
 
 /**
  * Configures a new connection, and creates or repairs the tables. Returns the repaired tables. Several processes may
- * call it at once. While another process has the lock it throws BUSY, and the caller must discard the connection.
+ * call this function at once. If another process has the write lock, this function may throw BUSY. The caller must then
+ * discard the connection.
  */
 export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'normal' | 'full'): string[] {
   const found = identify(db)
@@ -114,7 +120,11 @@ interface Identity {
   readonly tables: unknown
 }
 
-/** Counts the tables first. If another process creates them between two reads, the file still counts as empty. */
+/**
+ * Another process may create the tables between these reads, so the tables are counted first. If `application_id` were
+ * read first, this code could see no id and then some tables. It would mistake the file for the database of another
+ * application.
+ */
 const identify = (db: SqliteDatabase): Identity => ({
   tables: prepareReader(db, 'SELECT count(*) FROM sqlite_schema').first()?.[0],
   applicationId: pragma(db, 'application_id'),
@@ -146,7 +156,7 @@ function install(db: SqliteDatabase, path: string): string[] {
     checkIdentity(identify(db), path)
     const lost = findLostTables(db)
     db.exec(SCHEMA)
-    // The next write of a record creates the table and the marker again.
+    // The next write of an idempotency record creates `holdfast_record` and the row `has_records` again.
     if (lost.includes('holdfast_record')) db.exec(`DELETE ${HAS_RECORDS}`)
     db.exec('COMMIT')
     return lost

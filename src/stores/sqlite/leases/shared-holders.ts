@@ -1,6 +1,9 @@
-// Stores the holders of a key with a `limit` in the key's row. The row looks like one exclusive lease that lasts until
-// the last holder expires, with the list of holders in `meta`. So the fast path needs no extra condition, and versions
-// of Holdfast without `limit` can use the same file: they see a held key and wait.
+// Stores the holders of a shared key in the key's single row. A key is shared if it was acquired with a `limit` above
+// 1, which allows several holders at once.
+//
+// The list of holders goes into `meta`. The other columns describe one exclusive lease that lasts until the last holder
+// expires. Code that knows only exclusive leases therefore sees a held key, and does not grant it. Such code includes
+// the statements in fast-path.ts, and older versions of Holdfast that use the same file.
 import type { KeyState } from '../../../protocol/protocol.js'
 
 /** The claim in the row of a key with shared holders. The client's random claims never contain a `#`. */
@@ -15,7 +18,8 @@ export function packShared(state: KeyState): KeyState {
 export function unpackShared(row: KeyState): KeyState {
   if (row.claim !== SHARED_CLAIM) return row
   const { meta, shared } = row.meta as Pick<KeyState, 'meta' | 'shared'>
-  // A version of Holdfast without `limit` sets `revoked` only on the row, so that flag applies to all holders.
+  // When an older version of Holdfast revokes the key, it sets the row's `revoked` column and leaves the list of
+  // holders unchanged. So that column revokes every holder.
   const holders = row.revoked ? shared.map((holder) => ({ ...holder, revoked: true })) : shared
   return { ...row, claim: '', expiresMs: 0, revoked: false, meta, shared: holders }
 }

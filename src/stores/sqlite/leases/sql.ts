@@ -1,4 +1,5 @@
-// The SQL statements of the store, and the conversion between a key's state and its row.
+// The SQL statements of the store, and the conversion between a key's state and its row. The comment on a statement
+// lists its parameters in parentheses, and its result after an arrow.
 import { StoreError } from '../../../core/errors.js'
 import { type KeyState, unknownKey } from '../../../protocol/protocol.js'
 import type { Cells, SqliteValue } from '../driver/client.js'
@@ -7,7 +8,7 @@ import { packShared, unpackShared } from './shared-holders.js'
 const STATE_COLUMNS = `token, claim, holder, ttl_ms, granted_ms, expires_ms, revoked, changes, meta, last_ended, ended, queue,
   reserved_until_ms, at_ms`
 
-/** (key) → the file's row, joined with the key's row if that exists. */
+/** (key) → the only row of `holdfast_file`, joined with the key's row if the key has one. */
 export const LOAD = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}
   FROM holdfast_file LEFT JOIN holdfast_lease ON key = ?`
 
@@ -17,25 +18,28 @@ export const SAVE = `REPLACE INTO holdfast_lease (key, ${STATE_COLUMNS}) VALUES 
 /** (offset): the total time by which the machine's clock has been set back. */
 export const RAISE_OFFSET = 'UPDATE holdfast_file SET offset_ms = ?'
 
-/** (from, prefix, also free, limit) → rows with their keys, in the order of the keys' bytes. */
+/**
+ * (after, prefix, includeFree, limit) → the next rows after the key `after`, ordered by the bytes of their keys.
+ * `prefix` is only a lower bound, so the caller must stop at the first key without that prefix.
+ */
 export const PAGE = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key FROM holdfast_file, holdfast_lease
   WHERE key > ? AND key >= ? AND (claim <> '' OR queue IS NOT NULL OR ?) ORDER BY key LIMIT ?`
 
-/** (after, limit, written before) → the old rows among the next `limit` keys. */
+/** (after, limit, cutoff) → those of the next `limit` rows that were last written at or before the time `cutoff`. */
 export const PRUNE_CANDIDATES = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key
   FROM holdfast_file, (SELECT * FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT ?) WHERE at_ms <= ?`
 
 /** (after, offset) → the last key of a page. No row if the page reaches the end of the table. */
 export const PAGE_END = 'SELECT key FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT 1 OFFSET ?'
 
-/** The position that the background passes of all processes share. */
+/** Background pruning saves the last key that it examined. The next pass, in any process, continues after that key. */
 export const LOAD_POSITION = "SELECT value FROM holdfast_meta WHERE name = 'pruned_up_to'"
 export const SAVE_POSITION = "REPLACE INTO holdfast_meta VALUES ('pruned_up_to', ?)"
 
 /** (keys as a JSON array) */
 export const FORGET = 'DELETE FROM holdfast_lease WHERE key IN (SELECT value FROM json_each(?))'
 
-/** (token): keys without a row will start above this token. */
+/** (token): records the token of a deleted row. From then on, a key without a row gets a higher token. */
 export const RAISE_PRUNED_TOKEN = 'UPDATE holdfast_file SET pruned_token = max(pruned_token, ?)'
 
 /** → the ms to add to the machine's clock. */

@@ -44,15 +44,18 @@ export interface SqliteStoreOptions {
    */
   Database?: SqliteDatabaseClass | undefined
   /**
-   * `normal`: a crash of the machine may undo the last grants, but the crash also stops their holders. `full`: each
-   * write is synced to disk before the call returns. Default `normal`.
+   * With `normal`, the default, the most recent grants may be lost if the machine crashes. Their holders run on the
+   * same machine, so the crash stops them too. With `full`, each write is synced to disk before the call returns.
    */
   synchronous?: 'normal' | 'full'
   /** The clocks and timers. Default: this machine's. */
   clock?: Clock
   /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   retentionMs?: number
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
+  /**
+   * How long a withdrawn claim is remembered, in ms. Default 60,000. If twice the key's ttl is longer, that time
+   * applies instead.
+   */
   endedRetentionMs?: number
 }
 
@@ -67,7 +70,7 @@ export interface SqliteStore extends LeaseStore {
   prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
   /** Identifies the file by its inode, so that a quorum notices two paths to the same file. */
   serverId(): Promise<string>
-  /** Yields when the key may be free for this claim. The store polls the file every few ms. */
+  /** Yields a wake-up whenever this claim may be able to acquire the key. The store polls the file every few ms. */
   watch(key: string, options: { readonly claim: string; readonly signal: AbortSignal }): AsyncIterable<void>
 }
 

@@ -1,5 +1,7 @@
-// Wake-ups by polling, since SQLite has no notifications. `PRAGMA data_version` costs a few µs and takes no lock, so
-// each poll reads it first. The watched keys are read only after a change.
+// Wakes waiting callers by polling, since SQLite has no notifications. Each poll first reads `PRAGMA data_version`,
+// which costs a few µs and takes no lock. That number changes when another connection commits. The poll reads the rows
+// of the watched keys only if the number has changed.
+// The key of a new watcher is always read once.
 import type { Clock } from '../../../core/clock.js'
 import { type KeyState, mayBeFree } from '../../../protocol/protocol.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
