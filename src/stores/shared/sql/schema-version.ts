@@ -1,6 +1,7 @@
-// Chooses the version of the functions or procedures that an SQL store calls. Version 2 adds `limit`, and both versions
-// work side by side on the same tables. A database of version 1 is used as it is until a request has a `limit` above 1.
-// So an update of the library needs neither a migration nor new rights.
+// Chooses which version of its routines (functions or procedures) an SQL store calls. Version 2 adds the option
+// `limit`, which lets a key have several holders. Both versions work side by side on the same tables. The store
+// upgrades a database of version 1 only when a request has a `limit` above 1. So users can update the library without a
+// migration and without new rights.
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { spareMsOf, statementMsOf } from '../call-options.js'
@@ -41,7 +42,7 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
   readonly #schema: VersionedSchema
   readonly #options: DatabaseOptions
   #inUse = VERSION
-  /** Rules out a return to version 1, which would ignore the limit of a request. */
+  /** Once true, the store never falls back to version 1. Version 1 would ignore the `limit` of a request. */
   #isPinned = false
 
   constructor(driver: Driver<Answer>, schema: VersionedSchema, options: DatabaseOptions) {
@@ -62,8 +63,8 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
   }
 
   /**
-   * Notices an upgrade by another process. Version 1 cannot see the holders of a key with a `limit`, so call this
-   * before any operation that must see them.
+   * Switches to version 2 if another process has upgraded the database. The routines of version 1 cannot see the
+   * holders of a key that is held with a `limit`. Call this method before any operation that needs those holders.
    */
   async refreshVersion(call?: CallOptions): Promise<void> {
     if (this.#inUse !== VERSION) await this.#differsFrom(this.#inUse, call?.timeoutMs)
@@ -83,15 +84,16 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
     }
     this.#pin()
     const spentMs = clock.monoMs() - startMonoMs
-    // If the time spent above fits into `lateMs`, the extra time that the client waits for a late answer, the request
-    // keeps its whole timeout.
+    // The version check and the upgrade took time. After a timeout, the client waits another `lateMs` for a late
+    // answer. If that extra wait covers the time spent, the request keeps its whole timeout.
     if (call?.timeoutMs === undefined || spentMs < (call.lateMs ?? 0)) return send(call)
     return send({ ...call, timeoutMs: call.timeoutMs - spentMs })
   }
 
   /**
-   * Sends a renewal or release. Version 1 answers `taken` for a lease with a `limit`. So after that answer, the call is
-   * repeated with version 2 if the database has been upgraded.
+   * Sends a renewal or release. This store may still use version 1 after another process has upgraded the database. For
+   * a lease that was granted with a `limit`, version 1 wrongly answers `taken`. So after that answer, this method reads
+   * the database's version. If the database has been upgraded, the call is repeated with version 2.
    */
   orUpgraded<T extends object>(call: CallOptions | undefined, send: () => Promise<T>): Promise<T> {
     if (this.#inUse === VERSION) return send()
@@ -102,8 +104,9 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
   }
 
   /**
-   * Calls a routine of the version in use. If the routine may be missing, the database's version is read. If that
-   * changes the version in use, the call is repeated.
+   * Calls a routine of the version in use. If the call fails with an error that suggests a missing routine, the
+   * database may have the other version. This method then reads the database's version. If the store has to switch
+   * versions, the call is repeated.
    */
   protected withVersion<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
     const version = this.#inUse

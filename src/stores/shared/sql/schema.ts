@@ -8,7 +8,7 @@ import type { Executor } from './driver.js'
 export interface Schema {
   /** Names the tables in messages: "the tables of the leases". */
   readonly name: string
-  /** The command that prints the SQL of the tables, for a feature with `migrate: false`. */
+  /** The command that prints the SQL of the tables. With `migrate: false`, users have to run that SQL themselves. */
   readonly command?: string
   /** The expression that returns the same SQL: "postgresRecordsSchema()". */
   readonly api?: string
@@ -27,8 +27,8 @@ export interface Condition {
   /** The tables that do not exist, or lack a required row. */
   readonly missing: readonly string[]
   /**
-   * Whether a table or routine of an earlier installation is left. This distinguishes a repair from a first
-   * installation.
+   * Whether any table or routine of an earlier installation still exists. If so, creating the missing tables is a
+   * repair and not a first installation.
    */
   readonly wasInstalled: boolean
 }
@@ -40,7 +40,7 @@ export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, mis
   nextStep: `${loss}. Exclude Holdfast's tables from migrations and cleanup scripts`,
 })
 
-/** Warns of a loss of data if `before`, the condition before an installation, shows that it was a repair. */
+/** Warns that data was lost if an installation had to restore tables. `before` was read before that installation. */
 export function reportRepair(clock: Clock, schema: Schema, before: Condition): void {
   if (before.missing.length > 0 && before.wasInstalled) warn(clock, repairTrouble(schema, before.missing))
 }

@@ -1,7 +1,8 @@
-// How Postgres and MySQL store a key that is held with a `limit`. Each holder has a row in a table of holders. The
-// key's own row has the claim SHARED and the latest expiry of these holders. So a statement that reads only that row
-// sees a held key, as do the routines of schema version 1. Rows of holders count only while the key's row has that
-// claim.
+// How Postgres and MySQL store a key that is held with a `limit`, and so can have several holders. Each holder has a
+// row in a separate table of holders. The key's own row has the placeholder SHARED as its claim, and expires when the
+// last holder does. Some statements read only the key's row, for example the routines of schema version 1. The
+// placeholder shows them that the key is held. When the key's row has any other claim, the rows of its holders are
+// ignored.
 import type { HolderRecord, LeaseRecord } from '../../../protocol/contract.js'
 
 export const SHARED = '(shared)'

@@ -10,8 +10,9 @@ export class StatementTimer {
   #timer: Timer
 
   /**
-   * The wait for a connection may take `timeoutMs + spareMs`. If `spareMs` is above 0, `timeoutMs` starts anew once the
-   * statement has a connection. `onTimeout` gets the time limit that was exceeded.
+   * `spareMs` is extra time for getting a connection. If it is 0, the wait for a connection and the statement share one
+   * `timeoutMs`. Otherwise the wait may take `timeoutMs + spareMs`, and the statement then gets a full `timeoutMs`.
+   * `onTimeout` receives the time limit that was exceeded.
    */
   constructor(clock: Clock, timeoutMs: number, spareMs: number, onTimeout: (limitMs: number) => void) {
     this.#clock = clock
@@ -19,7 +20,8 @@ export class StatementTimer {
     this.#timeoutMs = timeoutMs
     this.#limitMs = timeoutMs + spareMs
     this.#sinceMonoMs = this.#hasSpare ? clock.monoMs() : 0
-    // The timer is extended only when it fires, not in `connected`. So a quick statement sets just one timer.
+    // `connected` moves the deadline but leaves the timer alone, so that a quick statement needs just one timer. If the
+    // timer fires before the deadline, `check` sets another timer.
     const check = (): void => {
       const leftMs = this.#hasSpare ? this.#sinceMonoMs + this.#limitMs - clock.monoMs() : 0
       if (leftMs > 0) this.#timer = clock.setTimer(Math.min(leftMs, timeoutMs), check)

@@ -4,7 +4,7 @@ import type { CallOptions, Json } from '../../../protocol/contract.js'
 
 /** The stored record of one key. */
 export interface ObservedRecord {
-  /** The holder's claim. It stays after the lease has expired, and is empty after a release. */
+  /** The holder's claim. An expired lease leaves its claim in this field. A release empties the field. */
   readonly claim: string
   readonly holder: string
   readonly ttlMs: number
@@ -21,8 +21,9 @@ export interface ObservedRecord {
   /** The last claim that released the key. */
   readonly lastEnded: string
   /**
-   * The wall-clock time until which a released key stays taken (`minHoldMs`). Each client compares it with its own
-   * clock. The lease has ended, so clock skew cannot cause two holders.
+   * With the option `minHoldMs`, a key stays taken for a while after its release. This is the wall-clock time at which
+   * the key becomes free. Each client compares the time with its own clock. A client whose clock is ahead may take the
+   * key early. That cannot cause two holders, because the previous holder has already stopped.
    */
   readonly keptUntilMs?: number
   /** Claims that were withdrawn, oldest first. */
@@ -61,7 +62,10 @@ export interface Versioned {
   readonly writtenAtMs?: number | undefined
 }
 
-/** The record is too new to be granted. The acquire can be retried after `leftMs`. */
+/**
+ * A backend's answer when it cannot grant a key yet, because the key's record was created only a moment ago. Kubernetes
+ * has such a delay. The acquire can be retried after `leftMs`.
+ */
 export class NotYet<Read extends Versioned = Versioned> {
   readonly read: Read
   readonly leftMs: number
@@ -72,7 +76,10 @@ export class NotYet<Read extends Versioned = Versioned> {
   }
 }
 
-/** The purpose of a write. A `last renewal` replaces a release, and keeps the key taken until `minHoldMs` is over. */
+/**
+ * The purpose of a write. When a holder releases a key before `minHoldMs` is over, the client sends a `last renewal`
+ * instead of a release. That renewal keeps the key taken for the rest of `minHoldMs`.
+ */
 export type WriteKind = 'grant' | 'renewal' | 'last renewal' | 'other'
 
 /** A backend's records. Each method throws StoreError, whose `outcome` says whether a write may have been applied. */
@@ -80,9 +87,9 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
   /** Reads the latest record, or null if there is none. */
   read(key: string, call?: CallOptions): Promise<Read | null>
   /**
-   * Replaces the version `over`, or creates the record if `over` is null. Returns the new record, or undefined if
-   * another client wrote first. For a grant, the backend chooses a token above all earlier tokens of the key. Only a
-   * grant may return NotYet.
+   * Writes `record`, provided that the stored record still has the version of `over`. If `over` is null, creates the
+   * record. Returns the new record, or undefined if another client wrote first. For a grant, the backend chooses a
+   * token above all earlier tokens of the key. Only a grant may return NotYet.
    */
   write(
     key: string,
@@ -96,8 +103,8 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
   /** Yields all records whose key has this prefix, in any order. */
   list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
   /**
-   * Yields the record when the watch starts and after each write. If it yields undefined, the caller must read the
-   * record.
+   * Yields the record when the watch starts and after each write. The value undefined means that the record may have
+   * changed, and that the caller has to fetch it with `read`.
    */
   watch?(key: string, signal: AbortSignal): AsyncIterable<Read | null | undefined>
   close(): Promise<void>

@@ -1,6 +1,6 @@
-// A heartbeat is a write that grants or renews a lease. This file remembers when this process first saw each holder's
-// latest heartbeat, by the process's monotonic clock. Expiry counts from that instant, so a process that has just
-// started waits for a whole ttl.
+// Remembers when this process first saw the latest heartbeat of each key, by the process's monotonic clock. A heartbeat
+// is a write that grants or renews a lease. The process counts a lease as expired one ttl after it first saw the
+// heartbeat. So a process that has just started waits a whole ttl, even if the holder died long ago.
 
 import type { Clock } from '../../../core/clock.js'
 import { BoundedMap } from './bounded-map.js'
@@ -13,7 +13,7 @@ interface FirstSeen {
   readonly sinceMs: number
   /** When the record was last read. */
   readonly readMs: number
-  /** When the record was last read with an earlier heartbeat. So `beat` was written after this time. */
+  /** The time of the last read that still showed an earlier heartbeat. `beat` was written after this time. */
   readonly afterMs: number
   /** When each withdrawn claim was first seen. */
   readonly ended: Map<string, number>

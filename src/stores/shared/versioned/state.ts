@@ -1,4 +1,5 @@
-// Converts between stored records and protocol states, whose instants are on this process's monotonic clock.
+// Converts between a key's stored record and the state that protocol.ts works on. The times in that state are on this
+// process's monotonic clock.
 import { ENDED_RETENTION_MS, type KeyState, unknownKey } from '../../../protocol/protocol.js'
 import type { ObservedRecord, Versioned, WriteKind } from './entries.js'
 import type { Heartbeats } from './heartbeats.js'
@@ -34,8 +35,9 @@ export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbe
 }
 
 /**
- * The record to store for a state. A grant or renewal stores the remaining time as the ttl, so a renewal with a shorter
- * ttl does not shorten the lease. Other writes keep the ttl.
+ * Returns the record to store for a state. Waiters count the record's ttl from the latest grant or renewal. So these
+ * two writes store the lease's remaining time as the ttl. For example, a lease with 20 s left is renewed with a ttl of
+ * 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored ttl.
  */
 export function recordOf(
   state: KeyState,

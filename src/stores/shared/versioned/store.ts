@@ -1,9 +1,12 @@
 // A lease store for backends with compare-and-set but no server clock (NATS, Kubernetes). Each operation reads the
-// record, applies the protocol, writes the result over the version that it read, and starts again on a conflict.
+// record, applies the protocol, and writes the result. If another client has written since the read, the write fails
+// and the operation starts again.
 //
-// A waiter takes over when it has seen no heartbeat (a grant or renewal) for the record's ttl, on its own monotonic
-// clock. After a write with an unknown outcome, the record is read again. If that write arrives after a newer write,
-// its version check fails.
+// A waiter takes a key over when it has seen no heartbeat (a grant or renewal) for the record's ttl. The waiter
+// measures that time on its own monotonic clock.
+//
+// When the outcome of a write is unknown, the operation reads the record again. The write may still be on its way to
+// the server. It cannot overwrite a newer record, because its version check would fail.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import { messageOf } from '../../../core/causes.js'
@@ -73,8 +76,8 @@ interface Done<Answer> {
 /** A lease store on versioned records. */
 export interface ObservedStore<Read extends Versioned> extends LeaseStore {
   /**
-   * Whether the record may be deleted, provided that the caller keeps the key's tokens rising. The answer rests on the
-   * heartbeats that this process saw.
+   * Whether the record may be deleted. Expiry is judged by the heartbeats that this process has seen. A caller that
+   * deletes the record must ensure that the key's future tokens are higher than the token in the record.
    */
   isForgettable(key: string, read: Read): boolean
 }
@@ -112,7 +115,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     const timeoutAtMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
     const untilMs = timeoutAtMs + (call?.lateMs ?? 0)
     const isOver = () => untilMs - clock.monoMs() <= OVER_MS
-    /** All requests of the call share its time. */
+    /** The options for the next request to the backend. The request gets only the time that the call has left. */
     const remaining = (): CallOptions | undefined => {
       if (call?.timeoutMs === undefined) return call
       const nowMs = clock.monoMs()
@@ -133,13 +136,15 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       const at = instants()
       const { state, answer } = run(before, at.monoMs)
       if (state === before) {
-        // Only a write verifies a cached record, so an answer without a write needs a fresh read.
+        // The cached record may be stale. The version check of a write would reveal that, but this operation writes
+        // nothing. So an answer that is based on the cache is dropped, and the record is read from the backend.
         if (!isCached) return { answer, token: state.token, unchanged: read }
         cache.delete(key)
         continue
       }
-      // If the caller has stopped waiting, for instance because another request was answered, do not write. A late
-      // write could undo the renewal that set the lease's final expiry (`minHoldMs`).
+      // The caller may have stopped waiting during the read, for instance because a repeated request was answered
+      // first. The holder may since have sent its last renewal, which sets the expiry to the end of `minHoldMs`. A
+      // write from this old call could move that expiry, so the call writes nothing.
       if (!isCached && call?.signal?.aborted === true)
         return failed(new StoreError(`"${key}" was not written: the caller has stopped waiting`, { outcome: 'none' }))
       const kind = kindOf(answer, before, state)
@@ -176,16 +181,17 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
   }
 
   /**
-   * A repeated acquire is written as a renewal. That restarts the ttl for waiters, which have been counting since the
-   * first grant.
+   * When the answer to a grant is lost, the client repeats its acquire and counts the ttl from the repeated request.
+   * Waiters have been counting since the original grant, and would take the key too early. So the repeated acquire is
+   * written as a renewal, which makes the waiters count anew.
    */
   const kindOf = (answer: Granted | Refused, before: protocol.KeyState, after: protocol.KeyState): WriteKind =>
     answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
 
   /**
-   * Whether the holder seems to have sent no heartbeat for its ttl. A write time that is over a ttl in the future also
-   * counts. The machine's clock is checked first. Only if the record looks abandoned by that clock is the server asked
-   * for its time.
+   * Guesses from wall clocks whether the holder has stopped renewing. A record looks abandoned if it was written more
+   * than a ttl ago. It also looks abandoned if its write time is more than a ttl in the future. This machine's clock is
+   * checked first. If the record looks abandoned by that clock, the check is repeated with the server's clock.
    */
   async function looksAbandoned(key: string, { record, writtenAtMs }: Versioned): Promise<boolean> {
     const { ttlMs, keptUntilMs } = record

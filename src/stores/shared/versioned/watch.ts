@@ -16,8 +16,8 @@ export interface WatchParts<Read> {
   /** Ends the watch. */
   readonly signal: AbortSignal
   /**
-   * Yields the record when the watch starts and after each write. If it yields undefined, the record is fetched with
-   * `read`.
+   * Yields the record when the watch starts and after each write. The value undefined means that the record may have
+   * changed, and has to be fetched with `read`.
    */
   records(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
   read(): Promise<Read | null>
@@ -44,7 +44,8 @@ export async function* wakeUps<Read>(parts: WatchParts<Read>): AsyncGenerator<vo
       watcher.wake()
       return
     }
-    // The timer only wakes the waiter, which then reads the record: the watch may have missed a renewal.
+    // When the timer fires, the key may still be held, because the watch may have missed a renewal. That is harmless:
+    // the woken waiter reads the record before it takes the key.
     timer = clock.setTimer(leftMs, () => watcher.wake())
     timer.keepAlive(false)
   }

@@ -1,5 +1,6 @@
-// Wake-ups for databases without notifications: while clients of this process wait, one read polls all their keys at
-// short intervals. A missed wake-up only delays a waiter, which also repeats its acquire at longer intervals.
+// Wake-ups for databases without notifications. While clients of this process wait for keys, this class polls all those
+// keys in one read, at short intervals. Each waiter also repeats its acquire, at longer intervals. So a missed wake-up
+// only delays the waiter.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
 
@@ -12,10 +13,11 @@ export interface PolledWatchesOptions {
   /** The most watchers in one poll. The remaining watchers go first in the next poll. Default: no limit. */
   readonly batchMax?: number
   /**
-   * A cheap read whose result changes when another process writes. While it is unchanged, only new watchers are polled.
+   * A cheap read whose result changes when another process writes. As long as the result stays the same, each watcher
+   * is polled only once.
    */
   version?(): unknown
-  /** Whether the key may be free for the claim, for each watcher in order. */
+  /** Returns one boolean for each entry of `watched`, in the same order: whether that claim might get its key. */
   poll(watched: readonly { readonly key: string; readonly claim: string }[]): Promise<readonly boolean[]>
 }
 
@@ -39,7 +41,10 @@ export class PolledWatches {
     return watcher
   }
 
-  /** Wakes `claim` without a poll, after this process has freed the key. An empty claim stands for all watchers. */
+  /**
+   * Call this after this process has freed the key. Wakes the watchers of `claim` at once, without a poll. If `claim`
+   * is empty, wakes all watchers of the key.
+   */
   wake(key: string, claim: string): void {
     this.#watchers.wake(key, claim)
   }

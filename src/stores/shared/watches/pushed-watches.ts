@@ -1,8 +1,12 @@
-// Wake-ups for databases with notifications. One connection listens for all waiters of this process. It is probed
-// regularly, because it can become half-open. A lost message only delays a waiter, which also polls (G8).
+// Wake-ups for databases with notifications. One connection listens for all waiters of this process. That connection
+// can become half-open, so this class regularly sends itself a test message, called a probe. Each waiter also polls, so
+// a lost message only delays the waiter (G8).
 //
-// There are three messages. `!claim`: that claim may acquire its key. `*key`: the key is free, for watchers outside its
-// queue. `?id`: a probe.
+// The server keeps a queue of waiting claims for each key, but not every waiter is in that queue. The first character
+// of a message gives its kind:
+// - `!<claim>` says that this claim may acquire its key.
+// - `*<key>` says that the key is free. This message is for waiters that are not in the queue.
+// - `?<id>` is a probe.
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
@@ -23,7 +27,7 @@ export interface PushConnection {
   /** Resolves when the subscription is in place. Omit it if the connection has one fixed channel. */
   subscribe?(channel: string): Promise<unknown>
   unsubscribe?(channel: string): Promise<unknown>
-  /** If `halfOpen`, the connection has stopped receiving, and the other stores that share it must reconnect too. */
+  /** `halfOpen` means that the connection has stopped receiving. Other stores that share it must then reconnect too. */
   close(halfOpen?: boolean): void
 }
 
@@ -37,7 +41,10 @@ export interface PushedWatchesOptions {
   readonly clock: Clock
   readonly random: Random
   open(events: PushEvents): Promise<PushConnection>
-  /** The channel for a watcher in the key's queue, or outside it. Default: one channel for everything. */
+  /**
+   * Returns the channel on which a watcher of `key` listens. `isQueued` says whether the watcher's claim is in the
+   * key's queue on the server. Default: one channel for everything.
+   */
   channelOf?(key: string, isQueued: boolean): string
   /** Registers for a `*key` notification, which the server sends when the key becomes free. */
   watchKey(key: string, claim: string): Promise<unknown>
@@ -46,15 +53,19 @@ export interface PushedWatchesOptions {
   /** If a subscription has failed permanently, returns the error for the watchers. */
   permanentError?(error: unknown): Error | undefined
   /**
-   * The error for the watchers if a connection never receives anything. If set, each new subscription is probed at
-   * once.
+   * Behind some proxies, a subscription succeeds but no message ever arrives. If this option is set, each new
+   * subscription is probed at once. If a probe times out and the connection has never received a message, the watchers
+   * fail with this error.
    */
   silenceError?(): Error
 }
 
 class Channel {
   readonly watchers = new Set<KeyWatcher>()
-  /** Identifies the channel's current subscription, or is 0 without one. All channels share one rising counter. */
+  /**
+   * The number of the channel's current subscription, or 0 if the channel is not subscribed. Subscriptions are numbered
+   * in the order in which they succeed, across all channels.
+   */
   generation = 0
   isSubscribing = false
   failures = 0
@@ -65,7 +76,10 @@ export class PushedWatches {
   readonly #options: PushedWatchesOptions
   readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
   readonly #channels = new Map<string, Channel>()
-  /** The claims that are queued on the server, each with the `generation` at which its acquire was sent. */
+  /**
+   * The claims that are queued on the server. Each claim maps to the number of the latest subscription at the time when
+   * its acquire was sent. If the claim's channel was subscribed later than that, a wake-up may have been missed.
+   */
   readonly #queued = new Map<string, number>()
   /**
    * Claims whose wake-up arrived before the answer to their acquire. That can happen because wake-ups and answers use
@@ -102,7 +116,8 @@ export class PushedWatches {
     if (answer.is === 'granted' || answer.because === 'ended') return
     this.#queued.set(claim, generation)
     trim(this.#queued, QUEUED_MAX)
-    // A watch that began before its claim joined the queue may need a second channel.
+    // Queued claims can have a different channel than other claims. A watch that began before its claim joined the
+    // queue must listen on that channel too.
     for (const watcher of this.#watchers.ofClaim(claim)) if (watcher.key === key) this.#listen(watcher)
   }
 
@@ -173,13 +188,14 @@ export class PushedWatches {
   }
 
   /**
-   * Wakes a watcher that may have missed a message. A watcher outside the queue first registers for notifications
-   * again.
+   * Wakes a watcher that may have missed a message. If the watcher's claim is not queued, this method first asks the
+   * server again for a `*key` notification. If that request fails, the watcher is woken anyway, and the waiter's next
+   * acquire reports the error.
    */
   #catchUp(watcher: KeyWatcher): void {
     const wake = () => watcher.wake()
     if (this.#queued.has(watcher.claim)) wake()
-    else this.#options.watchKey(watcher.key, watcher.claim).then(wake, wake) // its next acquire reports the error
+    else this.#options.watchKey(watcher.key, watcher.claim).then(wake, wake)
   }
 
   #connect(): Promise<PushConnection> {
@@ -246,7 +262,7 @@ export class PushedWatches {
     this.#probe = probe
     this.#probedMonoMs = this.#options.clock.monoMs()
     this.#options.probe(probe, name).catch(() => {
-      if (this.#probe === probe) this.#probe = undefined // An unsent probe proves nothing.
+      if (this.#probe === probe) this.#probe = undefined // A probe that was not sent must not time out.
     })
   }
 

@@ -23,7 +23,7 @@ export function identifier(option: string, name: unknown): string {
   return `"${name.replaceAll('"', '""')}"`
 }
 
-/** Checks first that the connection is open: libsql crashes the process if `inTransaction` of a closed one is read. */
+/** Throws for a closed connection. On a closed libsql connection, reading `inTransaction` would crash the process. */
 function inTransaction(db: SqliteTransactionDatabase): boolean {
   if (db.open === false || db.isOpen === false) throw new InvalidArgumentError('db', db, 'must be an open connection')
   const answer = db.inTransaction ?? db.isTransaction
@@ -57,11 +57,15 @@ interface ApplicationTable {
 
 type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => Result
 
-/** Returns a function that calls `run`. If the table is missing, it creates the table and calls `run` again. */
+/**
+ * Returns a wrapper for operations on the table. When an operation (`run`) fails because the table is missing, the
+ * wrapper creates the table and repeats the operation.
+ */
 export function creatingTable({ name, create, loss, clock }: ApplicationTable): WithTable {
   /**
-   * SQLite's `schema_version` at a time when the table existed. If the table is missing later, a higher version means
-   * that it was dropped. A lower version means that its creation was rolled back, which needs no warning.
+   * For each connection, SQLite's `schema_version` at a time when the table existed. The table can disappear in two
+   * ways. If it is dropped, the version rises, and the user is warned of lost data. If the transaction that created the
+   * table is rolled back, the version falls, and no warning is needed.
    */
   const existedAt = new WeakMap<SqliteTransactionDatabase, number>()
   const schemaVersion = (db: SqliteTransactionDatabase) =>

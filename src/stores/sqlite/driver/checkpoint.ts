@@ -1,20 +1,24 @@
-// Safe checkpoints for SQLite versions that can lose committed writes (version.ts). Writes are lost only if another
-// connection restarts the log just as a checkpoint begins. A restart needs the write lock. So automatic checkpoints are
-// off, and each checkpoint runs under the write lock. A second connection makes the checkpoint, because SQLite refuses
-// one inside a transaction.
+// Safe checkpoints for SQLite versions that can lose committed writes (version.ts). A checkpoint copies the write-ahead
+// log into the database file. Writes are lost only if another connection restarts the log just as a checkpoint begins,
+// and that connection needs the write lock to do so.
+//
+// So this file turns automatic checkpoints off, and holds the write lock during each checkpoint. Holding the lock takes
+// an open transaction, and SQLite refuses a checkpoint inside a transaction. So one connection holds the lock while a
+// second connection makes the checkpoint.
 import { statSync } from 'node:fs'
 import { LOG_BYTES } from '../leases/schema.js'
 import { closeQuietly, rollbackQuietly, type SqliteDatabase, type SqliteDatabaseClass } from './client.js'
 
 /**
- * Twice the size that starts an automatic checkpoint, so that processes whose SQLite has the bug fix get to checkpoint
- * first.
+ * The size of the log at which a checkpoint is due. Other processes may use the file with an SQLite version that has
+ * the bug fix. Those processes checkpoint automatically at LOG_BYTES. The doubled size lets them go first.
  */
 const DUE_BYTES = 2 * LOG_BYTES
 
 /** Turns automatic checkpoints off. Returns a function that makes a checkpoint if one is due. */
 export function lockedCheckpoints(db: SqliteDatabase, path: string, Database: SqliteDatabaseClass): () => void {
-  // A restarted log is truncated to this limit. So the size of the log shows whether a checkpoint is due.
+  // By default, SQLite reuses the log file after a checkpoint and never shrinks it. With this limit, SQLite truncates
+  // the file when it restarts the log. So a large file means that a checkpoint is due.
   db.exec(`PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = ${LOG_BYTES}`)
   return () => {
     const size = statSync(`${path}-wal`, { throwIfNoEntry: false })?.size ?? 0

@@ -7,8 +7,8 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 export type SqliteValue = null | number | string
 
 /**
- * A prepared statement. The values are `unknown`, because with `SqliteValue` TypeScript 5 rejects the statements of
- * better-sqlite3 and libsql.
+ * A prepared statement. The parameters have the type `unknown`. If they had the type `SqliteValue`, TypeScript 5 would
+ * not accept the statements of better-sqlite3 and libsql as a `SqliteStatement`.
  */
 export interface SqliteStatement {
   run(...values: unknown[]): { changes: number | bigint }

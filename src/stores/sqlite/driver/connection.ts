@@ -95,7 +95,7 @@ export class Connection {
   readonly #writer = memoize((text: string) => this.#db.prepare(text))
   readonly #ensured = new Set<string>()
   #inTransaction = false
-  #offsetMs: number // A cached value: another process may have raised the offset.
+  #offsetMs: number // A copy of the file's clock offset (see `step`). Another process may have raised it since.
 
   constructor({ path, Database, synchronous, clock }: FileOptions) {
     this.#path = path
@@ -124,9 +124,11 @@ export class Connection {
   }
 
   /**
-   * Takes the write lock, or throws BUSY at once. BEGIN is not prepared, because libsql leaves a prepared statement
-   * unfinished after BUSY. Later writes outside a transaction would then succeed but never be committed. For the same
-   * reason the connection must be discarded after BUSY from any other statement.
+   * Takes the write lock, or throws BUSY at once.
+   *
+   * When a prepared statement fails with BUSY, libsql leaves that statement unfinished. Later writes outside a
+   * transaction then appear to succeed, but are never committed. So BEGIN is run with `exec` and not as a prepared
+   * statement. If any other statement fails with BUSY, the caller must discard the connection.
    */
   begin(): void {
     this.#db.exec('BEGIN IMMEDIATE')
@@ -142,9 +144,10 @@ export class Connection {
    * Applies one operation to one key, inside a transaction. The clock is read under the write lock, so the operations
    * on a key have rising times (guarantees G1 and G4).
    *
-   * If the machine's clock was set back, the offset that all processes add to that clock is raised. Time then
-   * continues from the key's last write.
-   * A lease that was taken over stays lost, and a held lease expires at most one ttl late.
+   * All processes compute the time as the machine's clock plus an offset that is stored in the file. If the machine's
+   * clock is set back, that time can be earlier than the key's last write. This method then raises the offset, so that
+   * time continues from that write. As a result, a lease that was taken over stays lost, and a held lease expires at
+   * most one ttl late.
    */
   step<Answer>(key: string, run: (state: KeyState, nowMs: number) => Step<Answer>): Step<Answer> {
     const { state, atMs, offsetMs } = this.#read(key)
@@ -193,7 +196,8 @@ export class Connection {
   }
 
   /**
-   * The machine's clock plus the cached offset. The statements of the fast path check that the offset is still current.
+   * The time for the fast path, which runs an operation as a single statement: the machine's clock plus the cached
+   * offset. Another process may have raised the offset, so each such statement compares it with the offset in the file.
    */
   fastPathTime(): FastPathTime {
     return { nowMs: this.#wallMs() + this.#offsetMs, offsetMs: this.#offsetMs }
@@ -213,7 +217,7 @@ export class Connection {
     return Number(this.#writer(text).run(...values).changes)
   }
 
-  /** Runs repeatable statements that create a table or an index, once per connection. */
+  /** Runs `text` once per connection. Its statements create tables or indexes, and must be idempotent. */
   ensureSchema(text: string): void {
     if (this.#ensured.has(text)) return
     this.#db.exec(text)

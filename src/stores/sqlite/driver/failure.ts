@@ -51,7 +51,10 @@ export const isMissingTable = (error: unknown): boolean => messageOf(error).incl
 export const isRetryable = (error: unknown): boolean =>
   isBusy(error) || isMissingTable(error) || messageOf(error) === NO_FILE_ROW
 
-/** The outcome of a failed statement outside a transaction. SQLite rolls back after every known code but IOERR. */
+/**
+ * The outcome of a statement that failed outside a transaction. After IOERR or an unrecognised error, the statement may
+ * have been applied. After any other error, SQLite has rolled the statement back.
+ */
 export function outcomeOf(error: unknown): 'none' | 'unknown' {
   const code = codeOf(error)
   return code === 'IOERR' || code === 'OTHER' ? 'unknown' : 'none'

@@ -15,7 +15,10 @@ interface OpenFile {
   readonly writes: WriteQueue
 }
 
-/** If another process is creating the file right now, the connection is opened at the first use instead. */
+/**
+ * Opens the file at once. If the file is locked, for example because another process is creating it, this function
+ * still succeeds. The connection is then opened at its first use.
+ */
 export function openFile(
   given: { readonly path: unknown; readonly Database?: unknown },
   { synchronous, clock }: Pick<FileOptions, 'synchronous' | 'clock'>,

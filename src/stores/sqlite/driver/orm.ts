@@ -1,11 +1,12 @@
-// Runs statements through an ORM. An operation is a generator that yields its statements, so that the same code serves
-// asynchronous ORMs and Drizzle on a synchronous driver, whose transaction would end at the first `await`.
+// Runs statements through an ORM. Most ORMs are asynchronous, so their statements must be awaited. Drizzle on a
+// synchronous driver is different: its transaction would end at the first `await`. To serve both kinds with the same
+// code, an operation is written as a generator that yields its statements.
 import { describeCauses } from '../../../core/causes.js'
 import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
 import { type Orm, ormOf } from '../../shared/sql/orms.js'
 import type { Cells, SqliteValue } from './client.js'
 
-/** Drizzle on a synchronous SQLite driver, or its transaction. Typed by members that identify it. */
+/** Drizzle on a synchronous SQLite driver, or its transaction. Lists only enough properties to recognise it. */
 export interface SynchronousDrizzle {
   readonly selectDistinct: unknown
   all(query: never): unknown[]

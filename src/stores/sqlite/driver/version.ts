@@ -1,7 +1,9 @@
-// Warns about SQLite versions that can lose committed writes (the "WAL-reset bug", through 3.51.2). If another
-// connection restarts the write-ahead log just after a checkpoint starts, the checkpoint marks uncopied writes as
-// copied. checkpoint.ts protects Holdfast's own files. Fences and records in the application's database are
-// unprotected.
+// Warns about SQLite versions that can lose committed writes (the "WAL-reset bug", through 3.51.2). A checkpoint copies
+// writes from the write-ahead log into the database file. If another connection restarts the log just after a
+// checkpoint starts, the checkpoint marks some writes as copied although it has not copied them.
+//
+// checkpoint.ts protects Holdfast's own files from the bug. It cannot protect fences and idempotency records that are
+// stored in the application's database.
 import { prepareReader, type SqliteDatabase } from './client.js'
 
 /** The ranges of versions with the fix, in SQLite's numbering: 3.51.3 is 3051003. */

@@ -2,8 +2,9 @@
 // unfair: one process can commit thousands of transactions while another commits only one.
 //
 // Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
-// 2 ms. It never backs off, because the process that polls more slowly would starve. A process that writes continuously
-// pauses regularly once it detects other writers.
+// 2 ms. The delay never grows, because a process with a long delay would keep losing the lock to faster processes. A
+// process that writes continuously could also starve the others. So once it detects other writers, it makes regular
+// pauses.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
@@ -22,7 +23,7 @@ const TRANSACTION_MS = 2
 /** After writing for this time, the process yields to the event loop and to other processes. */
 const BURST_MS = 5
 
-/** The pause in which another process can take the lock. It covers one retry interval. */
+/** The pause in which another process can take the lock. A waiting process retries at least once in this time. */
 const GAP_MS = 2
 
 /** The range of the delay before a retry, when another process has the lock. */
@@ -32,12 +33,15 @@ const RETRY_MS_MAX = 2
 /** The lock counts as contended for this time after another process was last seen writing. */
 const CONTENDED_MS = 100
 
-/** A burst ends after this time without a write. */
+/** A burst is a series of writes in quick succession. It ends after this time without a write. */
 const PAUSE_MS = 1
 
 /** One write operation. */
 export interface Work<Value> {
-  /** Runs inside a transaction, and again after a rollback. It may throw a HoldfastError only before it writes. */
+  /**
+   * Runs inside a transaction, and may run again after a rollback. After a HoldfastError, the queue still commits the
+   * transaction for the other operations in it. So `run` must not throw a HoldfastError once it has written.
+   */
   run(connection: Connection): Value
   /** Tries the operation as one statement. Returns undefined, with nothing changed, if `run` is needed. */
   fastPath?(connection: Connection): Value | undefined
@@ -57,12 +61,9 @@ interface Job {
 }
 
 /**
- * The queue of one process for the write lock.
- *
- * idle -> a write is queued   -> the microtasks of this turn -> transaction -> idle
- *                                       |                            |
- *                                       +-- lock taken: 1 to 2 ms ---+
- *                                       +-- written for 5 ms: a turn of the event loop, and a gap when others want it
+ * The queue of one process for the write lock. A queued write normally starts in a microtask. After BURST_MS of
+ * writing, the queue lets the event loop run before it continues. If other processes are writing too, the queue also
+ * leaves the lock free for GAP_MS.
  */
 export class WriteQueue {
   readonly #connections: Connections
@@ -75,7 +76,7 @@ export class WriteQueue {
   #timer: Timer | undefined
   #closed = false
   #unbatchedJobs = 0 // After a batch has failed, this many jobs get a transaction each.
-  #busyError: unknown // Set if the last attempt has to be retried.
+  #busyError: unknown // The error of the most recent attempt to write, if that attempt has to be retried.
 
   #loopTurnMonoMs: number | undefined // when this process first wrote in this turn of the event loop
   #burstMonoMs = 0 // when the current burst of writes began
@@ -161,8 +162,9 @@ export class WriteQueue {
     const connection = this.#connection(nowMonoMs)
     if (connection === undefined) return
     const [first, second] = this.#jobs
-    // The fast path is skipped under contention. It would probably fail with BUSY, and the connection would have to be
-    // reopened. Only `begin` leaves the connection usable after BUSY.
+    // The fast path runs a lone job as one statement, without `begin`. It is skipped while other processes are writing.
+    // The statement would probably fail with BUSY, and the connection would then have to be reopened. When `begin`
+    // fails with BUSY, the connection stays usable.
     const alone = second === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? first : undefined
     if (alone === undefined || !this.#fastPath(connection, alone, nowMonoMs)) {
       if (!this.#begin(connection, nowMonoMs)) return
@@ -189,15 +191,19 @@ export class WriteQueue {
   }
 
   /**
-   * Whether the call was aborted. The client creates a call's signal lazily in a getter, which costs more than a write
-   * on the fast path. A lazy signal is never aborted at submission, so it is read only after the job has waited.
+   * Whether the call was aborted. In calls from Holdfast's client, `signal` is an inherited getter that creates the
+   * signal on first use. That costs more than a write on the fast path. Such a call is never aborted when it is queued.
+   * So the getter is read only while the queue is waiting to retry.
    */
   #isAborted({ call }: Job): boolean {
     if (call === undefined || (this.#busyError === undefined && !Object.hasOwn(call, 'signal'))) return false
     return call.signal?.aborted === true
   }
 
-  /** Returns the connection. Returns undefined if it cannot be opened, or if a pause is due and has been scheduled. */
+  /**
+   * Returns the connection, or undefined if the queue cannot write at the moment. That happens when a pause is due or
+   * the file cannot be opened. In both cases, this method has scheduled another flush or rejected the jobs.
+   */
   #connection(nowMonoMs: number): Connection | undefined {
     if (this.#loopTurnMonoMs !== undefined && nowMonoMs - this.#loopTurnMonoMs >= BURST_MS) {
       this.#afterLoopTurn()
@@ -332,7 +338,10 @@ export class WriteQueue {
     this.#timer = this.#clock.setTimer(delayMs, this.#flush)
   }
 
-  /** Continues after timers and I/O have run. A chain of awaited writes would otherwise starve them. */
+  /**
+   * Flushes after the event loop has run timers and I/O. Otherwise a loop of awaited writes would run entirely in
+   * microtasks, and block the event loop.
+   */
   #afterLoopTurn(): void {
     this.#scheduled = 'after this turn of the loop'
     this.#noticeLoopTurn(this.#clock.monoMs())
