@@ -13,7 +13,10 @@ export interface AcquireAnswer {
   /** 1: granted. */
   readonly code: number
   readonly token: number
-  /** For a refusal: the holder or the first waiter, and how long it keeps the key. */
+  /**
+   * For a refusal: the name of the holder, or of the waiter for which the key is reserved. `remainingMs` is the time
+   * until that lease or reservation ends.
+   */
   readonly holder: string
   readonly remainingMs: number
   /** 1 if the replaced claim held the key, 0 if it did not, and -1 if the request replaces no claim. */

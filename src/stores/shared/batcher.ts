@@ -8,12 +8,10 @@ import { ownSignalOf, spareMsOf, statementMsOf } from './call-options.js'
 
 const BATCH_MAX = 500
 
-/** After this time, a running statement stops blocking the next statement. */
+/** A statement that has run for this long counts as slow. The next statement may then start without waiting for it. */
 const SLOW_MS = 50
 const SLOW_STATEMENTS_MAX = 4
-/**
- * Queues microtasks: in Node, `then` on a resolved promise takes less than half the time of `queueMicrotask`.
- */
+/** `END_OF_TURN.then(…)` queues a microtask. In Node, it takes less than half the time of `queueMicrotask`. */
 const END_OF_TURN = Promise.resolve()
 
 export interface BatcherOptions<Op, Answer> {
@@ -24,20 +22,21 @@ export interface BatcherOptions<Op, Answer> {
    */
   send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<readonly Answer[]>
   /**
-   * Operations with the same key go into different statements, in the order of the calls. So every statement can lock
-   * its rows in the same order.
+   * Operations with the same key go into different statements, in the order of the calls. A key therefore occurs only
+   * once in a statement, and the statement can lock its rows in the order of their keys.
    */
   keyOf(op: Op): string
   /** If given, only operations of the same group share a statement. */
   groupOf?(op: Op): string
   /**
-   * Whether a single operation may have caused this error. If the statement was not applied, the batch is then resent
-   * in halves to isolate that operation.
+   * Whether one bad operation may have made the whole statement fail with this error. If so, and the statement changed
+   * nothing, the batcher resends each half of the batch separately. It keeps halving until the bad operation fails
+   * alone.
    */
   isPerKeyError(error: StoreError): boolean
   /** How many statements may run at the same time. Default 1. */
   readonly statements?: number
-  /** How many slow statements may run in addition. Default 4. */
+  /** How many slow statements (see `SLOW_MS`) may run in addition to `statements`. Default 4. */
   readonly slowStatements?: number
   /** How many operations share a statement at most. Default 500. */
   readonly batchMax?: number
@@ -76,9 +75,9 @@ export class Batcher<Op, Answer> {
   }
 
   /**
-   * Resolves to the operation's answer, converted by `read` if given. `read` saves one promise per operation. Rejects
-   * with the statement's error. If the call times out or is aborted before it is sent, rejects with a StoreError of
-   * outcome `none`.
+   * Resolves to the operation's answer, converted by `read` if given. Passing `read` needs one promise fewer than
+   * calling `then` on the result. If the statement fails, rejects with the statement's error. If the call times out or
+   * is aborted before it is sent, rejects with a StoreError of outcome `none`.
    */
   run(op: Op, call?: CallOptions): Promise<Answer>
   run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
@@ -209,7 +208,10 @@ export class Batcher<Op, Answer> {
   }
 }
 
-/** A `keyOf` for renewals and releases. It lets the holders of one key share a statement. */
+/**
+ * A `keyOf` for renewals and releases. A key can have several holders. Including the claim lets their operations share
+ * a statement.
+ */
 export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly claim: string }): string => claim + key
 
 const unchanged = (answer: unknown) => answer

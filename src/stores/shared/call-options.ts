@@ -1,18 +1,21 @@
-// Reads the options of calls. Applications call list, revoke and prune directly, so their unknown options are refused.
+// Reads the time limits and the signal from the options of a store call. Also checks the options of `list`, `revoke`
+// and `prune`, because applications call these methods directly and may misspell an option.
 import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
 
 /**
- * How long a statement of this call may keep a connection of a pool. `lateMs` is how long after the timeout the client
- * still accepts an answer. The statement gets only half of it. If the connection is broken, the other half is left for
- * the repeated request, which may be waiting for that place in the pool.
+ * How long a statement of this call may occupy a pooled connection. After `timeoutMs`, the caller still accepts an
+ * answer for another `lateMs`. The statement may use only the first half of `lateMs`. The reason is that the statement
+ * may hang on a broken connection while the caller's retry waits for a free connection in the same pool. The retry then
+ * has the second half.
  */
 export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 /**
- * How much longer than `statementMsOf` the call may wait for a connection, since a login takes several round trips. The
- * wait ends before the client gives up, so that the client learns of a full pool.
+ * The extra time, on top of `statementMsOf`, for which a call may wait for a connection. Opening a connection takes
+ * several round trips. The factor is below 0.5, so the wait fails before the caller stops accepting answers. If the
+ * pool is full, the caller therefore receives the error that says so.
  */
 export const spareMsOf = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 
@@ -23,8 +26,9 @@ export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | u
 })
 
 /**
- * The signal of a call, if it is an own property. Holdfast's own callers provide `signal` through an inherited getter,
- * which creates it on first use. This function avoids that cost.
+ * Returns `call.signal`, but only if it is an own property. In calls that Holdfast itself makes, `signal` is an
+ * inherited getter that creates the signal on first use. Creating a signal takes time, so this function does not
+ * trigger that getter.
  */
 export const ownSignalOf = (call: CallOptions | undefined): AbortSignal | undefined =>
   call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined

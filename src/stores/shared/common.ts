@@ -20,8 +20,8 @@ export const foreignValueError = (key: string, where: string, remedy: string): S
   )
 
 /**
- * Renews leases concurrently. With several leases, an error becomes the outcome `unknown` of its lease, so that the
- * other outcomes are kept. With one lease, the call rejects.
+ * Renews leases concurrently. If one of several renewals throws, that lease gets the outcome `unknown`, so that the
+ * caller still receives the outcomes of the other leases. If the only renewal throws, the call rejects.
  */
 export function renewEach(
   leases: readonly RenewRequest[],

@@ -1,9 +1,11 @@
 // Keeps objects that all stores on one database client share, such as the connection for wake-ups.
 
 /**
- * Returns the object of this name that belongs to `client`, and creates it at the first call. The object is stored on
- * the client, so that all copies of this library in a process share it. A development server loads a new copy at each
- * change. Change `name` whenever the object's interface changes.
+ * Returns the object of this name that belongs to `client`, and creates the object at the first call.
+ *
+ * A process can contain several copies of this library. For example, a development server loads a new copy whenever a
+ * file changes. The object is stored on the client, so that all copies share it. The copies may be different versions,
+ * so change `name` whenever the object's interface changes.
  */
 export function memoizeOnClient<Value extends object>(client: object, name: string, make: () => Value): Value {
   const key = Symbol.for(`holdfast.${name}`)

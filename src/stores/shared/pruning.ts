@@ -1,19 +1,22 @@
-// Deletes expired rows in the background, a bounded number at a time, while a store is in use.
-// The first write of a process starts a small pass of deletions. So the table stays small even if each process makes
-// only one call. Later passes are frequent while they find rows to delete, and rare otherwise.
+// Deletes expired rows in the background while a store is in use. Each pass deletes a bounded number of rows. Some
+// processes exit after a single call, and the table must stay small even then. So the very first write of a process
+// starts a small pass. Later passes are frequent while they find rows to delete, and rare otherwise.
 import type { Clock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
 
 /** The size of the first pass. Every process pays for this pass, however short its life. */
 const FIRST_PASS_ROWS = 100
-/** The longest interval, in multiples of the shortest. */
+/** The interval is the number of writes between two passes. It grows to at most this multiple of `rowsPerPass`. */
 const INTERVAL_FACTOR_MAX = 16
-/** The interval doubles after a pass that deleted less than this share of its rows. */
+/** If a pass deletes less than this share of the rows that it was allowed to delete, the interval doubles. */
 const WORTHWHILE_SHARE = 0.05
-/** A single failure is usually an outage or a shutdown, which callers report. */
+/**
+ * A warning is given after this many failed passes in a row. A single failure usually comes from an outage or a
+ * shutdown, which the application already sees in its own calls.
+ */
 const FAILURES_TO_WARN = 3
-/** A silent server delays `close` by this time at most. */
+/** How long `close` waits for a running pass, in case the server does not answer. */
 const CLOSE_WAIT_MS = 1_000
 
 /** The result of one pass. */
@@ -29,15 +32,16 @@ export interface Prunable<Place> {
   /** The position before the first row. */
   readonly start: Place
   /**
-   * The number of rows in a pass, and also the least number of writes between two passes. So pruning keeps up even if
-   * each write adds a row.
+   * How many rows a pass examines at most. This is also the smallest number of writes between two passes. The two
+   * numbers are equal so that pruning keeps up even if each write adds a row.
    */
   readonly rowsPerPass: number
   /**
    * Examines at most `limit` rows through an index, and deletes the expired ones. Skips locked rows.
    *
-   * Only `pruneAll` gives `after`. A background pass must not rely on the memory of its process: it uses an index on
-   * the expiry, or a position that is stored in the database.
+   * `pruneAll` passes `after`, the position at which its previous pass stopped. A background pass gets no position,
+   * because a short-lived process could not remember one. It must find its rows through an index on the expiry, or from
+   * a position that is stored in the database.
    */
   pass(limit: number, after?: Place): Promise<Pass<Place>>
 }

@@ -1,19 +1,22 @@
-// The indexed layout of a large record, in Lua. A call reads and writes only the bytes of the entries that it needs.
+// Lua code that reads and writes a large record. A record is the Redis string with the state of one key. It has three
+// lists: ended claims (`ended`), waiters (`queue`) and shared holders (`shared`). A large record also has indexes, so
+// that a call reads and writes only the entries that it needs.
 //
-// The record is valid MessagePack in the format of lua-record.ts, so older versions of Holdfast can read it. A gap is
-// filler of any size. It is encoded as an expired entry, so those versions ignore it. Gaps overwrite removed entries
-// and reserve room for new ones. One gap contains the directory, which says where the lists and their indexes are:
+// Older versions of Holdfast must be able to read an indexed record, so the record keeps the MessagePack format of
+// lua-record.ts. Unused bytes are covered by a gap: filler of any size that is encoded as an expired entry. Older
+// versions therefore ignore gaps. A gap overwrites each removed entry, and a gap at the end of each list reserves room
+// for new entries.
 //
-//   front    the fixed part and the first four fields of the tail
-//   ended    [gap with the directory, entries…, gap]
-//   queue    [entries…, gap]
-//   shared   [entries…, gap]
-//   indexes  a string that has two tables for each list:
-//              buckets  (hash of the claim, offset), with linear probing
-//              log      (expiry, offset), sorted. An item is stale if its entry was removed or has another expiry
+// The parts of an indexed record are, in this order:
+// - The front: the fixed part of the record, and the first four fields of its MessagePack tail.
+// - The three lists. `ended` begins with an extra gap that contains the directory. The directory has the offsets of the
+//   lists and of their indexes. Offsets count from 0.
+// - One string with two indexes for each list. The buckets are a hash table with linear probing, which finds an entry
+//   by its claim. The log has the expiry and the offset of each entry, sorted by expiry. When an entry is removed or
+//   gets a new expiry, its old item stays in the log, and a later read skips that item.
 //
 // When the reserved room is used up, the whole record is rewritten. A record with n entries then gets room for n more
-// changes. If an older version of Holdfast writes the record, it drops the indexes. Offsets count from 0.
+// changes. An older version of Holdfast drops the indexes whenever it writes the record.
 
 const FORMATS = String.raw`
 -- Only this layout begins its tail with a 32-bit array. The gap is ['', 0, 0, 0, 0, '', 0, 0, 1, padding].
@@ -22,7 +25,7 @@ local BUCKET, BUCKET_SIZE, ITEM, ITEM_SIZE = '>I4I4', 8, '>dI4', 12
 local FRONT, OF_RECORD, OF_LIST = '>BI4BBI4c0BdB', '>dI4', '>I4I4I4I4I4I4I4I4I4I4I4I4I4dd'
 `
 
-/** Finds and decodes the stored entries of a list. A cell is the place of an entry or a gap. */
+/** Finds and decodes the stored entries of a list. A cell is a table with the offset and size of one entry or gap. */
 const READ_INDEXED = `
 function range(key, at, size)
   rangesRead = rangesRead + 1
@@ -240,7 +243,10 @@ function writeIndexed(s, fixed, total)
 end
 `
 
-/** The functions for indexed records exist only after `defineIndexed()`, so that a call on a small record saves their cost. */
+/**
+ * A script defines its functions anew in each call, which takes time. A call on a small record does not need the
+ * functions for indexed records, so they are defined only when the script calls `defineIndexed()`.
+ */
 export const INDEXED = `${FORMATS}
 local function limitOf(list, entry) return entry[list.limit] or 1 end
 

@@ -1,6 +1,11 @@
-// The three lists of a record, in Lua: ended claims, waiters and shared holders. A list has `count` entries that stay
-// in an indexed record until they are needed (lua-index.ts), followed by the Lua array `added`. For a record without
-// indexes, all entries are in `added`. Nothing is written before `write`, so a script that fails has changed nothing.
+// Lua code for the three lists in the record of a key: ended claims, waiters and shared holders.
+//
+// A small record is loaded whole, and all entries of a list are then in the Lua array `added`. A large record has
+// indexes (lua-index.ts), and its entries are read from Redis only when they are needed. In that case `count` is the
+// number of stored entries, and `added` has only the new entries, which come after the stored entries.
+//
+// These functions change only Lua tables. The script stores the changes at its end, with `write` of lua-record.ts. A
+// script that fails before `write` leaves the record unchanged.
 
 /** The operations on a list. On an indexed list, only `all` takes longer as the list grows. */
 export const LISTS = `

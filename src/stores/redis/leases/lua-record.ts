@@ -1,20 +1,21 @@
-// Reads and writes the record of a key, in Lua. The record is one string:
+// Lua code that reads and writes the record of a key. The record is one Redis string, so Redis cannot lose only a part
+// of it, and it lies in one slot of a Cluster. The string has these fields, in this order:
+// - One byte for the kind: 0xF1 without a tail, 0xF2 with a tail, 0xF3 with shared holders in the tail. Versions of
+//   Holdfast that lack the option `limit` refuse 0xF3.
+// - The expiry, the token and the number of changes. An expiry of 0 means that the key has no exclusive holder.
+// - The holder's claim, and the claim that was released last. A release may do no more than set the expiry to 0. If the
+//   expiry is 0 and the first of these two fields is not empty, that field is the claim that was released last.
+// - The time of the grant, the ttl, and the holder's name.
+// - The optional tail, in MessagePack: [revoked, meta, reserved until, watched, ended claims, queue, shared holders,
+//   writes].
 //
-//   bytes
-//   1        F1: no tail; F2: with a tail; F3: with shared holders in the tail, which versions without `limit` refuse
-//   8 × 3    expiry (0: no exclusive holder), token, changes; doubles, most significant byte first
-//   2 + n    the claim; if the expiry is 0 and this is not empty, the claim that was released last
-//   2 + n    otherwise, the claim that was released last
-//   8 × 2    time of the grant, ttl
-//   2 + n    holder
-//   tail     MessagePack: [revoked, meta, reserved until, watched, ended claims, queue, shared holders, writes]
+// The fields before the tail are called the fixed part. Its numbers are big-endian doubles, and each of its texts
+// begins with a length of two bytes. Instants are µs of the server's clock, which a double holds exactly. Ttls and poll
+// intervals are ms. A small record is read and written whole. A large record has indexes (lua-index.ts).
 //
-// Instants are µs of the server's clock, which a double holds exactly. Ttls and poll intervals are ms. A small record
-// is read and written whole. A large one has indexes (lua-index.ts).
-//
-// One string cannot be lost in part, and is in one slot of a Cluster. The cost of a script depends on its number of
-// calls, so the record is packed, and a renewal replaces only the expiry. Scripts compare that expiry with TIME. They
-// ignore the key's PTTL, which any client can change with PERSIST.
+// Each Redis command in a script costs time. With all fields in one string, a single command reads or writes them all.
+// A renewal replaces only the expiry. Scripts compare that expiry with TIME. They do not rely on the key's PTTL,
+// because any client can change the PTTL with PERSIST.
 import { INDEXED } from './lua-index.js'
 import { LISTS } from './lua-lists.js'
 
@@ -25,25 +26,26 @@ export const HEAD = '>BdddHc0Hc0'
 export const PEEK_BYTES = 1_024
 
 /**
- * Sets `v` to the first bytes of the value at `key`: empty if it has none, and a table for an error. A user without the
- * right to GETRANGE gets the whole value, and `isWhole` is then true.
+ * Sets `v` to the first bytes of the value at `key`. If the key does not exist, `v` is empty. If the read fails, `v` is
+ * an error table. If GETRANGE is refused, for example by an ACL, GET reads the whole value and `isWhole` is true.
  */
 export const PEEK = `v, isWhole = redis.pcall('GETRANGE', key, '0', '${PEEK_BYTES - 1}'), false
   if v.err then v, isWhole = redis.pcall('GET', key) or '', true end`
 
-/** A record with more entries gets indexes. It keeps them until it has shrunk to a quarter of this number. */
+/** A record gets indexes above this number of entries, and loses them when it shrinks to a quarter of this number. */
 const PLAIN_ENTRIES_MAX = 32
 
 /**
- * When an older version of Holdfast writes a record, it drops the indexes and the count of writes. Indexes are built
- * only after this many writes in a row, because otherwise they would be rebuilt again and again while two versions take
- * turns.
+ * Two versions of Holdfast may take turns writing a record, and the older version drops the indexes each time. To avoid
+ * rebuilding the indexes at every turn, a large record counts its writes, and gets indexes only when the count reaches
+ * this number. A write by the older version resets the count.
  */
 const WRITES_BEFORE_INDEX = 8
 
 /**
- * Needs `now` in µs and `retention` in ms. In the state `s` of a key, `s.main` is the lease in the fixed part of the
- * record, and `s.shared` are the unexpired leases with a limit above 1.
+ * Defines `read` and `write`. The script must first define `now` in µs and `retention` in ms. `read` returns the state
+ * of a key, called `s`. `s.main` is the lease in the fixed part of the record. `s.shared` lists the unexpired leases
+ * that have a limit above 1.
  */
 export const RECORD = `
 -- Leases, waiters and ended claims are arrays, which keeps the record small. All of them begin with the claim.

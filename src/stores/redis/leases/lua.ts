@@ -1,8 +1,12 @@
-// The operations of protocol/protocol.ts in Lua, with the same names. They run when the fast paths of scripts.ts cannot
-// decide: for a key with a queue, ended claims, a revocation, meta, a watcher or a limit. reply.ts reads their answers.
+// The operations of protocol/protocol.ts in Lua, with the same names. For an acquire, a renewal or a release, a script
+// first tries a fast path (scripts.ts). The fast path handles only simple keys. The code here takes over if the key has
+// a queue, ended claims, a revocation, meta, a watcher or a limit. reply.ts reads the answers.
 import { RECORD } from './lua-record.js'
 
-/** The functions that the operations share. Needs `keep`: for how many ms an ended claim is remembered. */
+/**
+ * The functions that the operations share. The script must first define `keep`, which says for how many ms an ended
+ * claim is remembered.
+ */
 export const GENERAL = `${RECORD}
 -- ioredis 6 reads integers near 2^53 wrong by one, so those are sent as text.
 local function exact(number)
@@ -121,8 +125,9 @@ end
 `
 
 /**
- * Returns the function for operation `i` of a batch. Its reply is code, token, replaced, and for a refusal ms and
- * holder. Needs `holder`, `ttl` and `nextToken`.
+ * Lua code that returns the function for one acquire. `i` is the position of that acquire in its batch. The function
+ * answers `{ code, token, replaced }`. A refusal adds the remaining ms and the name of the holder. The script must
+ * first define `holder`, `ttl` and `nextToken`.
  */
 export const ACQUIRE = `
 local function refusal(s, because)
@@ -295,8 +300,9 @@ end
 `
 
 /**
- * Arguments: force, and an id for this call. The id is stored among the ended claims, with the answer, so that a resent
- * revocation does not revoke the next holder.
+ * The arguments are `force` and a unique id of the call. A client may resend the call after the key has got a new
+ * holder. So the script stores the id and its answer among the ended claims. A resent call gets the stored answer and
+ * revokes nothing.
  */
 export const REVOKE = `${DESCRIBE}
 local s, foreign = read(KEYS[1])
@@ -318,7 +324,7 @@ write(s)
 return before
 `
 
-/** Whether `list` shows a key without its option `free`. */
+/** A key is in use if it has a holder or a waiter. By default, `list` shows only such keys. */
 const IS_IN_USE = `
 local function isInUse(s)
   if isHeld(s) then return true end
@@ -326,7 +332,7 @@ local function isInUse(s)
 end
 `
 
-/** Argument: `in use` to leave out the other keys. */
+/** Describes each key. If the argument is `in use`, a key without a holder or a waiter is answered with false. */
 export const INSPECT = `${DESCRIBE}${IS_IN_USE}
 local out = {}
 for i = 1, #KEYS do
@@ -354,7 +360,10 @@ end
 return { page[1], names }
 `
 
-/** Registers a claim outside the queue for a notification when the key becomes free. */
+/**
+ * Marks the key as watched, unless the claim is in the queue. The script that frees a watched key publishes a wake-up
+ * if the queue is empty.
+ */
 export const WATCH = `
 local s = read(KEYS[1])
 if s and s.watched == 0 and not find(s.queue, ARGV[1]) then
@@ -364,7 +373,10 @@ end
 return 1
 `
 
-/** Deletes the records of free keys that were unused for the given ms and contain only an old token. */
+/**
+ * Deletes the records of free keys that were unused for the given number of ms. A record is kept if it has an unexpired
+ * waiter or ended claim, or if its token is ahead of the clock.
+ */
 export const PRUNE = `
 local count, older = 0, tonumber(ARGV[1])
 for i = 1, #KEYS do

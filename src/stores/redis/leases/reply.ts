@@ -1,5 +1,5 @@
-// Reads the answers of the lease scripts (lua.ts): a number for a token or a code, or a list that begins with a code.
-// Some clients return numbers as text, and text as buffers.
+// Reads the answers of the lease scripts (lua.ts). An answer is either a single number or a list. A single number is a
+// token or a code. Some clients return numbers as text, and text as buffers.
 import { StoreError } from '../../../core/errors.js'
 import type {
   Grant,
@@ -35,8 +35,10 @@ export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
 }
 
 /**
- * Reads the reply to a release that the client may have sent twice. The record keeps only the last released claim. If
- * another claim was granted and released in between, the outcome of the first request is unknown.
+ * Reads the reply to a release that the client may have sent twice, because its connection broke. Suppose that the
+ * first request released the lease, and another claim then acquired and released the key. The record remembers only the
+ * claim that was released last, so the second request is told that the lease was lost. Such a reply proves nothing
+ * about the first request, so this function throws with the outcome `unknown`.
  */
 export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome {
   const outcome = readRelease(reply, grant)

@@ -1,6 +1,6 @@
-// The Lua scripts of leases, one per operation. Each decides atomically, by the server's clock. Acquire, renew and
-// release have a fast path of three or four commands without a Lua table. If the fast path does not apply, the script defines
-// and runs the general protocol of lua.ts.
+// The Lua scripts of leases, one per operation. Each script decides atomically, by the server's clock. Acquire, renew
+// and release first try a fast path, which runs three or four commands and does not decode the record into Lua tables.
+// If the fast path does not apply, the script defines and runs the general protocol of lua.ts.
 import { createHash } from 'node:crypto'
 import { ACQUIRE, GENERAL, INSPECT, PRUNE, RELEASE, RENEW, REVOKE, SCAN, WATCH, WITHDRAW } from './lua.js'
 import { HEAD, PEEK, PEEK_BYTES } from './lua-record.js'
@@ -26,14 +26,14 @@ export interface Scripts {
   readonly probe: Script
 }
 
-/** How many arguments come before the claims (see calls.ts). */
+/** How many arguments all operations of a batch share. In ARGV, the claims follow these arguments (see calls.ts). */
 const CLAIMS_AFTER = { acquire: 5, renew: 2, release: 0 } as const
 
 /** How long a store keeps records, in ms. */
 export interface Retention {
-  /** The record of a free key. */
+  /** How long the record of a free key is kept. */
   readonly retentionMs: number
-  /** A withdrawn claim, in the record of its key. */
+  /** How long a record remembers a withdrawn claim. */
   readonly endedRetentionMs: number
 }
 
@@ -75,9 +75,10 @@ if saveAll then saveAll() end
 return out
 `
 
-// The client sends the record's ttl as text (`keptMs`), because Lua would take time to convert a number for a command.
-// That ttl is too short for a token that is ahead of the clock by more than the lease's ttl. So the fast path leaves
-// such a token to the general protocol.
+// The fast paths let Redis keep a record for `keptMs`, which is the lease's ttl plus the retention. The client sends
+// that sum as text, because converting a number to text in Lua takes time. Tokens are timestamps, and a record must be
+// kept for the retention after the time of its token as well. If a token is more than one ttl ahead of the clock,
+// `keptMs` is too short for that. The fast paths leave such a token to the general protocol.
 
 const BEFORE_ACQUIRES = `
 local holder, ttl, keptMs, floorName = ARGV[1], ARGV[2] + 0, ARGV[3], ARGV[5]
@@ -136,8 +137,9 @@ const FAST_RELEASE = `
 export const scriptOf = (text: string): Script => ({ text, sha: createHash('sha1').update(text).digest('hex') })
 
 /**
- * Replaces the constants (`local A, B = 1, 2`) by their values. A script defines its functions anew in each call.
- * Capturing the constants in those functions would take a tenth of the time of a call on a small semaphore.
+ * Replaces the constants (`local A, B = 1, 2`) by their values. A script defines its functions anew in each call, and
+ * each function has to capture the constants that it uses. On a small semaphore, that capturing would take a tenth of
+ * the time of a call.
  */
 function withConstantsInlined(lua: string): string {
   const values = new Map<string, string>()

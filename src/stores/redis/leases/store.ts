@@ -1,6 +1,6 @@
-// Leases in Redis: one string for each key, and one script for each operation, which decides by the server's clock.
-// Redis runs one script at a time, so operations are atomic (G1). Tokens rise (G2), because a key's record keeps its
-// last token. After the record is gone, token-floor.ts keeps them rising.
+// Leases in Redis. Each key has one string, its record. Each operation is one script, which decides by the server's
+// clock. Redis runs one script at a time, so operations are atomic (G1). A record keeps the last token of its key, so
+// the next token can be higher (G2). token-floor.ts makes sure that tokens also rise after a record is deleted.
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -113,8 +113,9 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     replicas,
     replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
-  // The inbox is the channel for this store's wake-ups. The NUL keeps its name apart from the channels of keys. A
-  // Cluster has no inbox, since messages stay in the key's shard.
+  // The inbox is the Pub/Sub channel on which this store receives its wake-ups. Other channels are named after keys. A
+  // key cannot contain NUL, so the names cannot collide. In a Cluster, a message stays in the shard of its key and
+  // might not reach the inbox, so the store has no inbox there.
   const inbox = driver.cluster ? '' : `${prefix}\0${random.claim()}`
   const watches = watchesOf({ client, server, prefix, inbox, clock, random })
   /** Used if the server reports no id. */

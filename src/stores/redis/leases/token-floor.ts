@@ -1,9 +1,12 @@
-// Keeps tokens rising after the record of a key is gone (G2), also if a clock steps back. A server, or a slot of a
-// Cluster, stores one floor for each prefix: a lower bound for new tokens. The floor is the time of the latest grant,
-// or the highest token that was derived from the server's clock.
+// Keeps tokens rising after the record of a key is gone (G2). A token is normally the server's time in µs. If the
+// record is gone and the clock steps back, a new token could be lower than an earlier token. To prevent that, a
+// separate Redis key stores a lower bound for new tokens, called the floor. Each prefix has one floor on a server, or
+// one floor for each slot in a Cluster. The floor is the time of the latest grant, or the highest token that was
+// derived from the server's clock.
 //
-// The floor is not among the declared keys of the script, and errors in accessing it are ignored. Otherwise every
-// acquire would fail while the floor's slot migrates, or if an ACL allows only some keys of the prefix.
+// The floor can be inaccessible: its slot may be migrating, or an ACL may allow only some keys of the prefix. Acquires
+// must still work then. So the script does not declare the floor in KEYS, and ignores errors when it accesses the
+// floor.
 import { slotOf, tagOf } from '../driver/slot.js'
 
 /**
@@ -14,8 +17,8 @@ export function floorOf(prefix: string, name: string, isClustered: boolean): str
   if (!isClustered) return `${prefix}\0floor`
   const slot = slotOf(name)
   const floor = `${prefix}\0floor{${tagOf(slot)}}`
-  // An unmatched brace in the prefix disables the hash tag, so the floor may fall into another slot than the record.
-  // Then return '', which tells the script to use no floor.
+  // An unmatched brace in the prefix disables the hash tag. The floor may then be in a different slot from the record,
+  // where the script cannot reach it. The empty name tells the script to work without a floor.
   return slotOf(floor) === slot ? floor : ''
 }
 

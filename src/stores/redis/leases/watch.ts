@@ -1,6 +1,6 @@
-// Wake-ups by Pub/Sub. A queued claim is woken on the inbox, a channel that only its store receives, so other processes
-// are not woken. Watchers outside the queue, and all watchers in a Cluster, are woken on a channel with the name of the
-// key.
+// Wake-ups by Pub/Sub. Each store object has a channel of its own, called the inbox. A claim that waits in the queue of
+// a key is woken through the inbox of its store, so the message reaches no other process. A watcher that is not in the
+// queue is woken through a channel that is named after the key. In a Cluster, all watchers use the channel of the key.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
@@ -25,7 +25,8 @@ export const watchesOf = ({ client, server, prefix, inbox, clock, random }: Watc
     async open({ onMessage, onLost }) {
       await server.ready()
       return joinListener(client, (events) => server.driver.subscriber(server.sharded, events), {
-        // The scripts publish `*` without the key, and a number before a claim: `!0 claim`.
+        // PushedWatches expects `*key` or `!claim`. The scripts publish a bare `*` on the channel of the key, or `!0
+        // claim`. So add the key, or remove the number.
         onMessage: (channel, message) =>
           onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),
         onUp: () => onLost(true),

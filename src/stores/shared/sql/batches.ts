@@ -8,16 +8,17 @@ import { spareMsOf, statementMsOf } from '../call-options.js'
 import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
- * Nothing is sent in the last part of a call's time, since a late answer would leave the outcome unknown. That part is
- * this share of the time, but at least `RESERVED_MS_MIN` and at most `RESERVED_MS_MAX`.
+ * If a retry is sent just before the call times out, its answer may come too late, and the outcome is then unknown. So
+ * retries stop early. The unused time is this share of the time that is left when the retries begin, but at least
+ * `RESERVED_MS_MIN` and at most `RESERVED_MS_MAX`.
  */
 const RESERVED_SHARE = 0.25
 const RESERVED_MS_MIN = 100
 const RESERVED_MS_MAX = 1_000
 
 /**
- * How long a renewal retries a locked row. If the call has several renewals, retries end soon, because they delay the
- * answer for all of them.
+ * For how long a renewal is retried while its row is locked. A call with several renewals answers only when all of them
+ * are done. One locked row would delay the other renewals, so such a call stops retrying early.
  */
 export const lockedRenewalMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
 

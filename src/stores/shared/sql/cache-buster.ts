@@ -2,7 +2,7 @@
 // So each call gets a unique last parameter. The text stays the same, so the prepared statement can be reused.
 import { systemRandom } from '../../../core/random.js'
 
-/** Generating random text is the slow part, so this many calls share one text and differ by a counter. */
+/** Generating a random string is slow. So this many calls reuse one random string, and each appends a counter. */
 const CALLS_PER_DRAW = 64
 
 let drawn = ''

@@ -32,8 +32,8 @@ export class Database<Answer extends Result = Result> {
   readonly #schema: Schema
   readonly #options: DatabaseOptions
   /**
-   * Whether this process has used the tables. If so, missing tables count as lost data, even if no trace of them is
-   * left in the database.
+   * Whether this process has seen the tables exist. After all tables are dropped, the database looks as if they had
+   * never been installed. This flag lets the process recognize that case as lost data.
    */
   #hasSeenTables = false
 
@@ -83,7 +83,10 @@ export class Database<Answer extends Result = Result> {
     }
   }
 
-  /** Like `attempt`, for a call that only reads. Before the first installation it returns undefined, and creates nothing. */
+  /**
+   * Like `attempt`, for a call that only reads. If the tables were never installed, returns undefined instead of
+   * creating them.
+   */
   read<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T | undefined> {
     const sendOrSkip = (timeoutMs: number): Promise<T> =>
       send(timeoutMs).catch(async (error: unknown) => {
@@ -109,8 +112,8 @@ export class Database<Answer extends Result = Result> {
   })
 
   /**
-   * Installs the tables for a caller that found them missing, unless `migrate` is false. `tx` is the application's
-   * transaction, for an engine whose DDL is transactional.
+   * A caller that found the tables missing calls this to install them. With `migrate: false`, it throws instead. If the
+   * engine can create tables inside a transaction, the caller may pass the application's transaction as `tx`.
    */
   async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)
@@ -138,7 +141,8 @@ export class Database<Answer extends Result = Result> {
     const hadSeenTables = this.#hasSeenTables
     const { missing, wasInstalled } = await this.#schema.inspect(tx ?? this.catalog(INSTALL_TIMEOUT_MS))
     await this.#schema.create(tx)
-    // The application may still roll its transaction back.
+    // Tables that were created in the application's transaction disappear if the application rolls back. That is no
+    // loss of data, so such tables do not count as seen.
     if (tx === undefined) this.#hasSeenTables = true
     reportRepair(this.#options.clock, this.#schema, { missing, wasInstalled: wasInstalled || hadSeenTables })
   }

@@ -25,9 +25,12 @@ export interface Executor<Answer extends Result = Result> {
 export interface Call {
   /** Names the call in error messages: "an acquire". */
   readonly label: string
-  /** Without `spareMs`, the call rejects after this time at the latest. Default: `DEFAULT_TIMEOUT_MS`. */
+  /** The time limit of the call. Only `spareMs` can extend it. Default: `DEFAULT_TIMEOUT_MS`. */
   readonly timeoutMs?: number | undefined
-  /** If above 0, the wait for a connection may take this much longer, and `timeoutMs` starts anew after it. */
+  /**
+   * Extra time for getting a connection. If it is above 0, the call may wait `timeoutMs + spareMs` for a connection,
+   * and the statement then gets a full `timeoutMs` of its own.
+   */
   readonly spareMs?: number | undefined
 }
 

@@ -1,4 +1,5 @@
-// The parts of a fence that all SQL engines share: the arguments of `predicate`, and the answers of the statements.
+// The code that the fences of all SQL engines share. It checks the arguments of `fence.predicate`, and reads from the
+// result of a statement whether the fence refused a token.
 import { InvalidArgumentError, StaleTokenError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import { checkGrant } from '../../../fence/fence.js'

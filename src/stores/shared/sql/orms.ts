@@ -5,8 +5,8 @@ import type { Statement } from './driver.js'
 import { withNumberedParameters, withQuestionMarks } from './placeholders.js'
 
 /**
- * An ORM or one of its transactions: Prisma, Drizzle, TypeORM, Sequelize, Kysely, Knex or MikroORM. Typed by members
- * that identify it.
+ * An ORM or one of its transactions: Prisma, Drizzle, TypeORM, Sequelize, Kysely, Knex or MikroORM. The ORMs' own types
+ * are not imported, so each alternative lists only properties that are typical of one ORM.
  */
 export type OrmObject =
   | { readonly $queryRawUnsafe: unknown }
@@ -26,7 +26,7 @@ export interface OrmStatement extends Statement {
   readonly returnsRows: boolean
 }
 
-/** The rows as objects, or the number of changed rows. Only MySQL's number is reliable. */
+/** The rows as objects, or the number of changed rows. That number is reliable only on MySQL. */
 export type OrmAnswer = readonly object[] | { readonly affectedRows: number }
 
 // biome-ignore lint/suspicious/noExplicitAny: the ORMs' types are not imported, and tests call the real ORMs
@@ -36,7 +36,10 @@ export interface Orm {
   readonly name: string
   /** The code that opens a transaction, for messages. */
   readonly opening: string
-  /** Set if the ORM still runs statements on a transaction that has ended, and commits each of them. */
+  /**
+   * Set if the ORM accepts a statement on a transaction object after the transaction has ended. Such a statement runs
+   * outside any transaction and is committed at once.
+   */
   readonly runsAfterEnd?: true
   /** Whether the object is this ORM or one of its transactions. */
   recognizes(object: Untyped): boolean
@@ -97,7 +100,8 @@ const sequelize: Orm = {
     const transaction = sequelize.isTransaction(object) ? object : null
     const answer = await (transaction?.sequelize ?? object).query(text, {
       transaction,
-      // With `bind`, Sequelize also reads the dollar quotes of a function's body as parameters.
+      // If `bind` is present, Sequelize mistakes the dollar quotes around the body of an SQL function for parameters.
+      // So `bind` is left out for a statement without values.
       ...(values.length > 0 && { bind: [...values] }),
       type: statement.returnsRows ? 'SELECT' : 'BULKUPDATE',
       raw: true,
@@ -136,7 +140,7 @@ const knex: Orm = {
 const mikroOrm: Orm = {
   name: 'MikroORM',
   opening: 'em.transactional(async (tx) => …)',
-  // Given the MikroORM itself, its entity manager is used.
+  // The object is either an entity manager, or the MikroORM instance, which has its entity manager in `em`.
   recognizes: (object) => hasMethods(Object(object.em ?? object), 'isInTransaction', 'execute'),
   isTransaction: (object) => (object.em ?? object).isInTransaction(),
   send(object, statement) {

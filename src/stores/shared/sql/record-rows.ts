@@ -17,7 +17,10 @@ export interface Loaded {
 
 export const NO_RECORD: Loaded = { record: undefined, nowMs: 0 }
 
-/** Reads `COLUMNS`, and the server's time in `us`. The caller has read and checked the token. */
+/**
+ * Decodes a row that has the `COLUMNS` and one more column, `us`, with the server's time. The caller reads the token
+ * from the row, checks it and passes it in.
+ */
 export function decodeRow(
   row: Readonly<Record<string, unknown>>,
   token: number,
