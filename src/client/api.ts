@@ -39,8 +39,8 @@ export interface Leases {
   tryHold<T>(key: string, work: Work<T>): Promise<TryHeld<T>>
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /**
-   * Like `hold`, but one run of `work` serves all callers of this client that are waiting when it starts. A later
-   * caller gets the next run. A caller's `waitMs`, `retry` and `signal` end only its own wait.
+   * Like `hold`, but this client's waiting callers share one run of `work`. A caller that arrives during a run waits
+   * for the next run. A caller's `waitMs`, `retry` and `signal` end only its own wait.
    */
   coalesce<T>(key: string, work: Work<T>): Promise<T>
   coalesce<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
@@ -50,9 +50,9 @@ export interface Leases {
    */
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
-   * Aborts the signals of all leases, renews the leases until they are released, and closes the store. If work is still
-   * running after `drainMs`, `close` rejects with `DrainTimeoutError`. The remaining leases count as lost, and expire
-   * after their ttl.
+   * Aborts the signals of all leases, waits until the leases are released, and closes the store. Renewals continue
+   * during the wait. If work is still running after `drainMs`, `close` rejects with `DrainTimeoutError`. The remaining
+   * leases count as lost, and expire after their ttl.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */
@@ -83,6 +83,6 @@ export interface LockClient extends Leases {
   inspect(key: string): Promise<LeaseInfo>
   /** Lists every key that is held or waited for, and every schedule, sorted by UTF-8 bytes. */
   list(options?: ListLeasesOptions): AsyncIterable<LeaseInfo>
-  /** Asks the holders of a key to stop, and returns them. They notice at their next renewal. */
+  /** Asks the holders of a key to stop. They notice at their next renewal. Returns those holders. */
   revoke(key: string, options?: RevokeOptions): Promise<readonly Holder[]>
 }

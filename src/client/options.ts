@@ -17,8 +17,8 @@ export interface LeaseOptions {
   /** How long a grant lasts if it is not renewed. A fraction is rounded up. Default 30,000. */
   ttlMs?: number | undefined
   /**
-   * The holder treats its lease as lost this long before it expires in the store. Default: a tenth of the ttl, at least
-   * 20.
+   * A safety margin: the holder treats its lease as lost this much earlier than the store does. Default: a tenth of the
+   * ttl, at least 20.
    */
   marginMs?: number | undefined
   /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the ttl. */
@@ -26,16 +26,16 @@ export interface LeaseOptions {
   /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a request is repeated. If you set this option, late answers are ignored.
-   * Otherwise they are accepted until half of the ttl (at most 15 s) has passed. Default: an eighth of the ttl, at most
-   * 2,000.
+   * How long to wait for the store before a request is repeated. The client still accepts a late answer that arrives
+   * within half of the ttl (at most 15 s). If you set this option yourself, late answers are ignored. Default: an
+   * eighth of the ttl, at most 2,000.
    */
   callTimeoutMs?: number | undefined
-  /** A lease held for longer is lost, with reason `maxHold`. Default none. */
+  /** How long a lease may be held. After that it is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
   /**
-   * The minimum time for which the key stays locked, even if the work ends and the process exits earlier. After a
-   * crash, the ttl applies instead. Default none.
+   * Keeps the key locked for at least this long, even if the work ends sooner and the process exits. If the process
+   * crashes during the work, the lease expires after its ttl. Default none.
    */
   minHoldMs?: number | undefined
   /** Small JSON that `inspect` shows, at most 4 KiB. */
@@ -49,7 +49,7 @@ export interface WaitOptions {
    * attempt can last a whole ttl if the holder has crashed. Default 10,000.
    */
   waitMs?: number | undefined
-  /** Ends the wait, and aborts `lease.signal` once the lease is held. */
+  /** Cancels the wait. If the lease is already held when this signal aborts, `lease.signal` aborts too. */
   signal?: AbortSignal | undefined
   // The longer interval applies only while wake-ups work: see `watchedRetry`.
   /**
@@ -81,7 +81,7 @@ export interface TryOptions extends LeaseOptions, Limit {
 export interface ClientOptions extends LeaseOptions {
   /** Where the leases are kept. Closed with the client, unless `closeStore` is false. */
   store: LeaseStore
-  /** Put before every key. Default none. */
+  /** Text that is put before every key. Default none. */
   prefix?: string | undefined
   /** The name of this process, for display only. Default `host:pid`. */
   holder?: string | undefined

@@ -14,7 +14,7 @@ export interface Situation {
   readonly attempt: number
   /** How long the caller has waited. */
   readonly elapsedMs: number
-  /** The holder of the key, if the last attempt found it taken. */
+  /** The holder of the key, if the last attempt found it locked. */
   readonly holder: string | undefined
   /** The time until that holder's lease expires. The client never sleeps longer than this. */
   readonly remainingMs: number | undefined

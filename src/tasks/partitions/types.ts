@@ -14,13 +14,13 @@ export interface PartitionOptions extends LeaseOptions {
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * How long the set of processes must stay the same before partitions are rebalanced. The total delay is at most six
-   * times `settleMs`. Default 10,000.
+   * How long the set of processes must stay the same before partitions are rebalanced. If the set keeps changing, the
+   * wait ends after six times `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
-   * If true, a move to another process waits at most `drainMs` for the partition's running work. Set it only if your
-   * writes are fenced. Default false.
+   * If true, a partition moves to its next owner after `drainMs`, even if its work is still running. Set this only if
+   * your writes are fenced. Default false.
    */
   forceMoves?: boolean | undefined
 }
@@ -38,8 +38,8 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition, or undefined if `run` would refuse the id. It does no I/O, so you can check it
-   * before each read from memory. The object stays the same until this process loses the partition.
+   * The lease of the id's partition, or undefined if `run` would refuse the id. No I/O. You get the same lease object
+   * until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
@@ -48,8 +48,8 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. This process keeps serving each partition for up to two seconds,
-   * until the next owner is ready. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. This process serves each partition until its next owner is ready, but
+   * for at most two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

@@ -11,8 +11,8 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * If true, a run that crashed or was aborted starts again. A run gets three attempts, not counting those ended by
-   * `stop` or `close`. Default false.
+   * If true, a run that crashed or was aborted starts again. A run gets three attempts. An attempt ended by `stop` or
+   * `close` is not counted. Default false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
