@@ -4,6 +4,7 @@
 // cannot contain the token and stores 0 instead. A read replaces the 0 with the entry's revision. Later writes of the
 // lease, such as renewals, store the real token.
 
+import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { foreignValueError } from '../../shared/common.js'
 import type { ObservedRecord, Versioned, VersionedRecords } from '../../shared/versioned/entries.js'
@@ -11,6 +12,7 @@ import { EMPTY_RECORD } from '../../shared/versioned/entries.js'
 import type { BucketCheck } from '../driver/bucket.js'
 import type { NatsEntry, NatsKv } from '../driver/client.js'
 import { failure, isConflict, isKeyMissing } from '../driver/failure.js'
+import { keysOf } from '../driver/keys.js'
 import { fromBucketKey, toBucketKey } from './names.js'
 
 /** Marks a value as Holdfast's, and gives the version of its format. */
@@ -23,7 +25,7 @@ interface Stored extends ObservedRecord {
 const encoder = new TextEncoder()
 const decoder = new TextDecoder()
 
-export function natsRecords(kv: NatsKv, bucket: BucketCheck): VersionedRecords {
+export function natsRecords(kv: NatsKv, bucket: BucketCheck, clock: Clock): VersionedRecords {
   async function read(key: string): Promise<Versioned | null> {
     try {
       await bucket.ready()
@@ -59,14 +61,14 @@ export function natsRecords(kv: NatsKv, bucket: BucketCheck): VersionedRecords {
     },
 
     async *list(prefix) {
-      const names: string[] = []
+      let names: Set<string>
       try {
         await bucket.ready()
-        for await (const name of await kv.keys()) names.push(name)
+        names = await keysOf(kv, clock)
       } catch (error) {
         throw failure(error, 'a list of keys')
       }
-      for (const name of new Set(names)) {
+      for (const name of names) {
         const key = fromBucketKey(name)
         if (key?.startsWith(prefix) !== true) continue
         const found = await read(key)

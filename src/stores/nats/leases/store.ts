@@ -1,7 +1,7 @@
 // The lease store for a JetStream key-value bucket. The protocol, including expiry, is in shared/versioned.
 
 import { checkMethods } from '../../../core/checks.js'
-import type { Clock } from '../../../core/clock.js'
+import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
@@ -80,9 +80,9 @@ const METHODS = ['get', 'put', 'delete', 'keys', 'watch', 'status'] as const
 export function natsStore(kv: NatsKv, options: NatsStoreOptions = {}): NatsStore {
   checkOptions(options, ['clock', 'random'])
   checkMethods('kv', kv, METHODS, "must be a bucket of @nats-io/kv: await new Kvm(connection).create('leases')")
-  const { clock, random } = options
+  const { clock = systemClock, random } = options
   const bucket = new BucketCheck(() => kv.status())
-  const records = natsRecords(kv, bucket)
+  const records = natsRecords(kv, bucket, clock)
   const store = observedStore({ name: 'nats', capabilities: natsCapabilities, records, clock, random })
 
   const { isForgettable, ...operations } = store

@@ -1,0 +1,28 @@
+// Lists the keys of a bucket, also while other processes write to it.
+//
+// A bucket's `keys()` yields the existing keys, and ends when the server reports that no entry is left. If an entry is
+// overwritten during the listing, the server can miscount. `keys()` then yields the key of every further write, and in
+// a busy bucket it never ends.
+import type { Clock, Timer } from '../../../core/clock.js'
+import type { NatsKv } from './client.js'
+
+/**
+ * Entries arrive in the order of their writes. So when a key arrives twice, only writes made during the listing are
+ * left. One of those may have replaced an entry that has not been listed, so the listing goes on for this long.
+ */
+const AFTER_REPEAT_MS = 1_000
+
+export async function keysOf(kv: NatsKv, clock: Clock): Promise<Set<string>> {
+  const keys = new Set<string>()
+  const listing = await kv.keys()
+  let end: Timer | undefined
+  try {
+    for await (const key of listing) {
+      if (keys.has(key)) end ??= clock.setTimer(AFTER_REPEAT_MS, () => listing.stop())
+      keys.add(key)
+    }
+  } finally {
+    end?.cancel()
+  }
+  return keys
+}
