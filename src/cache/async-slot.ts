@@ -1,5 +1,5 @@
-// A value that follows the caller through awaits and callbacks. All slots share one AsyncLocalStorage, because before
-// Node 24 each AsyncLocalStorage slows down every promise of the process and is never garbage collected.
+// A slot holds a value that follows the caller through awaits and callbacks. All slots share one AsyncLocalStorage,
+// because before Node 24 each AsyncLocalStorage slows down every promise of the process and is never garbage collected.
 import { AsyncLocalStorage } from 'node:async_hooks'
 
 const storage = new AsyncLocalStorage<ReadonlyMap<object, unknown>>()

@@ -47,8 +47,8 @@ export class Context {
   /** The running flights (loads that concurrent misses share), by entry name. */
   readonly flights = new Map<string, SharedLoad>()
   /**
-   * Each read takes the next number from this counter. A load notes the counter when it starts. Comparing the two
-   * numbers shows whether the read began before the load.
+   * Numbers the reads in the order in which they begin. When a load starts, it saves the counter's value. A read with a
+   * higher number began after the load, so the loaded value may be too old for that read.
    */
   reads = 0
   /** For each background task (a follower of database changes, or write-behind), the function that stops the task. */

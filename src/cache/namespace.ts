@@ -84,8 +84,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     if (!this.#isStrong || !transactions.isInside) return
     await invalidator.markCached(changes)
     // Until the transaction ends, reads of these keys must go to the database. A marker in the store ensures that. The
-    // keys are not locked, because another writer may hold the lock while it waits for a row that this transaction has
-    // changed. Waiting for that writer would deadlock.
+    // marker is set without taking the keys' write locks. Another writer may hold such a lock, and be waiting for a row
+    // that this transaction has changed. If this transaction waited for the lock, the two would deadlock.
     await this.#hold(changes, { lock: false })
   }
 

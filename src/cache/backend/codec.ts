@@ -8,7 +8,10 @@ import { NotCacheableError } from '../errors.js'
 import type { CacheCodec, CacheTypes } from '../types.js'
 
 type Path = (string | number)[]
-/** `type` is a key of `RESTORE`. For a class from the option `types`, it is the prefix `CLASS` plus the type's name. */
+/**
+ * For a built-in type, `type` is a key of `RESTORE`, such as 'Date'. For a class from the option `types`, `type` begins
+ * with the prefix `CLASS`, as in 'class Money'.
+ */
 type Conversion = [type: string, ...path: Path]
 
 /**
@@ -70,7 +73,7 @@ function restore(type: string, data: unknown, types: CacheTypes | undefined): un
 }
 
 /**
- * The result list of postgres.js. Besides the rows it has properties that describe the query, and are not enumerable.
+ * Recognises a query result of postgres.js: an array of rows, with non-enumerable properties that describe the query.
  */
 const isResultList = (value: object): value is unknown[] =>
   Array.isArray(value) && ['command', 'columns', 'statement'].every((name) => Object.hasOwn(value, name))

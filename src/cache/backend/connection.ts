@@ -17,9 +17,9 @@ import { Watchdog } from './watchdog.js'
 const RETRY_MS = 100
 /** How long `close` tries to deliver the queued invalidations. */
 const CLOSE_MS = 10_000
-/** The maximum number of names in one call. It bounds how long a call takes, so all calls can have the same timeout. */
+/** The maximum number of names in one call. All calls have the same timeout, so no call may be very large. */
 export const BATCH_MAX = 1_000
-/** When this many invalidations are queued, they are replaced by a single one that clears the whole cache. */
+/** If the queue reaches this size, its contents are replaced by one invalidation that clears the whole cache. */
 const DELAYED_MAX = 100_000
 
 type Texts = Map<string, string | undefined>
@@ -68,7 +68,8 @@ export class Connection {
 
   /**
    * Combines the reads of one tick into one command. A read never joins a command that was already sent. The store may
-   * have run that command before the read began, and an invalidation may have completed in between.
+   * have run that command, and an invalidation may have completed since then. A read that joined would then get the
+   * invalidated value.
    */
   read(names: readonly string[]): Promise<ReadonlyMap<string, string | undefined>> {
     if (this.#nextRead === undefined || this.#nextRead.texts.size >= BATCH_MAX) {

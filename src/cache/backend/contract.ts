@@ -1,8 +1,8 @@
 // The operations that the cache needs from a store. Each operation is atomic for one entry. For each entry the store
 // keeps up to three things. The text is the cached value with a header. The ticket is one load's permission to store
 // its value. A marker shows that a strong write (a write in a namespace with the consistency 'strong') is running, so
-// that reads must go to the database. When the store revokes a ticket or sets a marker, it also deletes the text. A
-// plain read therefore only has to check the text.
+// that reads must go to the database. When the store revokes a ticket or sets a marker, it also deletes the text. So a
+// read that finds a text need not look at the ticket or the markers.
 import { StoreError } from '../../core/errors.js'
 
 /** The epoch of the whole cache. */
@@ -27,7 +27,7 @@ export interface Backend extends CacheStore {
    *
    * If the store may have lost invalidations, it first replaces the epoch of the whole cache, which turns all entries
    * into misses. `seen` is the result of the caller's previous call. The store assumes a loss in each of these cases:
-   * - The store's `history` has changed since the current epoch began.
+   * - The store's `history` (the identity of its data) has changed since the current epoch began.
    * - The store's `history` differs from `seen.history`.
    * - The store's last message number is lower than `seen.sequence`.
    */
@@ -73,7 +73,9 @@ export interface Backend extends CacheStore {
 
 /** The state of the client's connection. */
 export interface Link {
-  /** Counts broken connections. After a break, another server or a restarted one may answer. */
+  /**
+   * How many times the connection has broken. After a break, the client may reach a different or a restarted server.
+   */
   readonly breaks: number
   /** Why the client cannot connect, if it has reported a reason. */
   readonly error: unknown
@@ -110,8 +112,9 @@ export interface StoreStatus extends Position {
 export interface Claim {
   readonly name: string
   /**
-   * If the caller has read a text that it cannot use, such as an expired entry, this is the start of that text. The
-   * store then treats that text as missing. Empty if the caller found no text.
+   * The caller may have read a text that it cannot use, such as an expired entry. This field holds the first characters
+   * of that text. If the stored text begins with these characters, the store treats the entry as missing. Empty if the
+   * caller found no text.
    */
   readonly unusable: string
 }
@@ -123,8 +126,9 @@ export type ClaimAnswer =
   | { readonly is: 'writing' }
 
 /**
- * A request for a ticket can reach the store twice, and an invalidation can revoke the ticket in between. The second
- * request must not recreate the revoked ticket. So a ticket includes the time at which it was granted.
+ * A request for a ticket can reach the store twice. Suppose that an invalidation revokes the ticket between the two
+ * arrivals. If the second arrival created the same ticket again, the running load could store an outdated value. To
+ * make the two tickets differ, a ticket includes the time at which it was granted.
  */
 export const ticketOf = (token: string, grantedAtMs: number): string => `${token} ${grantedAtMs}`
 

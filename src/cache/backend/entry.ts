@@ -1,9 +1,9 @@
 // The stored form of an entry: a header line, then the encoded value. The header begins with the number of its format,
 // 1 or 2. Any other text is treated as a miss. The Redis script that replaces an entry reads the header too.
 //
-// Older versions of Holdfast may use the same store. They do not know the field `shape`, so they must not read or
-// replace an entry that has a shape. Such an entry is written in format 2, which they treat as a miss. They do not know
-// the ttl field either. The ttl is appended to the list of tag versions, where they ignore an extra number.
+// Older versions of Holdfast may use the same store, and they know neither `shape` nor `ttlMs`. These versions must not
+// read or replace an entry that has a shape. So such an entry is written in format 2, which older versions treat as a
+// miss. The ttl is appended to the list of tag versions, because older versions ignore an extra number in that list.
 import { formatOf } from './contract.js'
 
 export interface Entry {

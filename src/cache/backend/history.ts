@@ -13,8 +13,8 @@ import type { Backend, Position, StoreStatus } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
 /**
- * How many times the status is requested after an invalidation. These checks last 30 seconds, which is enough because
- * Redis Sentinel demotes an old primary after about 10 seconds.
+ * How many times the status is requested after an invalidation. Together, these requests span 30 seconds. Redis
+ * Sentinel demotes an old primary after about 10 seconds, so 30 seconds are enough.
  */
 const CHECKS = 30_000 / REFRESH_MS
 

@@ -6,7 +6,10 @@ import { StoreError } from '../../core/errors.js'
 import { Fifo, type Place } from '../../core/fifo.js'
 
 const TICKS_PER_TIMEOUT = 5
-/** While the store is answering a backlog of earlier calls, a call may wait for this many times `timeoutMs`. */
+/**
+ * In a burst, a call waits behind earlier calls. As long as the store keeps answering those calls, the timeout is
+ * extended, up to `TIMEOUTS_IN_BURST * timeoutMs`.
+ */
 const TIMEOUTS_IN_BURST = 4
 
 interface Call {

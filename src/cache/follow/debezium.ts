@@ -62,7 +62,9 @@ function decimalOf(base64: string, scale: number): unknown {
   return parseExactly(scale === 0 ? String(digits) : `${digits}e${-scale}`)
 }
 
-/** Formats a time without a zone as Postgres does in JSON. */
+/**
+ * Formats a timestamp that has no time zone. The format is the one that Postgres uses in JSON: 2024-01-31T12:00:00.5.
+ */
 function timestampOf(ticks: bigint, perSecond: bigint): string {
   const rest = ((ticks % perSecond) + perSecond) % perSecond
   const seconds = new Date(1_000 * Number((ticks - rest) / perSecond)).toISOString().slice(0, 19)

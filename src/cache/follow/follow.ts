@@ -8,8 +8,9 @@ import { reportFailure } from './trouble.js'
 import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
 
 /**
- * When a follower's iterable ends, the follower stays open for this long. It still has to send its last invalidations a
- * second time, and to check that the store has not lost them.
+ * After an iterable of changes has ended, its follower stays open for this long. The follower sends every invalidation
+ * twice (see stream-follower.ts), and the last repeats are still due. It also keeps checking that the store has not
+ * lost any invalidations.
  */
 const AFTER_END_MS = 60_000
 

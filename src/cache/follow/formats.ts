@@ -4,7 +4,7 @@ import { debeziumRows, type Field } from './debezium.js'
 import { parseExactly } from './exact-json.js'
 import type { ChangedRow, RowChange } from './types.js'
 
-/** Canal's names for the statements that change rows without listing them. ERASE stands for DROP TABLE. */
+/** Canal's message types for statements that can change any row. Such a message lists no rows. ERASE is DROP TABLE. */
 const CANAL_CLEARS = ['TRUNCATE', 'ERASE', 'RENAME', 'ALTER']
 const decoder = new TextDecoder()
 

@@ -9,7 +9,10 @@ import { digest } from './digest.js'
 import { reportLost } from './trouble.js'
 import type { ChangeHandlers, RowChange } from './types.js'
 
-/** If no handler call returns during one whole interval of this length, the running handler is treated as hung. */
+/**
+ * A timer checks the handlers at this interval. If the same handler call is running at two checks in a row, the handler
+ * is treated as hung.
+ */
 const HUNG_MS = 10_000
 
 export const CLEAR_ALL: Change = { invalidation: { kind: 'epoch', name: CACHE_EPOCH }, namespace: '' }

@@ -20,15 +20,18 @@ const RETRY_MS = 1_000
 const TAKEOVER_MS = 2_000
 const MAINTAIN_MS = 30_000
 /**
- * While the database records no changes (a trigger is missing, for example), the follower attempts a repair and clears
- * the cache at this interval.
+ * The database can stop recording changes, for example because a trigger is missing. Until recording works again, the
+ * follower attempts a repair and clears the cache every `BLIND_MS`.
  */
 const BLIND_MS = 5_000
-/** A failure that lasts less than this is emitted as an event, but prints no warning. */
+/**
+ * Every failure is emitted as an event. A warning is printed only after the follower has been failing for this long.
+ */
 const QUIET_MS = 5_000
 /**
- * In a Redis Cluster, one node can lose invalidations while another node keeps the log position. So after a failover,
- * the follower replays this much of the log.
+ * In a Redis Cluster, a node that fails over can lose invalidations. The log position may be stored on another node,
+ * where it survives the failover. So after a failover, the follower moves the position back by `REPLAY_MS` and reads
+ * those changes again.
  */
 const REPLAY_MS = 60_000
 

@@ -10,7 +10,7 @@ import type { ChangeBatch, ChangeDatabase, ChangedRow, ChangeLog, Inspection, Ro
 
 const RECORDS_MAX = 500
 const BATCH_BYTES = 2 ** 20
-/** Batches are kept for an hour. A cache that is further behind is cleared. */
+/** Batches are kept for an hour. If a reader falls further behind than that, it clears the cache. */
 const RETENTION_US = 3_600_000_000
 /** A record that names no table. It tells all followers that the inbox has lost records. */
 export const LOSS_RECORD = '[""]'
@@ -21,7 +21,10 @@ export interface ChangeTables {
    * changed table, then the changed rows. Null in place of a row means that any row may have changed.
    */
   readonly inbox: string
-  /** Columns: `number`, `at_us`, and `records`. Batch 0 is never deleted, and its time identifies the log. */
+  /**
+   * The name of the log table, with the columns `number`, `at_us` and `records`. Each row is a batch. Batch 0 is never
+   * deleted, and its `at_us` serves as the log's id.
+   */
   readonly log: string
   /** SQL for the time in microseconds. */
   readonly nowUs: string
@@ -35,8 +38,8 @@ export interface ChangeTables {
   inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
   /**
-   * Whether the given batch is the last in the log, and the inbox is empty. Some drivers need two statements to fetch
-   * rows. This check takes one statement, so it makes idle polls cheaper for those drivers.
+   * Whether the given batch is the last in the log, and the inbox is empty. This check makes idle polls cheaper in
+   * MySQL. There, a query that returns rows costs two round trips, and this check costs only one.
    */
   isIdleAt?(number: number, atUs: number): Promise<boolean>
   /** Returns false if the log has this number already. */
@@ -69,8 +72,8 @@ export function sqlChanges(databaseFor: (tables: readonly string[]) => ChangeTab
 }
 
 /**
- * A position is the number and the time of a batch. The time is needed because a number can be used again after the
- * database is restored from a backup.
+ * A position identifies a batch, and has the form `number@atUs`. After the database is restored from a backup, a new
+ * batch can get a number that was used before. The batch's time tells the two batches apart.
  */
 function partsOf(position: string): [number: number, atUs: number] {
   const [, number = 0, atUs = 0] = /^(\d+)@(\d+)$/.exec(position) ?? []
@@ -145,8 +148,8 @@ class SqlLog implements ChangeLog {
 
   async #prune(): Promise<void> {
     const { log, nowUs, query } = this.#database
-    // Delete the batches that are older than `RETENTION_US`, except the newest of them. After a long time without
-    // changes, that batch is still the position of a reader that is up to date.
+    // Delete the batches that are older than `RETENTION_US`, but keep the last of these old batches. If the tables have
+    // not changed for a long time, even an up-to-date reader's position still points to that batch.
     const [recent] = await query(
       `select coalesce(
         (select number from ${log} where number > 0 and at_us > ${nowUs} - ${RETENTION_US} order by number limit 1) - 1,

@@ -1,6 +1,6 @@
 // Follows an async iterable of change messages. The follower requests the next message only after the store has applied
-// the invalidations of the current message. A generator can therefore acknowledge a message as soon as its `yield`
-// returns.
+// the invalidations of the current message. So when a generator resumes after a `yield`, it can safely acknowledge the
+// message that it yielded.
 //
 // An iterable cannot replay old messages, so invalidations that the store loses cannot be sent again. To detect a loss,
 // the follower keeps a counter in the store and increments it with each batch of invalidations. If the stored counter

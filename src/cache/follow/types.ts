@@ -51,7 +51,10 @@ export interface ChangeLog {
   end(): Promise<string>
   /** The next committed changes. Undefined if the log does not contain the position. */
   read(position: string): Promise<ChangeBatch | undefined>
-  /** Returns the position `byMs` earlier. If the log does not reach back that far, returns its oldest position. */
+  /**
+   * Goes back in the log by `byMs` from `position`, and returns the position there. If the log does not reach back that
+   * far, returns the oldest position in the log.
+   */
   rewind(position: string, byMs: number): Promise<string>
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
@@ -69,7 +72,7 @@ export interface Inspection {
   readonly structure: string
   /** This text changes when a partition of a table is added, emptied or removed, which is routine. */
   readonly partitions: string
-  /** Whether changes go unrecorded at this moment. */
+  /** True while the database is not recording changes, for example because a trigger is missing. */
   readonly isBlind: boolean
 }
 

@@ -4,8 +4,8 @@
 import type { Item, MemoryBudget } from './memory-budget.js'
 
 /**
- * The index remembers at most this many invalidated names, and then forgets them all. A read that is running at that
- * moment cannot be checked against them, so its value does not become a copy.
+ * When the index has remembered this many invalidated names, it forgets them all. For a read that is running at that
+ * moment, the index cannot tell whether the entry was invalidated. So the value of that read does not become a copy.
  */
 const RECENT_MAX = 10_000
 /** The memory that one name takes in the index, apart from its characters. */

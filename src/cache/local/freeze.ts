@@ -18,9 +18,9 @@ const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
 /** Freezes a value and its contents. Returns false if a part stays changeable: a buffer or a class instance. */
 export function deepFreeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
-  // The user's codec may return a value with a cycle. Stopping at an object that is already frozen prevents endless
-  // recursion. But the codec may also have frozen that object itself, and only at the top level. Its contents could
-  // then still change, so the result is false.
+  // The user's codec may return a value with a cycle, so the recursion stops at an object that is already frozen. Such
+  // an object may also come from a shallow `Object.freeze` in the codec. Its contents could then still change, so
+  // return false.
   if (Object.isFrozen(value)) return false
   const mutators = MUTATORS.get(Object.getPrototypeOf(value))
   if (mutators !== undefined) Object.defineProperties(value, mutators)

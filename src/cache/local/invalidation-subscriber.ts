@@ -1,14 +1,14 @@
 // Receives the invalidation messages of all processes, and drops the affected copies of entries from this process's
 // memory. Messages can be lost, so the store numbers them. The process regularly asks the store for the number of the
-// last message. Once all messages up to that number have arrived, the copies may be used until `TRUST_MS` after the
-// time at which the process asked.
+// last message. When all messages up to that number have arrived, the process may use its copies for `TRUST_MS`. That
+// period is counted from the moment when the process asked.
 import { type Backend, isSameCounter } from '../backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../time.js'
 import type { Copies } from './copies.js'
 
 /**
- * If this many checks report missing messages while no message arrives at all, the subscription is probably broken. It
- * is then replaced.
+ * A check can find that messages are missing. If that happens this many times and no message arrives in between, the
+ * subscription is probably broken. The subscriber then unsubscribes, and the next read subscribes again.
  */
 const SILENT_GAPS_MAX = 3
 

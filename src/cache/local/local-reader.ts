@@ -59,8 +59,9 @@ export class LocalReader<Key extends CacheKey, Value> {
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const { copies, subscriber, time } = this.#context
-    // An idle process stops checking for lost invalidation messages, so `get` soon refuses its copies. Fetch the
-    // store's status (the epoch and the last message number) first. If nothing was lost, the copies are usable again.
+    // `get` uses a copy only if the process has recently checked for lost invalidation messages. An idle process makes
+    // no such checks. So first fetch the store's status (the epoch and the last message number). If no message was
+    // lost, the copies are usable again.
     const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
     if (status !== undefined) subscriber.listen()
     const local = targets.map(({ key }) => this.get(key))

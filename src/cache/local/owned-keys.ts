@@ -18,8 +18,9 @@ import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
 /**
- * After a write fails, its entries are not cached for this long, because the database may still commit the write. That
- * risk lasts until the database ends the transaction. `fence.transaction` sets an idle timeout for that purpose.
+ * A write that has failed in this process may still commit in the database. So the write's entries are not cached for
+ * this long after the failure. The commit is possible until the database ends the transaction. `fence.transaction` sets
+ * an idle timeout, which makes the database end an abandoned transaction.
  */
 const FAILED_WRITE_MS = 30_000
 
@@ -88,9 +89,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Rejects with NotOwnerError if this process does not own every key. Otherwise it delays any handover of the keys'
-   * partitions until the caller calls `end`. If a partition moved during the write, its next owner could cache the old
-   * row just before the write commits.
+   * Rejects with NotOwnerError if this process does not own every key. If the process owns them all, this method delays
+   * any handover of the keys' partitions until the caller calls `end`. After a handover during the write, the next
+   * owner could cache the old row just before the write commits.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
     const { promise: ended, resolve: end } = deferred()

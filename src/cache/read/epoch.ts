@@ -1,7 +1,7 @@
 // Tracks the epoch of a namespace: a version that `clear` changes. An entry is valid only in the epoch in which its
 // load began. A process fetches the epoch and then uses it for `TRUST_MS` without asking again, so most reads need no
-// command for the epoch. This is safe because `clear` waits longer than `TRUST_MS` before it returns. Only reads
-// trigger a refresh: an idle cache sends nothing.
+// command for the epoch. `clear` waits longer than `TRUST_MS` before it returns, and by then every process has stopped
+// using the old epoch. Only reads trigger a refresh: an idle cache sends nothing.
 //
 // The store also begins a new epoch when it may have lost invalidations, for example in a restart. A restart can take
 // less than `TRUST_MS`. So after a broken connection, the process always fetches the epoch again.

@@ -1,10 +1,10 @@
 // Stores loaded values, except those that were invalidated during their load. If a key was invalidated, the store
 // refuses the load's ticket.
 //
-// Tags need another check. They are computed from the value, so their versions cannot be read before the load. But the
-// store numbers all tag versions with one global counter, and the caller reads that counter before the load. If a tag's
-// version was issued after that read, the tag may have been invalidated during the load. Values with such a tag are not
-// stored.
+// A value must also be discarded if one of its tags was invalidated during the load. The tags are computed from the
+// value, so their versions cannot be read before the load. Instead, the caller reads the store's global tag counter,
+// from which all tag versions come. If a tag's version was issued after that read, the tag may have been invalidated
+// during the load. Values with such a tag are not stored.
 
 import { isSameCounter } from '../backend/contract.js'
 import { type Entry, formatEntry } from '../backend/entry.js'
@@ -18,8 +18,9 @@ import type { Prepared, Source } from './source.js'
 const JITTER = 0.1
 /**
  * The store keeps a tag this much longer than the entries that have the tag. When an expired entry is loaded again, the
- * tag's version still exists and proves that the tag is unchanged. Without the version, invalidations of unrelated tags
- * during the load could force the new value to be discarded.
+ * tag's version still exists and proves that the tag is unchanged. For a missing tag, the store has to rely on a short
+ * list of recent tag invalidations. If many unrelated tags are invalidated during the load, that list overflows and the
+ * loaded value is discarded.
  */
 const TAG_EXTRA_MS = 600_000
 
@@ -48,8 +49,8 @@ export async function storeLoaded<Key extends CacheKey, Value>(
       .filter(({ tags }) => tags.every((tag) => versions.has(tag)))
       .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload: content }) => {
         const payload = typeof content === 'string' ? content : ''
-        // The ttl starts when the ticket was granted, before the load. If the load is slow or the process pauses, the
-        // value therefore does not expire any later.
+        // The ttl is counted from the grant of the ticket, which came before the load. So a slow load or a paused
+        // process cannot postpone the expiry.
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
         const entry: Entry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
@@ -81,7 +82,8 @@ async function unchangedTags(
   const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
   if (counter < before || !isSameCounter(counter, before)) return new Map()
   // The store can lose its counter and start a new counter at a lower value. A version above `counter` comes from such
-  // a lost counter. The check above shows that the loss happened before the load, so that tag is unchanged too.
+  // a lost counter. The check above shows that the counter was not lost during the load. So such a version was issued
+  // before the load, and its tag is unchanged too.
   const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)
   return new Map(pairs.filter(([, version]) => version <= before || version > counter))
 }

@@ -3,9 +3,9 @@
 // waits for the process that has the ticket.
 //
 // Suppose that a flight loads a row, then a write changes the row, and then a new read joins the flight. The new read
-// must not get the old row. So a read may use a flight's value only if the read began before the load, or before the
-// store confirmed that the value is current. Likewise, a load's error is valid only for reads that began before the
-// load.
+// must not get the old row. So a read may use a flight's value only in two cases. Either the read began before the
+// load, or the store confirmed the value as current after the read began. A load's error is valid only for reads that
+// began before the load.
 
 import { deferred } from '../../core/deferred.js'
 import { sleep } from '../../core/sleep.js'
@@ -156,7 +156,8 @@ export class Flights<Key extends CacheKey, Value> {
     const source = this.#source
     const { loader, token } = group
     // If `loadLimit` refuses the load, `load` never runs and this number stays infinite. All waiting reads then get the
-    // error. A refusal says nothing about the database, so no write can make the refusal outdated.
+    // error. That includes reads that began later: unlike a loaded value, a refusal cannot become outdated through a
+    // write.
     let loadedAfter = Number.POSITIVE_INFINITY
     let startMs = 0
     const load = () => {
@@ -167,9 +168,10 @@ export class Flights<Key extends CacheKey, Value> {
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
-      // A read that began after the load normally ignores the load's error and starts another flight. If a loader reads
-      // its own key, each load waits for itself, times out and leaves such a read behind, so the loads would never end.
-      // To end them, all waiting reads get the timeout if the flight was already a retry.
+      // A read that began after the load normally ignores the load's error and retries with another flight. That is a
+      // problem if a loader reads its own key. The loader's read joins the loader's own flight, and the load times out.
+      // The read then retries, which runs the loader again, and so on forever. To break this cycle, when a retry times
+      // out, all waiting reads get the error.
       const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
       const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
       for (const flight of failed) flight.resolve(failure)
