@@ -1,5 +1,6 @@
-// Holds a Node response back until the idempotency middleware has stored it for replay, or until it exceeds the size
-// limit. To handlers, the response behaves as if it were being sent: after `end`, nothing can change it.
+// Buffers a Node response, so that the idempotency middleware can store the response before the client receives it. If
+// the body exceeds the size limit, buffering stops and the body is streamed to the client. To handlers, a buffered
+// response behaves as if it were being sent: after `end`, nothing can change it.
 import { deferred } from '../core/deferred.js'
 import { groupBy } from '../core/lists.js'
 import type { ExpressResponse } from './express-types.js'
@@ -59,7 +60,7 @@ export class BufferedResponse {
     })
   }
 
-  /** Whether `response` is different from the one that the handler wrote. */
+  /** Whether the middleware chose to send another response, such as a 409, in place of the handler's response. */
   isReplaced(response: Captured): boolean {
     return response !== this.#response
   }
@@ -160,8 +161,8 @@ export class BufferedResponse {
     Object.assign(this.#res, refused, { flushHeaders() {}, write: () => false, end: () => this.#res })
     const { socket } = this.#res
     if (!socket) return
-    // If a handler throws after it has responded, Express destroys the socket. The response would still be in the
-    // buffer then, and would be lost. So `destroy` is deferred until the response has been sent.
+    // If a handler responds and then throws, Express destroys the socket. A response that is still in the buffer would
+    // never reach the client. So a call of `destroy` takes effect only after the response has been sent.
     const { destroy } = socket
     let ends = false
     socket.destroy = () => {

@@ -15,9 +15,9 @@ import type { Captured } from './stored-response.js'
 
 /**
  * Handles `Idempotency-Key` for the handlers that follow, as `idempotent` does. The request's fingerprint covers the
- * body and the files that earlier parsers have read. The size limits of those parsers apply. An unread body is
- * buffered, up to `bodyBytesMax`, and stays readable. The handler can read the `RunInfo` (key, token, attempt) from
- * `res.locals.run`.
+ * body and the files that earlier parsers have read. The size limits of those parsers apply. If no parser has read the
+ * body, the middleware buffers up to `bodyBytesMax` bytes, and later handlers can still read the body. The handler can
+ * read the `RunInfo` (key, token, attempt) from `res.locals.run`.
  *
  * @example
  * ```ts

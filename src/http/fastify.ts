@@ -41,7 +41,7 @@ interface InFlight {
   failed(): boolean
   /** The headers set by earlier hooks, such as CORS. */
   readonly outer: ReturnType<FastifyReply['getHeaders']>
-  /** Whether a response has reached this `onSend` hook. */
+  /** Whether the `onSend` hook below has received a response to this request. */
   answered: boolean
   /** Resolves to the response to send, once the store has recorded the outcome or freed the idempotency key. */
   readonly settled: Promise<Captured>
@@ -80,8 +80,8 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
         scope: () => options.scope(request as Request),
       }
       // `gate.handle` waits for the handler's response, but Fastify runs the handler only after this hook returns.
-      // Awaiting `gate.handle` here would deadlock. So the hook returns as soon as the gate asks for the handler to
-      // run.
+      // Awaiting `gate.handle` here would deadlock. So the hook returns as soon as `gate.handle` calls the callback
+      // below, and Fastify then runs the handler.
       const begun = deferred<undefined>()
       const result = gate.handle(incoming, (run) => {
         runs.set(request, run)
@@ -104,8 +104,9 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
     async onSend(request, reply, payload) {
       const current = inFlight.get(request)
       if (current === undefined) return payload
-      // The handler has responded twice. A slow hook delayed the first response, so the check in `watchAnswers` let the
-      // second response through. Returning a promise that never settles keeps Fastify from sending the second response.
+      // The handler has responded twice. Normally `watchAnswers` drops the second response, because `answered` is set.
+      // But a slow earlier hook can delay the first response, so that `answered` is set too late. Returning a promise
+      // that never settles keeps Fastify from sending the second response.
       if (current.answered) return await new Promise(() => {})
       current.answered = true
       const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())

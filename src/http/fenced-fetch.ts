@@ -28,8 +28,9 @@ const REDIRECTS = new Set([301, 302, 303, 307, 308])
  *
  * A redirect within the origin is followed with the grant, unless the request's `redirect` option forbids it. A
  * redirect to another origin is returned to the caller, so that the grant does not leak. Browsers hide the target of a
- * redirect, so in a browser no redirect is followed. The server checks the grant with `fenced`, and with a fence around
- * its own writes (G7).
+ * redirect, so in a browser no redirect is followed.
+ *
+ * The server must check the grant twice: with `fenced` when the request arrives, and with a fence when it writes (G7).
  *
  * @example
  * ```ts

@@ -43,8 +43,10 @@ export interface IdempotentOptions<Incoming> {
   header?: string | undefined
   /**
    * Decides from a response's status whether the response is recorded. Default: `forget` from 400 to 499, else
-   * `record`. If the handler throws, this function is called with the status 500. If the handler never responds, it is
-   * called with 504. In these two cases the default is `unknown`, since there is no response to record.
+   * `record`.
+   *
+   * A handler may also end without a response to record. `decide` then receives the status 500 if the handler threw, or
+   * 504 if the handler never responded. The default for both is `unknown`.
    */
   decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
   /**
@@ -55,17 +57,20 @@ export interface IdempotentOptions<Incoming> {
   /** The longest request body that is buffered, in bytes. A longer one gets 413. Default 1 MiB. */
   bodyBytesMax?: number | undefined
   /**
-   * The longest response body that is recorded, in bytes. A longer body is still sent, but leaves the outcome unknown
-   * for repeats. Default 1 MiB.
+   * The longest response body that is recorded, in bytes. A longer response is sent but not recorded. If the client
+   * then repeats the request, the outcome of the first request counts as unknown. Default 1 MiB.
    */
   responseBytesMax?: number | undefined
   /** How long the response is kept, in ms. Default 24 hours. */
   retentionMs?: number | undefined
   /** How long a repeat waits while the first request is still running. Default 0: 409 at once. */
   waitMs?: number | undefined
-  /** The ttl of a running request's claim on its key, as for `once`. */
+  /** How long a running request holds its idempotency key without a renewal, in ms. See `ttlMs` of `once`. */
   ttlMs?: number | undefined
-  /** What to do when a run ended without a record. Default `stop`: 500. See `once`. */
+  /**
+   * What to do with a repeated request if the earlier request ended without recording its outcome. `stop` (default)
+   * responds with 500. `run` runs the handler again.
+   */
   onUnknown?: 'stop' | 'run' | undefined
   /** Receives errors that the client does not see, such as a failure to record a response or to reach the store. */
   onError?: ((error: unknown) => void) | undefined
@@ -111,7 +116,10 @@ const REPLAYED_HEADER = ['idempotency-replayed', 'true'] as const
 const MIB = 2 ** 20
 const RETRY_AFTER_SECONDS_MAX = 5
 
-/** Carries a response that must be sent but not recorded. `once` would record a returned value, so this is thrown. */
+/**
+ * Carries a response that must be sent but not recorded. `once` records the value that its function returns, so the
+ * function throws this error instead of returning the response.
+ */
 class UnrecordedResponse extends Error {
   readonly response: Captured
   readonly decision: ResponseDecision
@@ -284,8 +292,9 @@ export class Gate<Request> {
       this.#report(error)
       return error.outcome.value as Captured
     }
-    // Another process took the key over while the handler ran, so this process cannot record anything. If the run ended
-    // with a throw, such as an `UnrecordedResponse`, there was nothing to record. That throw is handled as usual.
+    // Another process took the key over while the handler ran, and `#run` then threw, for example an
+    // `UnrecordedResponse`. There is no response to record, so losing the key does no harm. Handle the error from
+    // `#run` as if the key had not been lost.
     if (error instanceof LeaseLostError && error.outcome?.is === 'threw') return this.#respondTo(error.outcome.error)
     if (error instanceof KeyReusedError) return problemAnswer(REUSED)
     if (error instanceof UnknownOutcomeError) {

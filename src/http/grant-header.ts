@@ -22,12 +22,13 @@ export type ClaimForm = 'digest' | 'full'
 /**
  * Returns the header value for a grant. By default the value contains a digest of the claim.
  *
- * A holder may reach the same fence in two ways: through this header, and directly with its grant. The fence would then
- * see the digest and the claim as two different claims. In that case pass `'full'`, which sends the claim itself. Use
+ * Suppose a holder writes through an HTTP server, and also writes directly to the database with `lease.grant`. If both
+ * writes pass the same fence, the fence sees the digest in one write and the claim in the other. It takes them for two
+ * different holders and refuses the second write. To avoid that, pass `'full'`, which sends the claim itself. Use
  * `'full'` only on a trusted connection.
  *
- * Throws InvalidArgumentError if the grant is invalid or has a `limit` above 1. No fence can check a grant with such a
- * limit.
+ * Throws InvalidArgumentError if the grant is invalid or has a `limit` above 1. Such a limit allows several holders at
+ * once, but a fence admits only the holder with the highest token.
  *
  * @example
  * ```ts

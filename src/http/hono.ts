@@ -59,9 +59,9 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       return undefined
     }
     const response = responseOf(result)
-    // When `c.res` is assigned, Hono merges the headers of the previous `c.res` into the new response. That keeps the
-    // headers of earlier middlewares, such as CORS. If the handler ran, the response already has those headers, so
-    // `c.res` is cleared first to skip the merge.
+    // Assigning to `c.res` makes Hono copy the headers of the old response into the new response. If the handler did
+    // not run, that copy is needed: it keeps the headers of earlier middlewares, such as CORS. If the handler ran, its
+    // response already has those headers. In that case `c.res` is cleared first, so that Hono copies nothing.
     c.res = (ran ? undefined : c.res) as never
     c.res = response
     return undefined

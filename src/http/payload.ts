@@ -30,7 +30,8 @@ export async function fingerprintOfRequest(
     target,
     type,
     body: fingerprintOfBody(parsed, type),
-    // Stored fingerprints of requests without files were computed without this field. `[]` would give another hash.
+    // A request without files must match the fingerprints in existing records, which do not cover this field.
+    // `fingerprintOf` ignores an undefined field, but `[]` would change the hash.
     files: described.length === 0 ? undefined : described,
   })
 }
@@ -173,8 +174,8 @@ async function plainField(value: unknown): Promise<unknown> {
     return [(value as { name?: string }).name ?? '', value.type, sha256(new Uint8Array(await value.arrayBuffer()))]
   }
   const part = value as Partial<Part> | null
-  // @fastify/multipart represents a file as an object with the method `toBuffer`. A client cannot imitate such an
-  // object, because a request cannot contain a function.
+  // @fastify/multipart represents a file as an object with the method `toBuffer`. Data from a client cannot contain a
+  // function, so this check never mistakes an ordinary field for a file.
   if (typeof part?.toBuffer === 'function') {
     const bytes = await part.toBuffer()
     const size = part.file?.bytesRead ?? 0

@@ -1,6 +1,9 @@
-// The contract between `once` and a store of idempotency records. A record says whether the work of a key is running,
-// is done, or has an unknown outcome. Each store call is one atomic step on the store's clock. Waiting, renewing and
-// the handling of failures are in `once`.
+// The contract between `once` and a store of idempotency records. `once` runs a function (the work) once per
+// idempotency key. One execution of the work is a run. The key's record says whether the work is running, is done, or
+// has an unknown outcome.
+//
+// Each store call is atomic, and the store's clock decides when a run expires. Waiting, renewing and the handling of
+// failures are in `once`.
 import type { CallOptions } from '../protocol/contract.js'
 
 /** The stored outcome of a run. The codec produces `text`. */
@@ -37,7 +40,7 @@ export type Begun =
   /** This claim may run. With `afterUnknown`, an earlier run may already have had its effect. */
   | { readonly is: 'run'; readonly token: number; readonly attempt: number; readonly afterUnknown: boolean }
   | { readonly is: 'done'; readonly end: StoredEnd; readonly token: number; readonly attempt: number }
-  /** Another claim is running. It expires after `remainingMs` at the latest, unless it is extended. */
+  /** Another run is in progress. Unless that run is extended, it expires after at most `remainingMs`. */
   | { readonly is: 'running'; readonly holder: string; readonly token: number; readonly remainingMs: number }
   /** A run ended `forMs` ago without recording its outcome. Its effect may have happened. */
   | {
@@ -83,8 +86,9 @@ export interface RecordsCapabilities {
 }
 
 /**
- * The store in which `once` records outcomes. At most one claim per key runs at a time, by the store's clock. An
- * expired run leaves the key unknown, never free. A run that was taken over cannot record its outcome.
+ * The store in which `once` records outcomes. By the store's clock, each key has at most one active run. When a run
+ * expires, the key's state becomes `unknown`, never `free`. A new run can then take the key over. After that, the
+ * expired run cannot record its outcome.
  *
  * A failed call throws `StoreError`: with `outcome: 'unknown'` if it may have been applied, otherwise with `'none'`.
  */
@@ -93,8 +97,8 @@ export interface Records {
   readonly contract: 1
   readonly capabilities: RecordsCapabilities
   /**
-   * Starts a run. If the running claim repeats its request, it gets the same answer, and its run lasts at least `ttlMs`
-   * from then.
+   * Starts a run. If the caller retries with the same claim while the run is active, the store gives the same answer.
+   * The run then lasts at least `ttlMs` from the retry.
    */
   begin(request: BeginRequest, call?: CallOptions): Promise<Begun>
   /** Extends a run to `ttlMs` from now. Returns `lost` if it has expired or was taken over. */
@@ -126,7 +130,10 @@ export interface TransactionRecords<Transaction> {
 /** Records that are written in the application's transaction, with a synchronous driver. */
 export interface SyncTransactionRecords<Transaction> {
   readonly inSyncTransaction: {
-    /** Whether this transaction is asynchronous, and must use `inTransaction`. Only for records that offer both. */
+    /**
+     * A store that also has `inTransaction` implements this method. It returns true if `tx` is asynchronous. The caller
+     * must then use `inTransaction`.
+     */
     isAsynchronous?(tx: unknown): boolean
     /** Throws InvalidArgumentError outside a transaction. */
     begin(tx: Transaction, request: BeginRequest): Begun

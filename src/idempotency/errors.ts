@@ -39,7 +39,7 @@ export class InProgressError extends HoldfastError {
 
 /**
  * A run of this key ended `forMs` ago without recording its outcome: its process crashed, froze, or could not reach the
- * store. An operator or `onUnknown` must find out whether the effect happened.
+ * store. The work may have had its effect, such as a payment. Check that by hand, or in an `onUnknown` function.
  */
 export class UnknownOutcomeError extends HoldfastError {
   readonly key: string
@@ -80,7 +80,8 @@ export class RecordedFailureError extends HoldfastError {
 
 /**
  * The work ended, but its outcome could not be recorded: the codec refused the result, the result is too large, or the
- * store did not answer. `outcome` holds the work's result or error. Repeats get an unknown outcome.
+ * store did not answer. `outcome` holds the work's result or error. For later calls with the same key, the outcome
+ * counts as unknown.
  */
 export class NotRecordedError extends HoldfastError {
   readonly key: string

@@ -1,5 +1,6 @@
-// Fingerprints distinguish a repeat from another request with the same key. A repeat may order its properties or
-// compose its Unicode differently, so the fingerprint hashes a canonical form.
+// Computes fingerprints, which show whether two requests with the same idempotency key are the same request. When a
+// client repeats a request, the properties may come in another order, or an accented letter in another Unicode form. So
+// the data is converted to a canonical form before it is hashed.
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
 import { toPlainJson } from './plain-data.js'

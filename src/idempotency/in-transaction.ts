@@ -1,6 +1,6 @@
-// Commits the record and the effect in one transaction, so the outcome is never unknown. A concurrent repeat waits for
-// the row lock. If the first transaction commits, the repeat gets its result. After a rollback, the repeat runs the
-// work.
+// Commits the idempotency record and the application's writes in one transaction, so the outcome is never unknown. A
+// concurrent request with the same key waits for the lock on the record's row. If the first transaction commits, the
+// waiting request gets the recorded result. If the first transaction rolls back, the waiting request runs the work.
 
 import { checkFunction, checkMethods } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'

@@ -1,6 +1,6 @@
 // Normalizes Unicode text to NFC. `String.normalize` sorts consecutive combining marks by insertion sort, which takes
-// quadratic time. A request with a long sequence of marks would block the process, so such sequences are sorted here
-// first.
+// quadratic time. A request with a long sequence of marks would block the process. So this file sorts such a sequence
+// before it calls `normalize`: insertion sort is fast on sorted input.
 
 const LONG_RUN = /\p{M}{32}/u
 

@@ -153,8 +153,9 @@ async function begin<T>(
 }
 
 /**
- * Withdraws a claim in the background. A failed withdrawal is retried for a minute or two ttls, whichever is longer. A
- * claim that stayed in the store would expire, and later calls would mistake it for a run with an unknown outcome.
+ * Withdraws a claim in the background. Without the withdrawal, the store could keep a run whose work never started.
+ * That run would expire, and later calls would report its outcome as unknown. A failed withdrawal is retried for a
+ * minute or two ttls, whichever is longer.
  */
 async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: CallContext): Promise<void> {
   const { alarms, timeline } = time
@@ -272,9 +273,9 @@ class OneRun<T> {
       if (end.is === 'forgotten' || end.is === 'unknown') return
       throw new NotRecordedError(key, outcome, cause)
     }
-    // With `forgotten` or `unknown`, there is no result to store, so the answer `lost` is harmless. It can even follow
-    // a success: the first `finish` request frees the key but its response is lost, another run takes the key, and the
-    // store answers the retry with `lost`.
+    // With `forgotten` or `unknown`, there is no result to store, so the answer `lost` is harmless. The store can even
+    // answer `lost` although it applied `forgotten`. For example, the first `finish` request frees the key, but the
+    // response never arrives. Another run takes the key. The store then answers the retry with `lost`.
     if (answer === 'recorded' || !('text' in end)) return
     const lost = new LeaseLostError(key, this.#begun.token, 'taken')
     lost.outcome = outcome
@@ -282,9 +283,10 @@ class OneRun<T> {
   }
 
   /**
-   * Records the outcome. Storing a result or an error is retried for a whole ttl, because the work has already had its
-   * effect. The run is renewed meanwhile. `forgotten` and `unknown` get only `FINISH_TRIES_MIN` attempts, so that the
-   * caller receives its error soon.
+   * Records the outcome, and retries if the store call fails. If the outcome is a result or an error, the retries go on
+   * for a whole ttl, because the work has already had its effect. The run is renewed meanwhile. If the outcome is
+   * `forgotten` or `unknown`, this method stops after `FINISH_TRIES_MIN` attempts, so that the caller receives its
+   * error soon.
    */
   async #finish(end: End): Promise<'recorded' | 'lost'> {
     const { retentionMs, clock, ttlMs } = this.#settings
