@@ -95,8 +95,8 @@ class ClientWithTasks extends Client implements LeaseClient {
   }
 
   /**
-   * Each task runs a loop that acquires leases. `super.close` aborts the work under those leases and waits until they
-   * are released, but it does not know the loops. This override stops the loops.
+   * Each task runs a loop that acquires leases. `super.close` only aborts the work under those leases and waits until
+   * the leases are released. This override also stops the loops.
    */
   override close(options?: { drainMs?: number | undefined }): Promise<void> {
     const closed = super.close(options)

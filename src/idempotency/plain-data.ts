@@ -1,6 +1,6 @@
-// Writes plain data as JSON: null, booleans, finite numbers, strings, and arrays and plain objects of these.
-// Values that JSON would drop or change (undefined, NaN, BigInt, Date, Map, class instances, functions, cycles)
-// are refused with their path.
+// Writes plain data as JSON: null, booleans, finite numbers, strings, and arrays and plain objects of these. Values
+// that JSON would drop or change (undefined, NaN, BigInt, Date, Map, class instances, functions, cycles) cause an
+// error. The error names the path to the value, such as `payload.items[0]`.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import { isWellFormed } from '../core/keys.js'
@@ -53,9 +53,9 @@ const refused = (path: string, value: unknown, why: string) =>
 function text(value: string, { canonical }: Form, path: string): string {
   // JSON keeps half of a surrogate pair as an escape, which any store can hold.
   if (!canonical) return JSON.stringify(value)
-  // A string with half of a surrogate pair must stay an error here. `fingerprintOfJson` catches the error and hashes
-  // the raw JSON text instead. If such a string were accepted, its fingerprint would differ from the one already
-  // stored.
+  // Keep refusing strings with half of a surrogate pair. `fingerprintOfJson` catches this error and hashes the raw JSON
+  // text instead, and existing records contain such hashes. Accepting the string would change the request's
+  // fingerprint, and a repeated request would not match its record.
   if (!isWellFormed(value)) throw refused(path, value, 'is text with half of a surrogate pair')
   return JSON.stringify(toNfc(value))
 }

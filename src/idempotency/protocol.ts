@@ -2,7 +2,7 @@
 // The other stores implement them in SQL or Lua, and the same test cases run on all.
 //
 // `begin` turns a free key into a running one. `finish` stores the result or the error, and the key is then done until
-// its retention ends. If `finish` is called with `forgotten`, the key becomes free again instead.
+// its retention ends. `finish` can also report that the run had no effect (`forgotten`), which frees the key again.
 //
 // If a run expires before `finish`, its outcome is unknown. While that record is kept, only a `begin` with `takeOver`
 // can start another run.
@@ -27,9 +27,9 @@ export interface RecordState {
 }
 
 /**
- * After a claim is withdrawn or its run is forgotten, a delayed `begin` with that claim may still arrive. The record is
- * kept for this long in order to refuse that request. The time counts from when the run would have expired, or from the
- * present if that is later.
+ * A claim is withdrawn or its run is forgotten, and the key becomes free. A delayed `begin` with that claim may still
+ * arrive and must be refused. So the record is kept until the run would have expired, and then for this many ms more.
+ * If there is no unexpired run, these ms start at once.
  */
 export const ENDED_RETENTION_MS = 60_000
 

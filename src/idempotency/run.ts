@@ -1,7 +1,7 @@
 // Renews a run (one execution of the work for an idempotency key) while the work goes on. If renewals fail, the run's
-// signal aborts at a deadline, before another run could take over. Each successful renewal moves the deadline. The new
-// deadline is measured from the time when the request was sent, because the store cannot have started the ttl any
-// earlier (G5).
+// signal aborts at a deadline, before another run could take over. Each successful renewal moves the deadline. The
+// store restarts the ttl at an unknown moment between the request and its answer. To be safe, the deadline is measured
+// from the earliest possible moment: when the request was sent (G5).
 
 import { backoffMs } from '../core/backoff.js'
 import type { Clock } from '../core/clock.js'
@@ -78,7 +78,8 @@ export class RunLease {
   }
 
   /**
-   * The signal of the work. It is created lazily, because creating it costs more CPU time than the rest of a short run.
+   * The signal of the work, created on first use. Creating an AbortSignal takes more CPU time than everything else in a
+   * short run.
    */
   get signal(): AbortSignal {
     if (this.#controller === undefined) {

@@ -26,8 +26,8 @@ export class Points {
 
 export class Collector {
   /**
-   * The points are kept from one collection to the next. A counter therefore keeps its total after the cache that it
-   * counted has been garbage-collected.
+   * The points are kept from one collection to the next. So when a cache is garbage-collected, its counts remain in the
+   * totals.
    */
   readonly totals = new Points()
   readonly #groups: Groups
@@ -61,8 +61,8 @@ export class Collector {
     } else {
       const { is, name, kind } = reading
       const attributes = this.#groups.ofLease(name, kind)
-      // A process that shares in partitions announces itself with a lease on `<name>#members`. That lease is not a
-      // partition, so it is not counted.
+      // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
+      // to announce their presence. That lease is not a partition, so it is not counted.
       const isMembership = kind === 'partition' && name.endsWith('#members')
       totals.at('held', attributes).value += is === 'held' && !isMembership ? 1 : 0
       // Prometheus detects an increase by comparing two samples. If the counter first appeared with the value 1,

@@ -48,7 +48,7 @@ export interface AcquireRequest {
   /** Whole ms, at least 1. */
   readonly ttlMs: number
   /**
-   * The most holders that the key may have while this claim holds it, including this claim: 1 to 1,000. Default 1.
+   * The maximum number of simultaneous holders that this claim accepts, including itself: 1 to 1,000. Default 1.
    *
    * The store counts the current holders, the waiters ahead of this claim, and this claim. Each of them has a limit.
    * The store grants the request if the count does not exceed the smallest of those limits.
@@ -67,9 +67,9 @@ export interface AcquireRequest {
    */
   readonly tokenFloor?: number
   /**
-   * A quorum sets this flag when it copies an existing lease to a node that lacks the lease. Other nodes have already
-   * granted this claim the token in `tokenFloor`. The node can therefore be sure that the token never belonged to
-   * another claim.
+   * A store that has no record of the key may normally grant a token above `tokenFloor`, in case that value once
+   * belonged to another claim. This flag says that the precaution is unnecessary. A quorum sets the flag when it copies
+   * an existing lease to a node: the other nodes have already granted exactly that token to this claim.
    */
   readonly restores?: boolean
   /** Shown by `inspect`. At most 4 KiB as JSON. */
@@ -123,10 +123,9 @@ export interface Refused {
    */
   readonly remainingMs: number
   /**
-   * The holder seems to have stopped: judged by wall clocks, it has not renewed for a whole ttl. Only a store without
-   * its own clock sets this flag. Wall clocks can be wrong, so such a store must still watch the lease for
-   * `remainingMs` before it grants the key. The client keeps repeating its request during that time, without counting
-   * retries.
+   * Set only by a store without its own clock, when wall clocks suggest that the holder has not renewed for a whole
+   * ttl. Wall clocks can be wrong, so the store does not grant the key yet. It first waits `remainingMs` to see whether
+   * the holder renews. Meanwhile the client repeats its request, without counting retries.
    */
   readonly looksAbandoned?: boolean
   /**
@@ -148,8 +147,7 @@ export interface RenewRequest {
    */
   readonly shares?: boolean
   /**
-   * Set if `claim` has received the lease in a local handover that the store has yet to record. Needs the capability
-   * `successors`.
+   * After a local handover, asks the store to record `claim` as the new holder. Needs the capability `successors`.
    */
   readonly succeeds?: HandoverRequest
   /**
@@ -323,14 +321,15 @@ export interface LeaseStore {
    */
   serverId?(call?: CallOptions): Promise<string>
   /**
-   * Returns a duration in ms: the server is certain to have all writes that it accepted during that most recent period.
-   * For a server that can lose data in a restart, the duration is the uptime. A quorum uses the value to ignore the
-   * vote of a node that may have forgotten a lease.
+   * Returns how far back the server's data is certain to be complete, in ms. For example, 5,000 means that no write of
+   * the last five seconds has been lost. A server that can lose data in a restart returns its uptime. A quorum uses the
+   * value to ignore the vote of a node that may have forgotten a lease.
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /**
    * Returns the wall-clock time of the server that keeps `key`, in ms since 1970, or NaN if the server does not report
-   * its time. The result may be off by a second. A schedule uses this time if the clock of its own machine is far off.
+   * its time. The result may be off by a second. If the client's clock differs greatly from the server's, scheduled
+   * jobs follow the server's time.
    */
   timeMs?(key: string, call?: CallOptions): Promise<number>
   /** Closes the connections that the store opened itself. A database client that the user passed in stays open. */

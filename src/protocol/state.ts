@@ -62,7 +62,7 @@ export interface Rules {
    * `tokenFloor` or 0.
    */
   nextToken(previous: number, floor: number, nowMs: number): number
-  /** How long a withdrawn claim is remembered. If twice the key's ttl is longer, that time applies instead. */
+  /** A withdrawn claim is remembered for this many ms or for twice the key's ttl, whichever is longer. */
   readonly endedRetentionMs: number
   /** If true, a grant of token N also reserves token N + 1 for a local handover. */
   readonly localHandover?: boolean
@@ -105,8 +105,8 @@ export const counterToken = (previous: number, floor: number): number => Math.ma
 
 /**
  * The token rule `microseconds`: the token is the clock's time, so tokens keep rising even if the record is lost. The
- * nodes of a quorum have different clocks but must grant the same token. So a quorum sends a `floor`, which replaces
- * the time. In both cases the token is above `previous`.
+ * nodes of a quorum have different clocks but must grant the same token. So a quorum proposes a token in `floor`, and
+ * each node uses `floor` instead of its clock. With or without `floor`, the token is above `previous`.
  */
 export const microsecondToken = (previous: number, floor: number, clockMicroseconds: number): number =>
   Math.max(previous + 1, floor > 0 ? floor : clockMicroseconds)

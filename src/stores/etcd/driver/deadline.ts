@@ -3,8 +3,8 @@
 export interface Deadline {
   readonly untilMonoMs: number
   /**
-   * If a request gets no answer within this time, later requests go to the next endpoint. The slow request is not
-   * aborted. By default, a slow request causes no such switch.
+   * If set, a request that has no answer after this many ms makes later requests go to the next endpoint. The slow
+   * request itself keeps running.
    */
   readonly overdueMs?: number | undefined
   /** Ends the operation before `untilMonoMs`. */

@@ -51,9 +51,9 @@ export class Gateway {
 
   deadline(call: CallOptions | undefined): Deadline {
     const signal = ownSignalOf(call)
-    // If `lateMs` is set, a request may keep running for that long after its timeout. The caller repeats the call at
-    // the timeout, and the repeat should go to another endpoint. So a request that has used half of its timeout
-    // (`overdueMs`) makes the gateway switch endpoints.
+    // With `lateMs`, a slow request is not aborted at `timeoutMs`: it runs for `lateMs` more. But the caller already
+    // retries at `timeoutMs`, and that retry should avoid the slow endpoint. So the gateway switches to the next
+    // endpoint early, when the request has been unanswered for half of `timeoutMs` (`overdueMs`).
     const overdueMs = call?.lateMs && call.timeoutMs !== undefined ? call.timeoutMs / 2 : undefined
     return { untilMonoMs: this.#clock.monoMs() + (giveUpMsOf(call) ?? TIMEOUT_MS), overdueMs, signal }
   }
@@ -298,9 +298,9 @@ export class Gateway {
   }
 
   /**
-   * Forgets the auth token after a failure that the token may have caused, so that the next request logs in again. A
-   * newer token from another request's login is kept. A broken connection is such a failure too: some builds of etcd,
-   * such as 3.4.23, close the connection when the token has expired.
+   * Forgets the auth token if etcd has refused it, so that the next request logs in again. The token is also forgotten
+   * after a broken connection: some builds of etcd, such as 3.4.23, close the connection when the token has expired. If
+   * another request has logged in again meanwhile, the newer token is kept.
    */
   #dropToken(token: string | undefined, error: unknown): void {
     const isBroken = error instanceof StoreError && !(error instanceof EtcdError) && error.outcome === 'unknown'
@@ -310,8 +310,8 @@ export class Gateway {
 }
 
 /**
- * etcd checks the auth token before it applies anything, so a request with one of these errors can be resent. The last
- * message appears if a user or role was changed after the token (a JWT) was issued.
+ * etcd checks the auth token before it applies anything, so a request with one of these errors can be resent. etcd
+ * answers "revision of auth store is old" if a user or role was changed after the token (a JWT) was issued.
  */
 const isTokenRefused = (error: unknown): boolean =>
   error instanceof EtcdError &&

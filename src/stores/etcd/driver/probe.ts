@@ -5,8 +5,8 @@ import type { Clock, Timer } from '../../../core/clock.js'
 import type { Connection } from './client.js'
 
 /**
- * The requests to all endpoints start within this fraction of `withinMs`. With the default timeouts and three
- * endpoints, the requests start 250 ms apart.
+ * Even if no endpoint answers, every endpoint is asked during the first tenth of `withinMs`. With the default timeouts
+ * and three endpoints, the requests start 250 ms apart.
  */
 const ASKING_SHARE = 0.1
 

@@ -101,8 +101,8 @@ export interface Range {
 }
 
 /**
- * True for a missing key or an empty range. If a comparison names only keys, etcd tests that their version is 0, which
- * is the version of a missing key.
+ * True for a missing key or an empty range. The comparison has no target, operator or value, so etcd uses its defaults
+ * and tests `version == 0`. Only a missing key has version 0.
  */
 export const isAbsent = (range: Range): Compare => ({ ...range })
 
