@@ -69,7 +69,8 @@ function program(): Command {
 
 /**
  * Runs the command line of this process, then exits. Database clients are looked for in the user's project, and then
- * where holdfast is installed. If `clientsBeside` is the URL of a script, that script's dependencies are searched last.
+ * where holdfast is installed. A wrapper script that ships its own clients can pass its `import.meta.url` as
+ * `clientsBeside`. The wrapper's dependencies are then searched last.
  */
 export async function holdfast({ clientsBeside }: { readonly clientsBeside?: string } = {}): Promise<never> {
   if (clientsBeside !== undefined) lookBeside(clientsBeside)

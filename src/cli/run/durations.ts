@@ -15,7 +15,7 @@ export interface Durations {
 /** With a shorter ttl, the watchdog process would have too little time to stop the command. */
 const TTL_MS_MIN = 3_000
 
-/** The reserve between SIGKILL and the expiry, for a busy machine. */
+/** SIGKILL is due at least this long before the lease expires, because a busy machine can send the signal late. */
 const SPARE_MS = 250
 
 const GRACE_MS_DEFAULT_MAX = 10_000

@@ -1,7 +1,9 @@
-// Passes the library's events to the CLI commands. By default the library prints a warning for each event that reports
-// a problem. The option `onEvent` would turn off all of those warnings, so this file subscribes to diagnostics channels
-// instead. A subscription turns off the warning for that one event type. Each problem is therefore printed once: by the
-// CLI if it has subscribed, and otherwise by the library.
+// Passes the library's events to the CLI commands.
+//
+// By default the library prints a warning for each event that reports a problem. The CLI has its own messages for some
+// of these events, and each problem should be printed only once. The library's option `onEvent` would turn off the
+// warnings for all event types. Subscribing to a diagnostics channel turns off the warning for one event type only, so
+// this file uses the channels.
 import { subscribe } from 'node:diagnostics_channel'
 import type { LeaseEvent } from '../../index.js'
 

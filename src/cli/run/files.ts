@@ -1,5 +1,6 @@
-// Passes on to the command the file descriptors above 2 (stderr) that holdfast has inherited. Examples are the lock of
-// `flock` and the job server of `make`. Node closes such descriptors in a child unless `stdio` lists them.
+// Holdfast can inherit file descriptors besides stdin, stdout and stderr, such as the lock of `flock` or the job server
+// of `make`. The user's command must inherit these descriptors too. Node closes them in a child process unless the
+// option `stdio` lists them, so this file finds them and builds that option.
 import { existsSync, readdirSync, readlinkSync } from 'node:fs'
 
 /**
@@ -16,7 +17,7 @@ export function inheritedFiles(): number[] {
     try {
       open.set(Number(name), readlinkSync(`/proc/self/fd/${name}`))
     } catch {
-      // This was the descriptor of the directory listing.
+      // The list includes the descriptor that `readdirSync` itself used, which is already closed.
     }
   }
   const targets = [...open.values()]

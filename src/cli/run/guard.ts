@@ -1,6 +1,6 @@
-// Controls the watchdog from the process that holds the lease. The watchdog is a separate process that runs the
-// command, and stops it at the lease's deadline. This file starts the watchdog and sends it each new deadline. If the
-// watchdog is killed, this file stops the command.
+// The watchdog is a separate process that runs the user's command, and stops the command at the lease's deadline. The
+// code in this file runs in the process that holds the lease. It starts the watchdog, and sends the watchdog each new
+// deadline. If the watchdog is killed, this code stops the command itself.
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'

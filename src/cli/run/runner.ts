@@ -98,7 +98,8 @@ function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
 }
 
 /**
- * `now()` must be read before `remainingMs`. If the process freezes between the two reads, the deadline then comes out
- * too early, which is safe. In the other order it would come out too late.
+ * Computes the lease's deadline as the current time plus the remaining time. The current time must be read first. If
+ * the process freezes between the two reads, the deadline then comes out too early, which is safe. In the other order,
+ * the deadline would come out too late.
  */
 const deadlineOf = (lease: Lease): Instant => later(now(), lease.remainingMs)

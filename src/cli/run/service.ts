@@ -1,5 +1,5 @@
-// The common part of `elect` and `schedule`: runs a job each time this process becomes leader or a scheduled run is
-// due, until a signal asks holdfast to exit.
+// The common part of `elect` and `schedule`. Both run a job repeatedly, until a signal asks holdfast to exit. `elect`
+// runs the job whenever this process becomes leader, and `schedule` runs it at the scheduled times.
 
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { delimiter, join } from 'node:path'

@@ -77,8 +77,9 @@ export class Signals {
   }
 
   /**
-   * Handles Ctrl-Z: suspends the command's group, then this process. The group has its own session, and in such an
-   * orphaned group SIGTSTP runs handlers but suspends no process. So the group gets SIGSTOP as well.
+   * Handles Ctrl-Z: suspends the command's group, then this process. The group first gets SIGTSTP, so that the
+   * command's signal handlers run. But the group has its own session, which makes it an "orphaned process group" in
+   * POSIX. The kernel does not suspend such a group on SIGTSTP, so SIGSTOP follows.
    */
   #stop(): void {
     const pgid = this.#pgid

@@ -116,7 +116,8 @@ function end(job: Watched, by: EndedBy): void {
   if (job.ending !== null) return
   const at = now()
   const killAt = later(earlier(job.deadline, at), job.graceMs)
-  // If the watchdog itself was frozen, SIGKILL may be overdue and the lease expired. SIGTERM is then skipped.
+  // If the watchdog itself was frozen, `killAt` may already have passed. The lease may then have expired too, so the
+  // group gets SIGKILL at once, without SIGTERM.
   const killed = untilMs(killAt, at) <= 0
   job.ending = { by, killAt, killed }
   if (killed) signalGroup(job.pgid, 'SIGKILL')

@@ -6,7 +6,11 @@ import { mostSimilar } from '../../core/options.js'
 import { warn } from '../../core/warnings.js'
 import { quote } from '../text.js'
 
-/** How to treat URL parameters that the command does not read. Only for databases whose drivers accept any name. */
+/**
+ * How to treat URL parameters that the command does not read. Some databases have drivers that accept any parameter
+ * name, so an application's URL can contain names that the command does not know. Only those databases need these
+ * rules.
+ */
 export interface ForeignParameters {
   /** Parameters of drivers, ORMs and providers that do not concern the command, such as the size of a pool. */
   readonly ignored: readonly string[]
@@ -17,7 +21,10 @@ export interface ForeignParameters {
   readonly guarded: readonly string[]
 }
 
-/** Whether a parameter that the command does not read can be skipped. Prints a warning for an unknown one. */
+/**
+ * Decides about a parameter that the command does not read. Returns true to skip the parameter, and false to refuse the
+ * URL. Prints a warning when it skips a parameter that is not listed in `ignored`.
+ */
 export function skipParameter(name: string, scheme: string, { ignored, guarded }: ForeignParameters): boolean {
   if (ignored.includes(name)) return true
   if (mostSimilar(name, guarded) !== undefined) return false
@@ -36,7 +43,8 @@ export const placeNames = (...names: string[]): string[] => names.flatMap((name)
 /**
  * Reads a parameter that says where the leases are stored, such as `?prefix=jobs:`. Database drivers ignore such a
  * parameter. An application with the same URL may therefore use the default, `usual`, and not see the command's leases.
- * So any other value causes a warning. The spelling `?holdfast.prefix=jobs:` confirms the value and avoids the warning.
+ * So this function warns if the value differs from `usual`. To confirm the value and avoid the warning, the user writes
+ * `?holdfast.prefix=jobs:`.
  */
 export function placeParameter(
   query: Readonly<Record<string, string>>,

@@ -46,7 +46,7 @@ export interface Connection {
    * supports a fence in its database.
    */
   registers?(place: RegisterPlace): Promise<Registers>
-  /** Checks the server's configuration. Needs a prior call of `ready`, except if `doctorWhenDown` is set. */
+  /** Checks the server's configuration. Call `ready` first. If `doctorWhenDown` is set, skip `ready`. */
   doctor(): Promise<Finding[]>
   /** Compares the server's clock with this machine's. Returns undefined if the server forbids that. */
   clock?(): Promise<ClockReading | undefined>

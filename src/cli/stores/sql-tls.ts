@@ -45,7 +45,8 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const named = modeOf(url)
   if (named === 'disable') return { mode: named, options: { rejectUnauthorized: false } }
   const [authority, cert, key] = [fileOf(CA), fileOf(CERT), fileOf(KEY)]
-  // Prisma gives the CA certificate in `sslcert`. So without a key, `sslcert` is read as the CA certificate.
+  // `sslcert` usually names a client certificate, which needs a private key. But Prisma uses `sslcert` for the CA
+  // certificate. So if the URL names no private key, `sslcert` is read as the CA certificate.
   const files = key === undefined ? { ca: authority ?? cert } : { ca: authority, cert, key }
   if (named === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
   // As in libpq, `require` checks the server's certificate if a CA certificate is given.

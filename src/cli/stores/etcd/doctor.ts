@@ -50,8 +50,9 @@ export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfas
 }
 
 /**
- * Tests the permissions without writing anything. It reads and writes the kinds of keys that the store uses, in a
- * transaction whose condition is never true. etcd checks permissions before it evaluates the condition.
+ * Tests the permissions without writing anything. The test sends a transaction with reads and writes on the kinds of
+ * keys that the store uses. The transaction's condition is never true, so these operations never run. etcd still checks
+ * the permissions for them, before it evaluates the condition.
  */
 async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
   const gateway = new Gateway(connection, systemClock)

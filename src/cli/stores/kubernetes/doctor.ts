@@ -54,7 +54,10 @@ async function isAllowed(cluster: Cluster, namespace: string, verb: string): Pro
   return status?.allowed === true
 }
 
-/** Counts the Lease objects. If the namespace does not exist, the count is 0: only a write would get an error. */
+/**
+ * Counts the Lease objects. A missing namespace gives a count of 0, because the API server reports a missing namespace
+ * only for a write.
+ */
 async function leasesFinding({ api }: Cluster, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })

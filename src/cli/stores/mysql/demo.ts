@@ -38,8 +38,8 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
     },
     async close() {
       await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
-      // `fence.install` creates an empty procedure as a marker, if the user has the privilege. Without the privilege,
-      // this DROP fails too, so errors are ignored.
+      // `fence.install` also creates an empty procedure, as a marker that the fence's table has existed. A user without
+      // the privilege for procedures can neither create nor drop the marker, so errors are ignored.
       await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerOf(fenceTable))}`).catch(() => {})
     },
   }

@@ -72,8 +72,8 @@ function versionFinding(settings: Settings): Finding {
 }
 
 /**
- * Looks for missing tables, and repairs nothing. Besides the lease tables, it checks the tables of idempotency records,
- * the fence and the change log, but only under their default names.
+ * Looks for missing tables, and repairs nothing. The lease tables are looked up under the names in `names`. The tables
+ * of idempotency records, the fence and the change log are looked up only under their default names.
  */
 async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
   const catalog = catalogOf(new MysqlDriver(pool, systemClock))

@@ -75,9 +75,10 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   }
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
-  // The mode `verify-full` normally checks that the certificate names the host. There are two exceptions:
-  // - The exact spelling `sslmode=verify-full` skips the check, because existing URLs rely on that.
-  // - Few certificates list an IP address. So if the host is an IP address, only VERIFY_IDENTITY turns the check on.
+  // `readSqlTls` maps several spellings to the mode `verify-full`, such as `ssl=true` and `ssl-mode=VERIFY_IDENTITY`.
+  // In that mode, the certificate must name the host. This check is skipped in two cases:
+  // - The URL literally says `sslmode=verify-full`. Existing URLs with this spelling rely on the missing check.
+  // - The host is an IP address, which few certificates list. The spelling VERIFY_IDENTITY checks even an IP address.
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
   const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)

@@ -15,8 +15,8 @@ import { doctorOfNats } from './doctor.js'
 
 const PORT = 4_222
 /**
- * The client gives up on a server after two unanswered pings. After a renewal, the client must detect a dead server
- * before the lease's deadline, so the interval is short.
+ * The interval between pings. The client gives up on a server after two unanswered pings. If a server dies while a
+ * lease is held, the client must notice in time to renew the lease before its deadline. So the interval is short.
  */
 const PING_MS = 3_000
 const BUCKET = 'holdfast'

@@ -65,8 +65,8 @@ async function openPool(target: PostgresTarget, connectMs: number): Promise<Post
 function sslOf({ mode, options }: SqlTls, [{ host }, ...others]: PostgresTarget['hosts']): false | ConnectionOptions {
   if (mode === 'disable') return false
   if (mode === 'verify-ca') return { ...options, checkServerIdentity: () => undefined }
-  // If the host is an IP address, the drivers do not pass it to TLS. Node would then compare the certificate with
-  // "localhost". Setting `host` here prevents that.
+  // If the host is an IP address, the drivers do not tell Node's TLS module which host they connect to. Node would then
+  // compare the certificate with "localhost". Setting `host` here makes Node compare it with the IP address.
   return others.length === 0 ? { ...options, host } : { ...options }
 }
 

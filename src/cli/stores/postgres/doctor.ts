@@ -86,7 +86,10 @@ function versionFinding(settings: Settings): Finding {
   return finding('version', `PostgreSQL ${version}`, [], isOlder(version, '12') && problem(advice))
 }
 
-/** Acquires and deletes a lease. If tables are missing, it creates them in a transaction that is rolled back. */
+/**
+ * Tests the role's privileges. If the lease tables exist, the test acquires a lease and deletes it again. If tables are
+ * missing, the test instead creates them in a transaction, and rolls the transaction back.
+ */
 async function tryRights(pool: PostgresPool, store: PostgresStore, names: Names, leases: Condition): Promise<void> {
   if (leases.missing.length > 0) {
     const undo = new Error('to be rolled back')

@@ -26,7 +26,10 @@ const PARAMETERS = [
   ...['channel_binding', 'sslnegotiation'],
 ]
 
-/** Ignored parameters. A search path has no effect, because the store names its tables with their schema. */
+/**
+ * URL parameters that are accepted and ignored. `search_path` and `currentSchema` are safe to ignore, because the
+ * store's SQL always puts the schema before a table's name.
+ */
 const IGNORED = `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
   fallback_application_name search_path currentSchema serverVersion keepalives keepalives_idle keepalives_interval
   keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout

@@ -7,8 +7,9 @@ import { type Finding, finding, note, problem, warning } from '../../doctor/find
 import type { Connection } from '../scheme.js'
 
 /**
- * If the nodes' clocks differ by more than this, the nodes grant different tokens for the same lease. Every acquire
- * then needs a second round of requests, which writes the greatest token to the other nodes.
+ * Each node derives its fencing tokens from its own clock. If the clocks differ by more than this, the nodes grant
+ * different tokens for the same lease. Every acquire then needs a second round of requests, which writes the greatest
+ * token to the other nodes.
  */
 const SPREAD_MS = 1_000
 

@@ -39,8 +39,9 @@ export interface Connector {
   /** Starts to connect, and retries until `close`. */
   connect(events: ConnectEvents): void
   /**
-   * Makes commands fail at once while the client has not connected yet. This matters in a quorum, which carries on
-   * without an unreachable server. The client would otherwise queue the commands, and send them much too late.
+   * Called when the wait for the first connection has failed. Until the client connects, commands then fail at once
+   * instead of being queued. This matters in a quorum, which carries on without an unreachable server. When that server
+   * came back, it would get the queued commands much too late.
    */
   failFast(): void
   /** The addresses of a Cluster's masters, in the same order as the store lists them. */

@@ -11,8 +11,9 @@ export async function redisRegisters(connection: RedisConnection, name: string):
   const prefix = `${name}-fence:`
   const servers = await connection.servers()
   const isCluster = servers.length > 1
-  // `install` writes the birth mark, a key that tells the fence how old the dataset is. A Cluster needs such a key in
-  // each of its 16,384 slots. That is too much for a demo, so the birth mark is turned off there.
+  // `install` writes a key, called the birth mark, that records when the dataset began. After a loss of data, the fence
+  // uses that time to refuse old tokens. A Cluster needs a birth mark in each of its 16,384 slots. That is too much for
+  // a demo, so the option is turned off on a Cluster.
   const fence = redisFence(connection.client, { prefix, birthMark: !isCluster })
   if (!isCluster) await fence.install()
   const keyOf = (register: string) => `{${name}}:${register}`

@@ -65,7 +65,10 @@ export function fieldsOf(reply: unknown): Map<string, string> {
   return fields
 }
 
-/** Whether the server forbids a command. Managed services use an ACL, or report the command as unknown. */
+/**
+ * Whether the error means that the server forbids the command. Some managed services block a command with an ACL.
+ * Others reply that the command is unknown.
+ */
 const isForbidden = (error: unknown): boolean =>
   error instanceof Error &&
   /^(NOPERM|ERR unknown (sub)?command|ERR Unknown|ERR .*not (allowed|supported|permitted))/i.test(error.message)

@@ -42,9 +42,9 @@ export async function doctorOfRedis(
   if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
-  // For each key prefix, Redis stores a lower bound for new tokens, called the floor. Every grant raises the floor. The
-  // permission check acquires leases, so it uses its own prefix to leave the application's floor unchanged. If that
-  // prefix would be too long, the check uses the application's prefix.
+  // The permission check acquires real leases. Every grant raises the lower bound for new tokens (the floor), which
+  // Redis stores for each key prefix. To leave the application's floor unchanged, the check uses a prefix of its own:
+  // the application's prefix plus a random suffix. If the suffix does not fit, the check uses the application's prefix.
   const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
   const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
   const store = redisStore(connection.client, {

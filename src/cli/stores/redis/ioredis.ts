@@ -34,8 +34,8 @@ function clientOf(
 ): Redis | Cluster {
   const options = {
     lazyConnect: true,
-    // If a server is not usable, the first command fails with a clearer error than the ready check of ioredis. A hung
-    // server is detected without that check too, because it does not answer the handshake.
+    // The ready check of ioredis is not needed. On an unusable server the first command fails anyway, and its error is
+    // clearer. A hung server is still detected, because it does not answer the handshake.
     enableReadyCheck: false,
     connectTimeout: CONNECT_MS,
     commandTimeout: COMMAND_MS,
