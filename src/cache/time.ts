@@ -3,9 +3,9 @@ import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
 /**
- * A process asks the store for the current epochs and for the number of the last invalidation message. It then relies
- * on the answer for this long. The time starts when the request is sent, because the process may pause before it reads
- * the answer.
+ * A process asks the store for the current epochs and for the number of the last invalidation message. The process
+ * relies on the answer until `TRUST_MS` after it sent the request. Counting from the arrival of the answer would be
+ * unsafe: a process that was paused in between would treat an old answer as new.
  */
 export const TRUST_MS = 800
 export const REFRESH_MS = TRUST_MS / 2

@@ -129,7 +129,10 @@ export interface NamespaceOptions<Key, Value> {
    * entry whatever its version.
    */
   readonly shapeVersion?: number | string
-  /** Serves hits inside `transaction` and `update`, unless the transaction has invalidated them. Default false. */
+  /**
+   * Lets reads inside `transaction` and `update` use cached values, except values that the transaction has invalidated.
+   * Default false.
+   */
   readonly hitsInTransactions?: boolean
   /** The share of hits, from 0 to 1, that are loaded again to find forgotten invalidations. Default: the cache's. */
   readonly verifyRate?: number

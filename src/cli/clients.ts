@@ -30,7 +30,7 @@ type Found<Name extends keyof Packages> = {
   [Each in Name]: { readonly name: Each; readonly module: Packages[Each]; readonly place: string }
 }[Name]
 
-/** File URLs of scripts. A package is found if one of these scripts could import it. */
+/** The search for a package tries to resolve it from each of these scripts, which are given as file URLs. */
 const beside = [import.meta.url]
 
 /** Makes the search include the packages that `script` can import. `script` is a file URL. */

@@ -16,8 +16,8 @@ export interface WaitLimit {
   readonly timeoutMs: number
   timeoutError(): Error
   /**
-   * Resolves when a running load needs the result of this waiting load. This load then starts at once, even above the
-   * limit. Otherwise the two could deadlock: this load waits for a slot, and the load in the slot waits for this load.
+   * Resolves when a load that occupies a slot needs the result of the waiting load. Each load would then wait for the
+   * other. To prevent that deadlock, the waiting load starts at once, even above the limit.
    */
   readonly hurried?: Promise<void>
 }
@@ -36,7 +36,8 @@ export class LoadLimit {
   }
 
   /**
-   * Whether the caller is part of a load that occupies a slot. Such a caller could deadlock if it waited for a slot.
+   * Whether the caller runs inside a load that occupies a slot. That load keeps its slot until the caller is done. If
+   * the caller waited for a second slot, it could deadlock.
    */
   get isInsideLoad(): boolean {
     return this.#running > 0 && this.#current.get()?.running === true

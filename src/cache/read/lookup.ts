@@ -9,8 +9,9 @@ import type { CacheKey } from '../types.js'
 import type { Epoch, Status } from './epoch.js'
 import type { Source, Target } from './source.js'
 
-/** Size limits. `#knownTags` and `#judged` are each limited in entries, and `#knownTags` also in tag names. */
+/** The maps `#knownTags` and `#judged` are each cleared when they reach this size. */
 const KNOWN_ENTRIES_MAX = 10_000
+/** `#knownTags` is also cleared when it holds this many tag names in total. */
 const KNOWN_TAGS_MAX = 50_000
 
 type Texts = ReadonlyMap<string, string | undefined>
@@ -67,9 +68,9 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Checks the entries against the epoch and the tag versions, and decodes them. The store may have restarted while the
-   * entries were read, and a restart begins a new epoch. So the epoch is fetched again first if the connection has
-   * broken or the known epoch is too old.
+   * Checks the entries against the epoch and the tag versions, and decodes them. If the connection broke while the
+   * entries were read, the store may have restarted and begun a new epoch. In that case this method fetches the epoch
+   * before it checks the entries. It also does so if the epoch was last fetched too long ago.
    */
   #withStatus(
     targets: readonly Target<Key>[],
@@ -112,8 +113,8 @@ export class Lookup<Key extends CacheKey, Value> {
    * entry counts as a miss.
    *
    * An entry is a miss if it lacks a tag that the `tags` option returns, or if its ttl is longer than a fixed `ttlMs`.
-   * A `ttlMs` function may return a different result on each call. So an entry that exceeds the function's result stays
-   * a hit, with a shorter ttl.
+   * If `ttlMs` is a function, its result may differ on each call, so a longer ttl does not make the entry a miss. The
+   * entry's ttl is only shortened to the function's result.
    */
   #judge({ key }: Target<Key>, entry: Entry, value: Value): number {
     const source = this.#source

@@ -1,6 +1,7 @@
-// The result of a flight. A flight is a load that concurrent reads of one key share. A read that begins too late must
-// not use the result, because the row may have changed in the meantime. So reads are numbered in the order in which
-// they begin, and the result carries the number of the last read that may use it (see flights.ts).
+// The result of a flight. A flight is a load that concurrent reads of one key share. Suppose that a flight loads a row,
+// a write changes the row, and then a new read joins the flight. The new read must not get the old row. So reads are
+// numbered in the order in which they begin, and the result carries the number of the last read that may use it (see
+// flights.ts).
 import type { Entry } from '../backend/entry.js'
 
 /** An encoded value, or the loaded value itself if it cannot be encoded. */
@@ -10,7 +11,10 @@ export interface Success {
   readonly payload: Payload
   /** The number of the last read that began before the load. 0 if another process has loaded the value. */
   readonly loadedAfter: number
-  /** The stored entry, and the number of the last read that began before the store confirmed it. */
+  /**
+   * Set if the store has returned or accepted this entry, which proves that the entry was still current.
+   * `confirmedAfter` is the number of the last read that began before that request to the store.
+   */
   readonly stored?: { readonly entry: Entry; readonly confirmedAfter: number }
 }
 

@@ -12,14 +12,17 @@ import type { Failure, Outcome, Payload, Success } from './outcome.js'
 import { type Loader, perLoad, perRound, type Source, type Target } from './source.js'
 import type { Cached } from './verifier.js'
 
-/** With `staleIfErrorMs`, the loader counts as failing for this long plus `loadTimeoutMs` after a failed load. */
+/**
+ * Used with `staleIfErrorMs`. For `FAILING_MS + loadTimeoutMs` after a failed load, the loader counts as failing: reads
+ * return expired values without waiting for a load.
+ */
 const FAILING_MS = 10_000
 /** While the loader is failing, expired values are reloaded at most once in this interval. */
 const RETRY_MS = 1_000
 
 export interface Answer<Value> {
   readonly value: Value
-  /** Present if the store has confirmed this entry since the read began. */
+  /** Set only if the store has returned or accepted this entry since the read began. */
   readonly entry?: Entry | undefined
   /** The value is the loader's own object, not a decoded copy. */
   readonly isOriginal?: boolean
@@ -261,8 +264,9 @@ const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name 
  * Another read started a load, this read joined it, and the load failed. Returns true if this read gets the error too,
  * and false if this read should try again.
  *
- * If the two reads passed different loaders, the error may concern only the other caller, so this read tries again. On
- * a retry, the loaders are not compared. Otherwise many waiting callers would run their failing loads in turn.
+ * If the two reads passed different loaders, this read's own loader might succeed, so this read tries again. But if its
+ * second flight fails too, this read gets the error, whichever loader ran. Without that limit, many waiting reads would
+ * run their failing loaders one after another.
  */
 function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean {
   if (read.number > failure.loadedAfter || isAbort(failure.error)) return false

@@ -97,7 +97,7 @@ export class Source<Key extends CacheKey, Value> {
     return [{ is: 'stats', name: this.namespace, stats: this.stats }]
   }
 
-  /** Copies an object key, because the caller may change the object before the loader gets it. */
+  /** If the key is an object, it is copied, because the caller may change the object before the loader gets it. */
   target(key: Key): Target<Key> {
     return { name: this.nameOf(key), key: copyOfKey(key) }
   }

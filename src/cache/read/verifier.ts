@@ -12,7 +12,8 @@ import type { Loader, Source, Target } from './source.js'
 const RECHECK_MS = 10_000
 /**
  * A follower reads the database's changes and invalidates the changed rows. If a follower lags, its invalidation can
- * arrive after the second check, and the entry would be reported wrongly. So checks pause above this lag.
+ * arrive after the second check, and the entry would be reported wrongly. So the verifier pauses while any follower is
+ * more than `LAG_MS_MAX` behind.
  */
 const LAG_MS_MAX = RECHECK_MS / 2
 /** Hits are not sampled while this many keys wait for a check. */
@@ -30,8 +31,8 @@ export interface Cached {
   readonly version: unknown
   readonly payload: string
   /**
-   * The entry's age, computed from its expiry time and ttl. Each expiry time is randomly moved earlier by up to a tenth
-   * of the ttl, so the age can be too high by that much.
+   * The entry's age, estimated as its ttl minus the time until it expires. When the cache stores an entry, it makes the
+   * entry expire early by a random amount, up to a tenth of the ttl. The estimate is too high by that amount.
    */
   readonly ageMs: number
 }

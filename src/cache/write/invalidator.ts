@@ -74,8 +74,8 @@ export class Invalidator {
   }
 
   /**
-   * Only keys that were cached are reloaded. For each change that asks for a reload, this method records in `wasCached`
-   * whether the entry exists. Call it before the entries are deleted.
+   * An invalidation can ask to reload its key, but the reload happens only if the key was in the cache. This method
+   * looks up such keys in the store and sets `wasCached`. Call it before the entries are deleted.
    */
   async markCached(changes: readonly Change[]): Promise<void> {
     const unknown = changes.filter(({ reload, wasCached }) => reload !== undefined && !wasCached)

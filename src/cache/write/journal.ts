@@ -44,7 +44,10 @@ export interface JournalEntry {
 export interface Backlog {
   /** The age of the scope's oldest entry. Undefined if the scope has no entry, and 0 if the age is unknown. */
   readonly ageMs: number | undefined
-  /** Set if the oldest entry with this namespace name belongs to another cache that uses the same journal. */
+  /**
+   * Several caches can share a journal and use the same namespace name. This field is set if the oldest entry of all
+   * those namespaces belongs to another cache.
+   */
   readonly foreign: { readonly owner: string; readonly ageMs: number } | undefined
 }
 

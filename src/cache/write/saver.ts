@@ -13,11 +13,11 @@ import type { CacheEvent, CacheKey } from '../types.js'
 import type { Backlog, JournalBackend, JournalEntry, JournalScope } from './journal.js'
 import type { Transactions } from './transactions.js'
 
-/** If `save` fails for an entry, the retry waits for this many times `everyMs`. */
+/** If `save` fails for an entry, the entry is retried after `RETRY_ROUNDS * everyMs`. */
 const RETRY_ROUNDS = 10
 /**
- * After a failed save, the pause is at least this many times as long as the attempt took. Other keys wait during each
- * attempt, so slow attempts must be rare.
+ * Other keys wait during each attempt to save an entry, so slow attempts must be rare. After a failed attempt, the
+ * pause before the retry is at least `RETRY_FACTOR` times the duration of that attempt.
  */
 const RETRY_FACTOR = 5
 const FAILURES_PER_ROUND = 100
@@ -57,16 +57,19 @@ export class Saver<Key extends CacheKey, Value> {
   readonly #scope: JournalScope
   readonly #entries: EntryReader<Key, Value>
   readonly #loop: Loop
-  /** Aborts when the time for closing is over. */
+  /** `close` has a time limit for saving the remaining entries. This controller aborts when that limit is reached. */
   readonly #closed = new AbortController()
   readonly #failures = new Map<string, Failure<Key>>()
   #limit: number
-  /** After a batch timed out, its entries are saved one at a time to find the slow entry. Counts the entries left. */
+  /**
+   * The number of entries that still have to be saved one at a time. After a batch has timed out, its entries are saved
+   * that way to find the slow entry.
+   */
   #singles = 0
   /**
    * Whether the next batch may retry failed entries. A batch takes the oldest entries first, and failed entries are the
-   * oldest. If every batch retried them, newer entries would never be saved. So a retry is allowed only after a
-   * successful batch that either had the full limit of `maxEntries` or left no entries to take.
+   * oldest. If every batch retried them, newer entries would never be saved. So between two retries, a full batch
+   * (`maxEntries`) must succeed. A smaller batch is enough if no more entries are waiting after it.
    */
   #mayRetry = true
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
@@ -151,7 +154,8 @@ export class Saver<Key extends CacheKey, Value> {
         withTimeLimit(time.clock, { ms: saveTimeoutMs, timedOut, signal: this.#closed.signal }, take),
       )
       for (const { name } of taken) this.#failures.delete(name)
-      // If a key was due for a retry and no batch contained it, another process has saved it or it was deleted.
+      // No more entries are waiting. If a failed key is still due for its retry, its entry has left the journal:
+      // another process has saved the entry, or it was deleted.
       if (hadLock && !hasMore) this.#forgetDue()
       this.#singles = Math.max(0, this.#singles - taken.length)
       this.#mayRetry = !hasMore || limit === maxEntries

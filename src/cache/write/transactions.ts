@@ -117,8 +117,9 @@ export class Transactions {
   }
 
   /**
-   * Sets a marker or a lock on each entry until the outermost scope has ended. Both make reads of the entry go to the
-   * database. A lock also makes other writers wait if they ask for the same lock. Does nothing outside of a scope.
+   * Sets a marker or a lock on each entry, and keeps it until the outermost scope has ended. A marker is a note in the
+   * store that the key is being written, and makes reads of the key go to the database. A lock is a marker that only
+   * one writer can have at a time. Outside of a scope, this method does nothing.
    */
   async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
     const tree = this.#scope()?.tree

@@ -67,8 +67,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
     if (deleting !== undefined) return deleting.then(() => this.set({ key, name }, value))
     const { options } = this.#source
     const entry = { name, text: JSON.stringify([encode(key), this.#source.prepare(key, value).payload]) }
-    // A strong write takes a lock, and a write in a transaction is part of that transaction. Other callers can share
-    // neither, so these writes are not batched.
+    // Two kinds of write cannot share a batch with other callers. With `consistency: 'strong'`, a write takes its own
+    // lock. Inside a transaction, a write belongs to the caller's transaction.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {
       return this.#update([key], () => this.#journal.append(this.#scope, [entry]))
     }
@@ -81,9 +81,9 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
-   * Drops the unsaved values of these keys and deletes their rows, in one transaction. The delete is not queued in the
-   * journal. A process that runs Holdfast 0.2 may share the journal, and would pass such an entry to `save` as if it
-   * were a value.
+   * Drops the unsaved values of these keys and deletes their rows, in one transaction. A delete cannot be queued as a
+   * journal entry, because a process that runs Holdfast 0.2 may share the journal. That version treats every entry as a
+   * value, and would pass the queued delete to `save`.
    */
   delete(targets: readonly Target<Key>[]): Promise<void> {
     const deleteRows = this.#journal.delete

@@ -14,7 +14,7 @@ import type { Change, Invalidator } from './invalidator.js'
 
 const POLL_BACKOFF = { minMs: 2, maxMs: 20 }
 const ATTEMPTS_MAX = 3
-/** A writer waits for a lock for this long, or for twice `writeTimeoutMs` if that is longer. */
+/** A writer gives up waiting for a lock after `WAIT_MS` or `2 * writeTimeoutMs`, whichever is longer. */
 const WAIT_MS = 60_000
 
 /** A marker or a lock that this process has set. */

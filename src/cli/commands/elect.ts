@@ -6,8 +6,8 @@ import { serve } from '../run/service.js'
 const USAGE = 'holdfast elect KEY -- COMMAND…'
 
 /**
- * If the leader's function returns sooner than this, the library's `elect` reports a failure. The library's message is
- * meant for programmers, so this command detects the case first and throws its own error.
+ * The library's `elect` runs a callback on the leader, and reports a failure if the callback returns within this time.
+ * That message is meant for programmers. So when COMMAND ends that early, the callback below throws its own error.
  */
 const SHORTEST_TERM_MS = 1_000
 

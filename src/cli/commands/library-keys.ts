@@ -1,6 +1,6 @@
-// Reads the extra keys in which the library keeps its own state. A schedule called NAME stores its last run in
-// NAME#last. Partitions called NAME use NAME#plan for the intended owners, and NAME#members for the processes that take
-// part. Their leases are NAME#0, NAME#1 and so on.
+// Reads the extra keys in which the library keeps its own state. A schedule called NAME stores its last run in the key
+// NAME#last. `leases.partition(NAME)` has one key for each partition: NAME#0, NAME#1 and so on. It also stores the
+// intended owners in NAME#plan, and every process that takes part holds a lease on NAME#members.
 
 import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'

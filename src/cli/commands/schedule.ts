@@ -82,9 +82,9 @@ async function runOnce(lease: CurrentRun, run: RunCommand, restartInterrupted: b
     if (code === 0) lease.markDone()
     else if (!isShutdown) throw new Error(`the run of ${time} failed: COMMAND exited with ${code}`)
   } finally {
-    // With `restartInterrupted`, the library restarts a run if the lease ends before this function returns. That
-    // happens when holdfast itself is killed. But if only the command or its watchdog process is killed, holdfast still
-    // has the lease. Releasing the lease here causes the restart in that case too.
+    // With `restartInterrupted`, a killed run must start again. The library restarts a run only if the run's lease ends
+    // before this function returns. If holdfast itself is killed, the lease expires and the run restarts. But if only
+    // COMMAND or its watchdog process is killed, holdfast still has the lease. So release the lease before returning.
     if (wasKilled && restartInterrupted) await lease.release()
   }
 }
@@ -105,9 +105,9 @@ async function readSchedule(words: readonly string[], { every, timezone }: Sched
 }
 
 /**
- * Parses CRON. Some patterns are ambiguous: other cron dialects read them differently. An ambiguous pattern that
- * earlier versions of holdfast accept may be in use, so it only causes a warning. An ambiguous pattern that matches
- * NEWER_SYNTAX is refused.
+ * Parses CRON. Some patterns are ambiguous: other cron dialects read them differently. Earlier versions of holdfast
+ * accept some of these patterns, and existing jobs may use them. So an ambiguous pattern normally causes only a
+ * warning. It is refused if it matches NEWER_SYNTAX, because those versions refuse that syntax too.
  */
 async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
   try {

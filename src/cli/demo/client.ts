@@ -21,7 +21,7 @@ async function act(instruction: Instruction): Promise<Reply> {
     case 'acquire':
       return acquire(instruction.waitMs)
     case 'check':
-      // The process is frozen after this check. Its next instruction is the write.
+      // After this check, the demo's main process freezes this client (SIGSTOP), and then tells it to write.
       mine().assertHeld()
       return { is: 'checked', held: true }
     case 'write':

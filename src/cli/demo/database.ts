@@ -1,6 +1,6 @@
-// The process `db` of the demo. It has the two registers (the values that the clients write) and a lease store. The
-// store has a simulated clock, so every run of the demo behaves the same. If the main process dies, `db` kills the
-// clients, because a frozen client cannot exit by itself.
+// The process `db` of the demo. It keeps a lease store, and two values, called registers, that the demo's client
+// processes write. The store has a simulated clock, so every run of the demo behaves the same. The demo freezes one
+// client with SIGSTOP, and a frozen client cannot exit by itself. So if the main process dies, `db` kills the clients.
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'

@@ -17,9 +17,9 @@ export type Instruction =
   | { readonly do: 'acquire'; readonly waitMs: number }
   /** Assert that the lease is held, as a program would before a write. */
   | { readonly do: 'check' }
-  /** Write a report to the register without checking the lease. */
+  /** Write a text with the client's name to the register, without checking the lease. */
   | { readonly do: 'write'; readonly register: Register }
-  /** Report whether the lease is held. */
+  /** Reply whether the lease is held. */
   | { readonly do: 'status' }
   | { readonly do: 'release' }
 
