@@ -15,9 +15,9 @@ const HELP = `
 Example, on every machine:
   holdfast elect mailer -- ./mailer.sh
 
-One machine runs COMMAND and the others stand by. When COMMAND ends, another machine starts it at once, or this one
-after a second. That pause grows to a minute while COMMAND keeps failing. If the leader crashes or freezes, another
-machine takes over within --ttl. COMMAND must stay in the foreground.
+One machine runs COMMAND and the others stand by. When COMMAND ends, a waiting machine starts it at once. If none
+waits, this machine restarts it after a second. That pause grows to a minute while COMMAND keeps failing. If the leader
+crashes or freezes, another machine takes over within --ttl. COMMAND must stay in the foreground.
 
 SIGINT and SIGTERM are passed on to COMMAND. When it has ended, holdfast releases the lease and exits with 0.
 The environment and the watchdog are those of run: see holdfast run --help.`
