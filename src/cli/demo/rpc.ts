@@ -1,7 +1,7 @@
 // Remote calls between the demo's processes: one JSON object per line, over a socket.
 
 import type { Socket } from 'node:net'
-import { createInterface } from 'node:readline'
+import { createInterface, type Interface } from 'node:readline'
 import { messageOf } from '../../core/causes.js'
 import { StoreError } from '../../index.js'
 
@@ -17,10 +17,15 @@ type Answer =
 
 export type Operations = Readonly<Record<string, (...args: never[]) => Promise<unknown>>>
 
+/** An error only closes the socket. `readline` repeats each error of its input, so it needs a listener too. */
+function linesOf(socket: Socket): Interface {
+  socket.on('error', () => socket.destroy())
+  return createInterface({ input: socket }).on('error', () => {})
+}
+
 /** Serves the requests that arrive on a socket. */
 export function answer(socket: Socket, operations: Operations): void {
-  socket.on('error', () => socket.destroy())
-  createInterface({ input: socket }).on('line', async (line) => {
+  linesOf(socket).on('line', async (line) => {
     const { id, operation, args } = JSON.parse(line) as Request
     let reply: Answer
     try {
@@ -42,11 +47,10 @@ export function answer(socket: Socket, operations: Operations): void {
 export function rpcClient(socket: Socket): <Value>(operation: string, ...args: readonly unknown[]) => Promise<Value> {
   const open = new Map<number, (answer: Answer) => void>()
   let lastId = 0
-  socket.on('error', () => socket.destroy())
   socket.on('close', () => {
     for (const [id, settle] of open) settle({ id, failed: 'the connection ended', outcome: 'unknown' })
   })
-  createInterface({ input: socket }).on('line', (line) => {
+  linesOf(socket).on('line', (line) => {
     const reply = JSON.parse(line) as Answer
     open.get(reply.id)?.(reply)
   })
