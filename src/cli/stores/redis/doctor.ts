@@ -39,7 +39,7 @@ export async function doctorOfRedis(
   const [reading] = readings
   if (any === undefined || reading === undefined) return findings
   if (target.at.is === 'cluster') findings.push(...(await clusterFindings(any.send, reading)))
-  if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target)))
+  if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target.at, target.tls)))
   if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
   // The permission check acquires real leases. Every grant raises the lower bound for new tokens (the floor), which
@@ -86,8 +86,7 @@ const timesOf = (clock: ClockReading | undefined): Finding[] =>
   clock === undefined ? [] : [clockFinding(clock), roundTripFinding(clock)]
 
 /** Queries each sentinel separately, since they may disagree. */
-async function askSentinels({ at, tls }: RedisTarget): Promise<Finding[]> {
-  if (at.is !== 'sentinel') return []
+async function askSentinels(at: RedisTarget['at'] & { is: 'sentinel' }, tls: RedisTarget['tls']): Promise<Finding[]> {
   const connections: RedisConnection[] = []
   const asked = at.hosts.map(async (host): Promise<Sentinel> => {
     const where = shownHosts([host])
