@@ -50,6 +50,20 @@ describe('a client', () => {
     expect(await search(at, 'pg')).toBe('pg of project')
   })
 
+  it('that exports nothing for Node is skipped', async () => {
+    const at = place()
+    install(at, 'project', 'pg', { exports: { browser: './a.mjs' } }, 'a.mjs')
+    install(at, 'beside', 'pg', { type: 'module', main: 'index.js' })
+    expect(await search(at, 'pg')).toBe('pg of beside')
+  })
+
+  it('is not confused with a project of the same name', async () => {
+    const at = place()
+    write(at.file('project/package.json'), JSON.stringify({ name: 'pg', exports: { import: './a.mjs' } }))
+    install(at, 'beside', 'pg', { type: 'module', main: 'index.js' })
+    expect(await search(at, 'pg')).toBe('pg of beside')
+  })
+
   it('that cannot be loaded is skipped, and is named if there is no other', async () => {
     const at = place()
     install(at, 'project', 'pg', { type: 'module', main: 'index.js' })

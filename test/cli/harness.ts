@@ -171,6 +171,12 @@ export async function waitUntil<Value>(
 /** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
 export const waitForNoProcess = (at: Place) => waitUntil('no process is left', () => at.processes().length === 0)
 
+/** Makes each Node process that `at` starts from now on run `code` first. */
+export function preload(at: Place, code: string): void {
+  writeFileSync(at.file('preload.cjs'), code)
+  at.env.NODE_OPTIONS = `--require "${at.file('preload.cjs')}"`
+}
+
 /** Starts a `run` that holds the key until `letGo`. */
 export async function hold(at: Place, key: string, ...options: string[]): Promise<Running> {
   const before = at.lines('started').length

@@ -1,6 +1,9 @@
 // `ls`, `show`, `watch` and `revoke`, and the default store.
 import { existsSync, statSync } from 'node:fs'
+import { DatabaseSync } from '@photostructure/sqlite'
+import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
+import { openUrl } from '../../../src/cli/stores/index.js'
 import { hold, letGo, MAIN, place, waitForWaiter, waitUntil } from '../harness.js'
 
 describe('ls', () => {
@@ -216,5 +219,29 @@ describe('the store', () => {
     const env = { ...at.env, HOLDFAST_DEBUG: '1' }
     const { stderr } = await at.spawn(process.execPath, [MAIN, 'show', 'k'], env).ended
     expect(stderr).toMatch(/\n +at /)
+  })
+})
+
+describe('a lease of an application', () => {
+  async function acquire(path: string): Promise<void> {
+    const store = sqliteStore({ path, Database: DatabaseSync })
+    await store.acquire({ key: 'k', claim: 'c', holder: 'app', ttlMs: 3_600_000, meta: { step: 2 } })
+    await store.close()
+  }
+
+  it('is shown with its meta', async () => {
+    const at = place()
+    await acquire(at.file('leases.db'))
+    expect((await at.holdfast('show', 'k')).stdout).toMatch(/^meta +\{"step":2\}$/m)
+  })
+
+  it('can be revoked through a store that was opened before the file existed', async () => {
+    const path = place().file('leases.db')
+    const { store } = await openUrl(`sqlite:${path}`, { reads: true })
+    expect([await store.revoke('k'), existsSync(path)]).toEqual([null, false])
+    await acquire(path)
+    await store.revoke('k')
+    expect(await store.inspect('k')).toMatchObject({ holder: 'app', revoked: true })
+    await store.close()
   })
 })

@@ -95,6 +95,12 @@ it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
   expect(job.stdout()).toContain('T21:45:00.000Z')
 })
 
+it('--every counts from 1970: the next time of 1d is midnight UTC', async () => {
+  const job = onTerminal(place(), 'schedule k --every 1d -- true')
+  await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
+  expect(job.stdout()).toMatch(/the next scheduled time is \S+T00:00:00\.000Z/)
+})
+
 describe('an interrupted run', () => {
   type Interrupt = (job: Running, run: Run, at: Place) => unknown
 

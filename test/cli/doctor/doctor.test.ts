@@ -2,9 +2,11 @@
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { clockFinding, roundTripFinding } from '../../../src/cli/doctor/times.js'
+import { rightsFinding } from '../../../src/cli/stores/redis/doctor-probe.js'
 import { findingsOfServer } from '../../../src/cli/stores/redis/doctor-server.js'
-import { sentinelFindings } from '../../../src/cli/stores/redis/doctor-topology.js'
+import { clusterFindings, sentinelFindings } from '../../../src/cli/stores/redis/doctor-topology.js'
 import { fileSystemOf } from '../../../src/cli/stores/sqlite/doctor.js'
+import { memoryStore } from '../../../src/stores/memory/index.js'
 import { cli, RedisServer, waitUntil } from '../../servers/redis.js'
 import { place } from '../harness.js'
 
@@ -276,6 +278,31 @@ describe('findings from made-up readings', () => {
     const level = (slowest: number) =>
       roundTripFinding({ offsetMs: 0, errorMs: 0, roundTripsMs: [1, 2, slowest] }).level
     expect([3, 93, 95, 900, 1_000].map(level)).toEqual(['ok', 'ok', 'note', 'note', 'warning'])
+  })
+
+  it('a Cluster whose state this user may not read is a note, but a lost connection is an error', async () => {
+    const failing = (message: string) => clusterFindings(() => Promise.reject(new Error(message)), reading({}))
+    expect(await failing('NOPERM no permissions')).toMatchObject([
+      { level: 'note', advice: 'cluster_state must be ok' },
+    ])
+    await expect(failing('Connection is closed.')).rejects.toThrow('Connection is closed.')
+  })
+
+  it('a subscription that is never confirmed is a problem', async () => {
+    const store = { ...memoryStore(), async *watch() {} }
+    const found = await rightsFinding({
+      store,
+      prefix: '',
+      send: async () => 'me',
+      replicas: 0,
+      remove: async () => {},
+    })
+    await store.close()
+    expect(found).toMatchObject({
+      level: 'problem',
+      read: 'user "me" cannot listen',
+      advice: 'no subscription within 3 s',
+    })
   })
 
   it('sentinels that do not agree, are too few, or take the primary for down', async () => {

@@ -145,6 +145,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
       ['--ttl', '3s', '--grace', '751ms'],
       /--grace must be at most 750ms with --ttl 3s .* got 751ms/,
     ],
+    ['a timeout of 0s', ['--timeout', '0s'], /--timeout must be longer than 0s/],
     ['a grace without a unit', ['--grace', '1'], /--grace needs a unit/],
     ['a min-hold that is no duration', ['--min-hold', 'long'], /--min-hold must be a duration .*"long"/],
     ['an empty holder', ['--holder', ''], /--holder must not be empty/],

@@ -3,6 +3,8 @@
 import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import {
+  hold,
+  letGo,
   lives,
   MAIN,
   type Place,
@@ -24,6 +26,18 @@ function terminal(at: Place): Running {
 const holdfast = `"${process.execPath}" "${MAIN}"`
 
 describe('signals', () => {
+  it('SIGTSTP suspends a run that waits, and after SIGCONT it gets the key', async () => {
+    const at = place()
+    await hold(at, 'k')
+    const waiting = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'true')
+    await waitForWaiter(at, 'k', 'second')
+    waiting.kill('SIGTSTP')
+    await waitUntil('it is stopped', () => at.processes().find(({ pid }) => pid === waiting.pid)?.state === 'T')
+    waiting.kill('SIGCONT')
+    letGo(at)
+    expect((await waiting.ended).code).toBe(0)
+  })
+
   it.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const)(
     '%s reaches every process of the group, and the exit code is that of the command',
     async (signal) => {

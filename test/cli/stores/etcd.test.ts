@@ -1,6 +1,6 @@
 // The command line on a real etcd: URLs, the everyday commands, and doctor.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
+import { askEtcd, doctorOfEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, etcdctl } from '../../servers/etcd.js'
 import { type Place, place } from '../harness.js'
 
@@ -29,6 +29,24 @@ describe('etcd:', () => {
       expect(stdout).toMatch(what)
   }, 60_000)
 
+  it('doctor reports an alarm, and how to clear it', async () => {
+    const memberID = BigInt(`0x${await server.id()}`).toString()
+    const alarm = (action: string) =>
+      askEtcd(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
+    await alarm('ACTIVATE')
+    const { code, stdout } = await here().holdfast('doctor')
+    await alarm('DEACTIVATE')
+    expect(code).toBe(78)
+    expect(stdout).toMatch(/problem +alarms +NOSPACE/)
+    expect(stdout).toContain('etcdctl alarm disarm')
+  }, 60_000)
+
+  it('doctor reports the members and the alarms as unknown if the requests for them are refused', async () => {
+    const findings = await doctorOfEtcd({ endpoints: [`${server.url}/nothing`] })
+    const unknown = findings.filter(({ read }) => read === 'unknown: not permitted').map(({ what }) => what)
+    expect(unknown).toEqual(['members', 'alarms'])
+  }, 60_000)
+
   it.each([
     ['etcd://me:secret@db/a', /has no path/],
     ['etcd://me@db', /both user and password/],
@@ -51,4 +69,11 @@ it('doctor names the versions of etcd that lose writes', () => {
     ['3.5.2', 'problem'],
     ['3.5.5', 'problem'],
   ])
+})
+
+it.each([
+  [['7', '0'], 'not known to all'],
+  [['7', '8'], 'the members do not agree'],
+])('doctor reports a problem if the members name the leaders %j', (leaders, read) => {
+  expect(leaderFinding(leaders.map((leader) => ({ leader })))).toMatchObject({ level: 'problem', read })
 })

@@ -139,6 +139,13 @@ describe('kubernetes:', () => {
     expect([missing.code, missing.stderr]).toEqual([64, expect.stringMatching(/the kubeconfig cannot be read: ENOENT/)])
   }, 60_000)
 
+  it('a kubeconfig without a cluster is refused, with the ways to name another', async () => {
+    const at = byKubeconfig()
+    writeFileSync(at.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
+    const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
+    expect([code, stderr]).toEqual([64, expect.stringContaining('the kubeconfig names no cluster: give ?kubeconfig=')])
+  }, 60_000)
+
   it('without the client it says what to install', async () => {
     const at = place()
     const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:jobs')

@@ -1,6 +1,8 @@
 // The commands on a real MariaDB server.
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { galeraFinding } from '../../../src/cli/stores/mysql/doctor.js'
+import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
 import { type Place, place, waitUntil } from '../harness.js'
@@ -76,6 +78,12 @@ describe('on one server', () => {
     expect(replica.code).toBe(78)
   })
 
+  it('doctor compares the clocks of the nodes of a quorum', async () => {
+    const nodes = ['a', 'b'].map((table) => here(`?holdfast.table=${table}`).env.HOLDFAST_STORE)
+    const { stdout } = await place().holdfast('doctor', '--store', `quorum:${nodes.join(',')}`)
+    expect(stdout).toMatch(/spread of clocks +[\d.]+ ms, give or take/)
+  })
+
   it('schema prints SQL that the mariadb command takes, twice, for the store, the fence and the records', async () => {
     const client = ['--no-defaults', '-h', '127.0.0.1', '-P', String(server.port), '-u', 'root', 'test']
     const there = ['--schema', 'other `one`', '--table', 't']
@@ -95,7 +103,13 @@ describe('on one server', () => {
 describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => {
   let other: MysqlServer
   beforeAll(async () => {
-    const args = ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1', '--sync-binlog=0']
+    const args = [
+      '--log-bin',
+      '--binlog-format=STATEMENT',
+      '--server-id=1',
+      '--sync-binlog=0',
+      '--innodb-rollback-on-timeout',
+    ]
     other = await MysqlServer.start({ stepped: true, args: [...args, '--max-statement-time=0.9'] })
   })
   afterAll(() => other.stop())
@@ -117,6 +131,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       binlog_format: 'problem: STATEMENT',
       sync_binlog: 'warning: 0',
       replicas: 'warning: asynchronous, if there are any',
+      innodb_rollback_on_timeout: 'note: ON',
       max_statement_time: 'warning: 0.9 s',
       'rights of this user': 'problem: not enough',
     })
@@ -139,7 +154,27 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
   })
 })
 
+it.each([
+  ['ON', '3', 'warning'],
+  ['ON', '1', undefined],
+  ['OFF', '3', undefined],
+])('doctor rates Galera with wsrep_ready %s and %s nodes as %s', (ready, size, level) => {
+  const status = new Map(Object.entries({ wsrep_ready: ready, wsrep_cluster_size: size }))
+  expect(galeraFinding(status)?.level).toBe(level)
+})
+
 describe('URLs', () => {
+  it('ssl may name the profile that is built into mysql2', () => {
+    expect(readMysqlUrl('mysql://db/a?ssl=Amazon%20RDS').config.ssl).toBe('Amazon RDS')
+  })
+
+  it.each([
+    ['mysql:///a', 'the host is missing; for a socket write mysql:///database?socket=/path'],
+    ['mysql://db/a?ssl={ca}', 'the parameter ssl of the mysql: URL is not valid JSON'],
+  ])('%s is refused with the reason', (url, message) => {
+    expect(() => readMysqlUrl(url)).toThrow(message)
+  })
+
   it.each([
     ['mysql://me:secret@db', /ends with the name of one database/],
     ['mariadb://me:secret@db/a/b', /ends with the name of one database/],

@@ -3,6 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { isOlder } from '../../../src/cli/doctor/finding.js'
 import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { NatsServer } from '../../servers/nats.js'
@@ -102,6 +103,32 @@ describe('nats:', () => {
     ])
       expect(stdout).toMatch(what)
     expect(stdout).toMatch(/rights of this user +as needed/)
+  }, 60_000)
+
+  it('doctor reports a mirror, and a bucket whose keys may have their own ttl', async () => {
+    const connection = await connect({ servers: server.url })
+    const kvm = new Kvm(connection)
+    const hasKeyTtl = !isOlder(connection.info?.version ?? '', '2.11')
+    await kvm.create('original', hasKeyTtl ? { markerTTL: 60_000 } : {})
+    await kvm.create('copy', { mirror: { name: 'original' } })
+    await connection.close()
+    const [original, copy] = await Promise.all([here('original').holdfast('doctor'), here('copy').holdfast('doctor')])
+    expect(/note +ttl of single keys +on/.test(original.stdout)).toBe(hasKeyTtl)
+    expect(copy.stdout).toMatch(/problem +mirror +of KV_original/)
+  }, 60_000)
+
+  it('in an account without JetStream, doctor and ls fail instead of reporting no leases', async ({
+    onTestFinished,
+  }) => {
+    const plain = await NatsServer.start('accounts { plain: { users: [{ user: me, password: pw }] } }')
+    onTestFinished(() => plain.stop())
+    const at = place()
+    at.env.HOLDFAST_STORE = `nats://me:pw@127.0.0.1:${plain.port}`
+    expect(await at.holdfast('doctor')).toMatchObject({
+      code: 78,
+      stdout: expect.stringContaining('problem: bucket: cannot read its status'),
+    })
+    expect((await at.holdfast('ls')).code).toBe(69)
   }, 60_000)
 
   it('doctor finds each setting that breaks a guarantee', async () => {

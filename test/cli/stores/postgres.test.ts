@@ -71,6 +71,22 @@ describe('on one server', () => {
     expect(/warning +transaction_timeout +450 ms/.test(stdout)).toBe(known.length > 0)
   })
 
+  it('doctor compares the clocks of the nodes of a quorum', async () => {
+    const nodes = ['a', 'b'].map((table) => `${server.url}?holdfast.table=${table}`)
+    const { stdout } = await place().holdfast('doctor', '--store', `quorum:${nodes.join(',')}`)
+    expect(stdout).toMatch(/spread of clocks +[\d.]+ ms, give or take/)
+  })
+
+  it('doctor reports the rights of a role that may not use the schema, and no lost tables', async () => {
+    expect((await here('?holdfast.schema=closed').holdfast('run', 'k', '--', 'true')).code).toBe(0)
+    await server.sql('create role outsider login')
+    const url = `${server.url.replace(/\/\/[^@]*@/, '//outsider@')}?holdfast.schema=closed`
+    const { code, stdout } = await place().holdfast('doctor', '--store', url)
+    expect(code).toBe(78)
+    expect(stdout).toMatch(/problem +rights of this role +not enough/)
+    expect(stdout).not.toContain('dropped or emptied')
+  })
+
   it('schema prints SQL that psql takes, twice, for the store, the fence and the records', async () => {
     const there = ['--schema', 'other "one"', '--table', 't']
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--fence', '--table', 'f'], []]) {

@@ -90,7 +90,7 @@ function clusterFinding(answered: readonly Status[]): Finding {
   return finding('clusters', String(size), ['G1'], size > 1 && problem('all endpoints must belong to the same cluster'))
 }
 
-function leaderFinding(answered: readonly Status[]): Finding {
+export function leaderFinding(answered: readonly Status[]): Finding {
   const leaders = new Set(answered.map(({ leader = '0' }) => leader))
   if (leaders.size === 1 && !leaders.has('0')) return finding('leader', 'one')
   const read = leaders.has('0') ? 'not known to all' : 'the members do not agree'

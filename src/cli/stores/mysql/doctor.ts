@@ -156,7 +156,7 @@ function replicasFinding(settings: Settings, status: Settings): Finding {
   return finding('replicas', 'asynchronous, if there are any', touches, rate(advice))
 }
 
-function galeraFinding(status: Settings): Finding | undefined {
+export function galeraFinding(status: Settings): Finding | undefined {
   const size = Number(status.get('wsrep_cluster_size') ?? 0)
   if (status.get('wsrep_ready') !== 'ON' || size < 2) return undefined
   const advice = 'Galera detects conflicts between nodes only at commit: connect all processes to the same node'
