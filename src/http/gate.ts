@@ -292,10 +292,6 @@ export class Gate<Request> {
       this.#report(error)
       return error.outcome.value as Captured
     }
-    // Another process took the key over while the handler ran, and `#run` then threw, for example an
-    // `UnrecordedResponse`. There is no response to record, so losing the key does no harm. Handle the error from
-    // `#run` as if the key had not been lost.
-    if (error instanceof LeaseLostError && error.outcome?.is === 'threw') return this.#respondTo(error.outcome.error)
     if (error instanceof KeyReusedError) return problemAnswer(REUSED)
     if (error instanceof UnknownOutcomeError) {
       this.#report(error)
