@@ -102,4 +102,13 @@ describe('adopt', () => {
     await expect(adopting).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
     expect(net.calls).toEqual([])
   })
+
+  it('adopt rejects with an unknown outcome if the store cannot tell whether it renewed the lease', async () => {
+    const { memory, client, holder } = setUp()
+    const { grant } = await client().acquire('k')
+    const cause = new StoreError('no majority answered', { outcome: 'unknown' })
+    const adopting = client({ store: { ...memory, renew: async () => [{ is: 'unknown', cause }] } }).adopt(grant)
+    await expect(adopting).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause })
+    expect(await holder('k')).toBe('process-1')
+  })
 })

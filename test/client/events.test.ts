@@ -1,7 +1,8 @@
 // Events go to `onEvent` and to diagnostics channels. A failing listener does not affect leases (G9).
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
-import type { LeaseEvent } from '../../src/index.js'
+import { Context } from '../../src/client/context.js'
+import type { LeaseEvent, LeaseStore } from '../../src/index.js'
 import { setUp, track } from './world.js'
 
 /** Listens to a channel for as long as a test needs it. */
@@ -81,5 +82,29 @@ describe('events', () => {
       expect(heard).toHaveLength(seen.length)
       expect(heard[0]).toMatchObject({ callback: 'onEvent', cause: { message: 'mine' } })
     })
+  })
+
+  it('a watch that throws because its wait has ended is not reported as failed', async () => {
+    const { clock, memory, client, eventsOf } = setUp()
+    await client().acquire('k')
+    let aborts = 0
+    const watch: LeaseStore['watch'] = async function* (_key, { signal }) {
+      yield await new Promise<never>((_, reject) => signal.addEventListener('abort', () => reject(++aborts)))
+    }
+    const waiting = track(client({ store: { ...memory, watch } }).acquire('k', { waitMs: 1_000 }))
+    await clock.advance(5_000)
+    expect(waiting.error()).toMatchObject({ code: 'LEASE_HELD' })
+    expect([aborts, eventsOf('watch-failed')]).toEqual([1, []])
+  })
+
+  it('a timer of the client that throws is reported as an event', async () => {
+    const { clock, memory, events } = setUp()
+    const { alarms } = new Context({ store: memory, clock, onEvent: (event) => events.push(event) })
+    const cause = new Error('mine')
+    alarms.setTimer(10, () => {
+      throw cause
+    })
+    await clock.advance(10)
+    expect(events).toEqual([{ type: 'callback-failed', callback: 'timer', cause }])
   })
 })

@@ -121,3 +121,12 @@ it('an empty list is held without a request, and follows the signal and the clos
   await leases.close()
   await expect(leases.acquire([])).rejects.toMatchObject({ code: 'CLOSED' })
 })
+
+it('a list whose signal aborts just as the first key is granted rejects, and releases that key', async () => {
+  const { clock, client, holder } = setUp()
+  const controller = new AbortController()
+  const leases = client({ onEvent: ({ type }) => type === 'acquired' && controller.abort('enough') })
+  const wait = track(leases.acquire(['a', 'b'], { signal: controller.signal }))
+  await clock.settle()
+  expect([wait.error(), await holder('a'), await holder('b')]).toEqual(['enough', undefined, undefined])
+})

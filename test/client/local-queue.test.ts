@@ -456,3 +456,19 @@ describe('a handover', () => {
     expect(await holder('k')).toBeUndefined() // the late one was refused
   })
 })
+
+it('a retry policy that throws behind a holder of the same client rejects only its own caller', async () => {
+  const { clock, client } = setUp()
+  const leases = client()
+  const lease = await leases.acquire('k')
+  const mine = new Error('mine')
+  const retry = () => {
+    throw mine
+  }
+  const [failing, next] = [track(leases.acquire('k', { retry })), track(leases.acquire('k'))]
+  await clock.settle()
+  expect(failing.error()).toBe(mine)
+  await lease.release()
+  await clock.settle()
+  expect(next.value().held).toBe(true)
+})

@@ -37,4 +37,15 @@ describe('systemClock', () => {
     await vi.advanceTimersByTimeAsync(1)
     expect(fired).toBe(1)
   })
+
+  it('a timer that lets the process exit still does so in the second part of a split delay', async () => {
+    const set = vi.spyOn(globalThis, 'setTimeout')
+    const timer = systemClock.setTimer(40 * DAY_MS, () => {})
+    timer.keepAlive(true)
+    timer.keepAlive(false)
+    await vi.advanceTimersByTimeAsync(30 * DAY_MS)
+    const keepAlive = set.mock.results.map(({ value }) => value.hasRef())
+    set.mockRestore()
+    expect(keepAlive).toEqual([false, false])
+  })
 })

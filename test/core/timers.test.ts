@@ -134,3 +134,14 @@ describe('Alarms', () => {
     expect(log).toEqual([1, 2])
   })
 })
+
+it('keepAlive does not start a timer again that has fired or was cancelled', async () => {
+  const { clock, alarms } = setUp()
+  let fired = 0
+  const [done, cancelled] = [alarms.setTimer(10, () => fired++), alarms.setTimer(10, () => fired++)]
+  cancelled.cancel()
+  await clock.advance(10)
+  for (const timer of [done, cancelled]) timer.keepAlive(true)
+  await clock.advance(10)
+  expect(fired).toBe(1)
+})

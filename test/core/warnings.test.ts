@@ -1,5 +1,5 @@
 // Warnings name their whole cause, and repeats are counted instead of printed.
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { type Trouble, warn } from '../../src/core/warnings.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { printedWarnings } from './printed.js'
@@ -64,4 +64,15 @@ it('trouble with 10,000 keys prints five of them and one count, and does not hid
     'HOLDFAST_OTHER: b broke. Fix it.',
     'HOLDFAST_TEST: key-9999 broke (9995 more times in the last minute, for this and other keys). Fix it.',
   ])
+})
+
+it('a platform without `process` gets the warning on its console', () => {
+  const printed = vi.fn()
+  vi.stubGlobal('console', { warn: printed }).stubGlobal('process', undefined)
+  try {
+    warn(new VirtualClock(), trouble('a'))
+  } finally {
+    vi.unstubAllGlobals()
+  }
+  expect(printed.mock.calls).toEqual([['[HOLDFAST_TEST] HoldfastWarning: a broke. Fix it.']])
 })

@@ -12,6 +12,7 @@ import { type ExpressRequest, expressIdempotent, type IdempotentOptions } from '
 import type { Records } from '../../src/idempotency/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
+import { gate } from '../client/world.js'
 import { listen } from './servers.js'
 
 const scope = () => 'a'
@@ -308,4 +309,54 @@ describe.each([
       },
       { methods: ['HEAD'] },
     ))
+
+  it('a later middleware that has wrapped write and end can stream past the size limit', () =>
+    withApp(
+      (app, middleware) =>
+        app.use(middleware, (_req, res) => {
+          const [write, end] = [res.write.bind(res), res.end.bind(res)]
+          write('more than ten bytes, ')
+          write('then more, ')
+          end('then the end')
+        }),
+      async (send) => expect(await (await send()).text()).toBe('more than ten bytes, then more, then the end'),
+      { responseBytesMax: 10, onError() {} },
+    ))
+
+  it('a handler sees its route, and what it writes after the end is neither sent nor replayed', () =>
+    withApp(
+      (app, middleware) =>
+        app.post('/', middleware, (req, res) => {
+          res.end(req.route.path)
+          res.flushHeaders()
+          res.write('late')
+        }),
+      async (send) => {
+        for (const _ of ['first', 'repeat']) expect(await (await send()).text()).toBe('/')
+      },
+    ))
+
+  it('a client that leaves in the middle of its body causes an error, and does not use up its key', async () => {
+    const [arrived, failed] = [gate(), gate<unknown>()]
+    await withApp(
+      (app, middleware) => {
+        app.use((req, res, next) => {
+          void middleware(req, res, next)
+          arrived.open()
+        })
+        app.use((_req, res) => void res.json('paid'))
+        app.use((error: unknown, _req: unknown, _res: unknown, _next: unknown) => failed.open(error))
+      },
+      async (send) => {
+        const controller = new AbortController()
+        const body = new ReadableStream({ start: (stream) => stream.enqueue(new Uint8Array(10)) })
+        const gone = send({ body, duplex: 'half', signal: controller.signal } as RequestInit).catch(() => {})
+        await arrived.promise
+        controller.abort()
+        await gone
+        expect(await failed.promise).toMatchObject({ code: 'ECONNRESET' })
+        expect(await (await send()).json()).toBe('paid')
+      },
+    )
+  })
 })

@@ -9,6 +9,7 @@ import fastify from 'fastify'
 import { Hono } from 'hono'
 import { describe, expect, it } from 'vitest'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
+import { fingerprintOfRequest } from '../../src/http/payload.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { frameworks, listen } from './servers.js'
 
@@ -238,5 +239,34 @@ describe('a body that is known to be too long is refused at once, before it has 
     expect(response.statusCode).toBe(413)
     asked.on('error', () => {}).destroy()
     await close()
+  })
+})
+
+it('JSON bodies that are not UTF-8 are compared by their bytes', async () => {
+  const handler = idempotent(memoryRecords(), { scope })(() => new Response())
+  const headers = { 'idempotency-key': 'k', 'content-type': JSON_TYPE }
+  const statusOf = async (byte: number) => {
+    const body = Uint8Array.of(0x22, byte, 0x22)
+    return (await handler(new Request('http://shop.test/pay', { method: 'POST', headers, body }))).status
+  }
+  expect([await statusOf(0xfe), await statusOf(0xfe), await statusOf(0xff)]).toEqual([200, 200, 422])
+})
+
+describe('an upload', () => {
+  const head = { method: 'POST', target: '/', contentType: 'multipart/form-data' }
+
+  it('that a parser gives as a File is compared by its content, name and type', async () => {
+    const of = (content: string, name = 'a.txt', type = 'text/plain') =>
+      fingerprintOfRequest(head, { file: new File([content], name, { type }) })
+    expect(await of('a')).toBe(await of('a'))
+    expect(new Set(await Promise.all([of('a'), of('b'), of('a', 'b.txt'), of('a', 'a.txt', 'text/csv')])).size).toBe(4)
+  })
+
+  it('whose path is not on this disk is compared by its size, but one that cannot be read is an error', async () => {
+    const of = (path: string, size: number) => fingerprintOfRequest(head, {}, [{ path, size }])
+    const here = import.meta.dirname
+    expect(await of(`${here}/missing-1`, 1)).toBe(await of(`${here}/missing-2`, 1))
+    expect(await of(`${here}/missing-1`, 1)).not.toBe(await of(`${here}/missing-1`, 2))
+    await expect(of(here, 1)).rejects.toMatchObject({ code: 'EISDIR' })
   })
 })

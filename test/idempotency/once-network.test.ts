@@ -155,3 +155,14 @@ describe('a network that loses things', () => {
     expect(await world.run(() => 1)).toBe(1)
   })
 })
+
+it('a claim that the records report as withdrawn fails with the outcome `none`, and runs nothing', async () => {
+  const { clock, memory } = setUp()
+  const begin: Records['begin'] = async (request) => {
+    await memory.begin(request)
+    await memory.withdraw(request)
+    return await memory.begin(request)
+  }
+  const running = once({ ...memory, begin }, { key: KEY, fingerprint: FINGERPRINT, clock }, never)
+  await expect(running).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('was withdrawn') })
+})

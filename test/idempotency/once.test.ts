@@ -447,6 +447,14 @@ describe('results that cannot be kept', () => {
     })
   })
 
+  it('a codec that encodes to something other than text is reported at the first run', async () => {
+    const codec = { encode: () => new Uint8Array() as never, decode: (text: string) => text }
+    await expect(setUp().run(() => 'x', { codec })).rejects.toMatchObject({
+      code: 'NOT_RECORDED',
+      cause: { option: 'codec', message: expect.stringContaining('must encode to text') },
+    })
+  })
+
   it('a stored text that the codec cannot read is an error, not a second run', async () => {
     const world = setUp()
     await world.run(() => 'x', { codec: { encode: (text: string) => text, decode: (text: string) => text } })

@@ -5,6 +5,7 @@ import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base'
 import { afterEach, expect, it, vi } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
+import { addReadable, type Reading } from '../../src/core/telemetry.js'
 import { createLeases, StaleTokenError } from '../../src/index.js'
 import { Groups } from '../../src/otel/groups.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -100,6 +101,48 @@ it('waits and holds are counted by the first part of the key, with the reason of
     'lease.hold.duration revoked': 1,
     'fence.rejections': 1,
   })
+})
+
+it('a wait that is aborted or closed is counted with that reason', async () => {
+  const { clock, client } = world()
+  await client('a').acquire('seat:1')
+  const [b, controller] = [client('b'), new AbortController()]
+  const waits = Promise.allSettled([b.acquire('seat:1', { signal: controller.signal }), b.acquire('seat:1')])
+  await clock.advance(1_000)
+  controller.abort()
+  await clock.advanceUntil(Promise.all([b.close(), waits]))
+  expect(await read('seat')).toMatchObject({ 'lease.wait.duration aborted': 1, 'lease.wait.duration CLOSED': 1 })
+})
+
+it('a lease that reaches its deadline in a frozen process counts as a failed renewal', async () => {
+  const { clock, client } = world()
+  const lease = await client('a').acquire('frozen:1')
+  clock.block(60_000)
+  await clock.advanceUntil(lease.release())
+  expect(await read('frozen')).toMatchObject({ 'lease.renewal.remaining failed': 1, 'lease.hold.duration deadline': 1 })
+})
+
+it('an outdated entry that verifyRate finds is counted', async () => {
+  const clock = new VirtualClock()
+  let price = 1
+  const prices = createCache({ clock, verifyRate: 1, onEvent() {} }).namespace('prices', { load: (_: number) => price })
+  await prices.get(1)
+  price = 2
+  await prices.get(1)
+  await clock.advance(30_000)
+  expect(await read('prices')).toMatchObject({ 'cache.stale_entries': 1 })
+})
+
+it.each([
+  ['follow-lag', 'cache.follow.lag'],
+  ['unsaved-age', 'cache.unsaved.age'],
+] as const)('the gauge for %s shows the highest reading in seconds, and 0 when none is left', async (is, gauge) => {
+  const readings: Reading[] = [500, 2_500, 1_000].map((ms) => ({ is, name: is, ms }))
+  const source = { readings: () => readings }
+  addReadable(source)
+  expect(await read(is)).toEqual({ [gauge]: 2.5 })
+  source.readings = () => []
+  expect(await read(is)).toEqual({ [gauge]: 0 })
 })
 
 it('tasks report 0 while they stand by, count their partitions and skipped runs, and make no spans', async () => {

@@ -259,3 +259,13 @@ async function another(proxy: TcpProxy): Promise<TcpProxy> {
   expect(other.port).not.toBe(proxy.port)
   return other
 }
+
+it("a client's reset ends its connection to the server", async () => {
+  const { server, proxy } = await world()
+  const client = await dial(proxy)
+  client.socket.write('one')
+  await waitUntil('the echo comes', () => client.heard === 'one')
+  client.socket.resetAndDestroy()
+  await waitUntil('the server has no connection', () => server.sockets.size === 0)
+  expect(proxy.counts).toMatchObject({ open: 0, reset: 1 })
+})

@@ -5,6 +5,7 @@ import { memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { History } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
+import { duration } from '../../src/ui/words.js'
 import { untilAborted } from '../tasks/cluster.js'
 import { ask, keyOf, listOf } from './answers.js'
 
@@ -77,6 +78,15 @@ describe('the history', () => {
     expect(await endings('key')).toEqual(['released', 'unknown'])
   })
 
+  it('ignores a listing that is older than the last inspection of a key', async () => {
+    const { store } = world()
+    await store.acquire({ key: 'k', claim: 'c', holder: 'a', ttlMs: 30_000 })
+    const history = new History()
+    history.see('k', Object(await store.inspect('k')), 2_000)
+    history.see('k', undefined, 1_000)
+    expect(history.keys.get('k')?.openTerms).toMatchObject([{ holder: 'a' }])
+  })
+
   it('keeps 200 holders a key, 50,000 in all, and none for more than a day', async () => {
     const store = memoryStore()
     await store.acquire({ key: 'k', claim: 'c', holder: 'a', ttlMs: 30_000 })
@@ -125,6 +135,17 @@ describe('problems', () => {
     own.elect('broken', () => Promise.reject(new Error('no')))
     client('b').elect('flapping', () => pause(5_000))
     expect(await watch(50_000)).toEqual(expect.arrayContaining(['No leader broken', 'Leader keeps changing flapping']))
+  })
+
+  it('partitions that have had no owner for a minute are counted', async () => {
+    const { client, watch, ui } = world()
+    const a = client('a')
+    a.partition('orders', { count: 4 }, untilAborted)
+    await watch(20_000)
+    a.crash()
+    await watch(100_000)
+    const detail = expect.stringMatching(/^No owner for \d+ s: 4 of 4 partitions\.$/)
+    expect((await listOf(ui)).problems).toContainEqual({ name: 'No leader', key: 'orders', detail })
   })
 
   it('a free key that no listing has shown names its last holder, with one inspection for 50 browsers', async () => {
@@ -251,6 +272,44 @@ it('the list has the first 100 keys of the prefix, and finds others by key or pr
   const all = await listOf(ui)
   expect([all.rows.length, all.matches]).toEqual([100, 151])
   for (const search of ['ZEB', 'web-7']) expect((await listOf(ui, { search })).rows).toMatchObject([{ key: 'zebra' }])
+})
+
+it('the list leaves out a key that is only the prefix, and a search also finds keys that were released', async () => {
+  const { client, store, ui, watch } = world()
+  await store.acquire({ key: 'shop/', claim: 'c', holder: 'x', ttlMs: 30_000 })
+  const lease = await client('a').acquire('invoice:1')
+  await watch(2_000)
+  await lease.release()
+  await watch(2_000)
+  expect((await listOf(ui)).rows).toEqual([])
+  expect((await listOf(ui, { search: 'invoice' })).rows).toMatchObject([{ key: 'invoice:1', holders: [] }])
+})
+
+it('a key is still shown if its inspection fails, and unknown data is not found', async () => {
+  const { ui, inspect } = world()
+  inspect.mockRejectedValue(new StoreError('down', { outcome: 'none' }))
+  expect((await keyOf(ui, 'key')).row).toMatchObject({ key: 'key', holders: [] })
+  expect(inspect).toHaveBeenCalled()
+  expect((await ask(ui, { data: 'other' })).status).toBe(404)
+})
+
+it('a response that a timeout middleware has sent meanwhile is left alone', async () => {
+  const { clock, ui } = world()
+  const response = () => ({ statusCode: 503, headersSent: false, setHeader: vi.fn(), end: vi.fn() })
+  const [sent, open] = [response(), response()]
+  for (const each of [sent, open]) ui({ url: '/?data=list', headers: {} }, each)
+  sent.headersSent = true
+  await clock.advance(2_000)
+  expect([sent.statusCode, sent.end.mock.calls, open.statusCode]).toEqual([503, [], 200])
+})
+
+it.each([
+  [7_199_000, '119 min'],
+  [7_200_000, '2 h'],
+  [172_799_000, '47 h'],
+  [172_800_000, '2 days'],
+])('%i ms are shown as %s', (ms, text) => {
+  expect(duration(ms)).toBe(text)
 })
 
 describe('protection', () => {

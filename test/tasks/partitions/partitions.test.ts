@@ -1,6 +1,6 @@
 // `leases.partition` in virtual time. A round trip takes 2 ms.
 import { beforeEach, expect, it } from 'vitest'
-import { NotOwnerError, type PartitionOptions, type Partitions } from '../../../src/index.js'
+import { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from '../../../src/index.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -202,4 +202,35 @@ it('partition refuses an id that is no string or whole number, and a store witho
   expect(() => partitions.partitionOf(4.2)).toThrow('id must be a string')
   const store = { ...cluster.store, capabilities: { ...cluster.store.capabilities, limit: false } }
   await expect(join({}, cluster.start({ store }))).rejects.toThrow('use Postgres')
+})
+
+it.each<[string, (lease: PartitionLease) => unknown, number]>([
+  ['release', (lease) => lease.release(), 1],
+  ['asyncDispose', (lease) => lease[Symbol.asyncDispose](), 1],
+  ['detach', (lease) => expect(lease.detach()).toEqual(lease.grant), 0],
+])('the work of a partition can renew its lease, and end it with %s', async (_, end, released) => {
+  const { leases } = cluster.start()
+  const lease = await cluster.finish(
+    new Promise<PartitionLease>((resolve) =>
+      leases.partition('orders', { count: 1 }, (own) => {
+        resolve(own)
+        return untilAborted(own)
+      }),
+    ),
+  )
+  await cluster.advance(1_000)
+  const beforeMs = lease.remainingMs
+  await cluster.finish(lease.renew())
+  expect(lease.remainingMs).toBeGreaterThan(beforeMs + 900)
+  await cluster.finish(Promise.resolve(end(lease)))
+  expect([lease.held, lease.signal.aborted]).toEqual([false, true])
+  expect(cluster.events('released').filter(({ key }) => key === lease.key)).toHaveLength(released)
+})
+
+it('stop ends the work and resolves although the plan cannot be read', async () => {
+  const { partitions, network } = await join({ count: 4 })
+  await settle()
+  network.always('inspect', { dropBefore: 'error' })
+  await cluster.finish(partitions.stop())
+  expect([partitions.owned, endedMs.size]).toEqual([[], 4])
 })

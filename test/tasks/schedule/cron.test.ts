@@ -47,6 +47,7 @@ it.each([
   [{ cron: '0 0 1 * +MON#2' }, /no date matches it/],
   ['0 0 * * 1#9', /the weekday must be .* 5#1 to 5#5/],
   [{ cron: '0 0 L-2 * *' }, /the day of the month must be .* L, LW or 15W/],
+  ['60 0 3 * * *', /the second must be from 0 to 59/],
   ['0 25 * * *', /the hour must be from 0 to 23/],
   ['*/0 * * * *', /the minute must be/],
   ['0 3 * *', /five or six fields/],

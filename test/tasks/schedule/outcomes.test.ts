@@ -1,6 +1,6 @@
 // The outcome of a scheduled run is recorded and reported: after a shutdown, a crash, a failure, or a run that hangs.
 import { beforeEach, expect, it } from 'vitest'
-import type { CurrentRun, ScheduleOptions } from '../../../src/index.js'
+import { type CurrentRun, type ScheduleOptions, StoreError } from '../../../src/index.js'
 import { printedWarnings } from '../../core/printed.js'
 import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
@@ -232,4 +232,17 @@ it('a second schedule of the same name in one client is reported, unless the fir
   expect(cluster.events('schedule-misconfigured')).toEqual([])
   worker(lasting(1), {}, node)
   expect(cluster.events('schedule-misconfigured')).toMatchObject([{ key: 'report' }])
+})
+
+it('a job whose record the store refuses for good does not run, and the refusal is reported', async () => {
+  const { store } = cluster
+  const refusal = new StoreError('permission denied', { outcome: 'none', permanent: true })
+  cluster.store = {
+    ...store,
+    acquire: (request) => (request.key === 'report#last' ? Promise.reject(refusal) : store.acquire(request)),
+  }
+  worker(() => {})
+  await advanceTo(2)
+  expect(starts).toEqual([])
+  expect(cluster.events('work-failed')[0]).toMatchObject({ key: 'report', cause: refusal })
 })

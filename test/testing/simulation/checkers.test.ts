@@ -1,0 +1,59 @@
+// The checkers on short histories that are written by hand, for violations that a correct library never shows.
+import { expect, it } from 'vitest'
+import { checkers, type Ending, type Fact, type Served } from '../../../src/testing/index.js'
+import { Schedule } from '../../../src/testing/simulation/schedule.js'
+
+const at = { atMs: 0, process: 'A', key: 'k' }
+const lease = { ...at, claim: 'c', token: 1 }
+const asked: Fact = { is: 'asked', ...at, call: 'one', program: 'hold', waits: true }
+const worked = (call: string, lost = ''): Fact => ({ is: 'worked', ...lease, call, threw: false, lost })
+const settled = (outcome: string, ending: Ending = 'done'): Fact => ({
+  is: 'settled',
+  ...at,
+  call: 'one',
+  ending,
+  outcome,
+})
+const wrote = (token: number, admitted: boolean): Fact => ({
+  is: 'wrote',
+  ...lease,
+  token,
+  register: 'fenced',
+  over: 0,
+  admitted,
+})
+const looked = (held: boolean): Fact => ({ is: 'looked', ...lease, held })
+const granted = (token: number): Fact => {
+  const answer = { is: 'granted', token, ttlMs: 1_000 } as Served['answer']
+  return { is: 'served', ...lease, verb: 'acquire', storeMs: 0, copy: false, sent: 0, ttlMs: 1_000, answer }
+}
+
+it.each<[keyof typeof checkers, string, string, Fact[]]>([
+  ['tokens', 'G3', 'a repeated acquire changed token 1 to 2', [granted(1), granted(2)]],
+  ['expiry', 'G4', 'a renewal is sent for a lease that has ended', [{ is: 'renewed-late', ...lease }]],
+  ['deadlines', 'G5', 'a lease on k that was lost is held again', [looked(false), looked(true)]],
+  ['fence', 'G7', 'a write with token 1 landed over one with token 2', [wrote(2, true), wrote(1, true)]],
+  ['fence', 'G7', 'a write with token 2 was refused for no reason', [wrote(1, true), wrote(2, false)]],
+  ['quiet', 'G8', 'in the end: 2 wait', [{ is: 'left', ...at, guarantee: 'G8', about: '2 wait' }]],
+  ['quiet', 'G9', 'a timer threw', [{ is: 'failure', ...at, about: 'a timer threw' }]],
+  ['outcomes', 'G10', 'one ended with an unexpected error: TypeError', [asked, settled('TypeError', 'strange')]],
+  ['outcomes', 'G10', 'one ended with the outcome of one, which has not ended', [asked, settled('returned one')]],
+  ['outcomes', 'G10', 'one ended with the outcome of two', [asked, worked('two'), settled('returned two')]],
+  ['outcomes', 'G10', 'one says threw one, but the work did not', [asked, worked('one'), settled('threw one')]],
+  [
+    'outcomes',
+    'G10',
+    'one kept quiet that its lease was lost: deadline',
+    [asked, worked('one', 'deadline'), settled('returned one')],
+  ],
+])('the checker %s finds that %s is broken: %s', (name, guarantee, what, facts) => {
+  const violation = checkers[name]({ facts, allows: {}, gapMsMax: 0, decides: 'store' })
+  expect(violation).toMatchObject({ guarantee, what, second: facts.at(-1) })
+})
+
+it('a loop without a delay ends the run with an error', async () => {
+  const schedule = new Schedule()
+  const again = (): void => void schedule.after(0, again, true)
+  again()
+  await expect(schedule.runUntil(1)).rejects.toThrow('a loop without a delay')
+})
