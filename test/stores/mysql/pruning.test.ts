@@ -3,6 +3,7 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { type MysqlRecords, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
+import { printedWarnings } from '../../core/printed.js'
 import { lenientClock } from '../shared/sql/timing.js'
 import { Bench, fresh, granted } from './harness.js'
 
@@ -75,6 +76,25 @@ describe('pruning in MySQL', () => {
     tx.release()
     await expect.poll(() => countOf(table), { timeout: 10_000 }).toBe(1)
     await expect.poll(() => hasIndex(table), { timeout: 10_000 }).toBe(true)
+  })
+
+  it('a user who may not add the index prunes without it', async () => {
+    const table = await recordsTable({ indexed: false, expired: 3 })
+    await bench.shared.query("CREATE USER plain@'127.0.0.1'")
+    await bench.shared.query("GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON test.* TO plain@'127.0.0.1'")
+    const records = mysqlRecords(bench.pool({ user: 'plain' }), { table, clock })
+    await records.install()
+    expect([await records.prune(), await hasIndex(table)]).toEqual([3, false])
+  })
+
+  it('a pruning restores the row that keeps its position', async () => {
+    printedWarnings()
+    const table = fresh('leases')
+    const store = bench.store({ table, clock })
+    await store.install()
+    await store.prune()
+    await bench.shared.query(`DELETE FROM ${table}_meta`)
+    expect([await store.prune(), await countOf(`${table}_meta`)]).toEqual([0, 1])
   })
 
   it.each([true, false])('a pass reads few of many live records (index on the expiry: %s)', async (indexed) => {

@@ -69,6 +69,7 @@ describe('etcdFence', () => {
 
   it('G7: an invalid transaction is refused before sending, and an invalid response is an argument error', async () => {
     const fence = etcdFence({ endpoints: [server.url] })
+    await expect(fence.put(grant(1), 'key', 7 as never)).rejects.toThrow(/^value must be a string/)
     for (const none of [undefined, null, 'put', { success: {} }]) {
       expect(() => fence.statement(grant(1), none as never)).toThrow(/^txn must be a transaction/)
       await expect(fence.transaction(grant(1), none as never)).rejects.toMatchObject({ option: 'txn' })

@@ -179,6 +179,19 @@ it('with a binary log, a user who may not replace outdated triggers goes on with
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*CREATE TRIGGER/s)])
 })
 
+it('with a binary log, a user who may not create the first triggers gets the SQL for an administrator', async () => {
+  const admin = await newDatabase()
+  await admin.query('SET GLOBAL log_bin_trust_function_creators = 0')
+  await expect(openLog(await newUser(admin, 'first'))).rejects.toThrow(/as an administrator.*CREATE TRIGGER/s)
+})
+
+it('the repair names a followed MySQL table that was dropped', async () => {
+  const pool = await newDatabase()
+  const log = await openLog(pool)
+  await pool.query('DROP TABLE items')
+  await expect(log.maintain()).rejects.toThrow(/must be an existing table.*items/)
+})
+
 it('MySQL triggers of the first version are replaced under the same names, and current ones are left alone', async () => {
   const pool = await newDatabase()
   await openLog(pool)

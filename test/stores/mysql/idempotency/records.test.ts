@@ -2,7 +2,7 @@
 import { createPool as callbackPool } from 'mysql2'
 import type { Pool, PoolConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
-import { once } from '../../../../src/idempotency/index.js'
+import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlRecords, mysqlRecordsSchema } from '../../../../src/stores/mysql/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
@@ -10,6 +10,7 @@ import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
 import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
+import { lenientClock } from '../../shared/sql/timing.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
@@ -171,6 +172,50 @@ describe('mysql records', () => {
     await pool.query(`UPDATE \`set up ${name}\` SET term_us = term_us - 60000000 WHERE record_key = 'dead'`)
     expect(await records.begin(asks({ key: 'dead' }))).toMatchObject({ is: 'unknown' })
     expect(await ran(records, asks({ key: 'dead', takeOver: true }))).toMatchObject({ attempt: 2, afterUnknown: true })
+    await own.end()
+  })
+
+  it('refuse calls after close, with the outcome none', async () => {
+    const records = mysqlRecords(pool, { table: 'closed' })
+    await records.close()
+    const calls = [records.begin(asks()), records.finish(asks(), { is: 'returned', text: '1' }, 1), records.prune()]
+    const reason = { outcome: 'none', message: 'these records are closed' }
+    expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
+  })
+
+  it('are not made for a transaction without migrate, and the error says how to make them', async () => {
+    const records = mysqlRecords(pool, { table: 'never_made', migrate: false })
+    const tx = await pool.getConnection()
+    await tx.beginTransaction()
+    const paid = onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, async () => 'paid')
+    await expect(paid).rejects.toThrow('mysqlRecordsSchema')
+    tx.destroy()
+  })
+
+  it.each([
+    [
+      'whose row is gone at each attempt',
+      "CREATE TRIGGER gone BEFORE INSERT ON ?? FOR EACH ROW SET NEW.record_key = 'old'",
+      'new',
+      'kept changing the record',
+    ],
+    [
+      'whose update changes nothing at each attempt',
+      `CREATE TRIGGER undone BEFORE UPDATE ON ?? FOR EACH ROW
+        SET NEW.claim = OLD.claim, NEW.token = OLD.token, NEW.attempt = OLD.attempt, NEW.state = OLD.state,
+          NEW.after_unknown = OLD.after_unknown, NEW.term_us = OLD.term_us, NEW.keep_us = OLD.keep_us`,
+      'old',
+      'kept changing the record',
+    ],
+    ['whose token would be rounded', 'UPDATE ?? SET token = 9007199254740993', 'old', 'remove its row'],
+  ])('fail a claim %s', async (table, sql, key, message) => {
+    const own = server.pool({ flags: ['-FOUND_ROWS'] })
+    const records = mysqlRecords(own, { table, clock: lenientClock() })
+    await ran(records, asks({ key: 'old' }))
+    await own.query('UPDATE ?? SET term_us = 1', [table])
+    await own.query(sql, [table])
+    await expect(records.begin(asks({ key, takeOver: true }))).rejects.toThrow(message)
+    await records.close()
     await own.end()
   })
 

@@ -2,7 +2,10 @@
 // other cases to them. It exists for MariaDB only.
 import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
+import { MysqlDriver } from '../../../../src/stores/mysql/driver/mysql2.js'
+import { namesOf } from '../../../../src/stores/mysql/driver/names.js'
 import { type MysqlStore, mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { FastPath } from '../../../../src/stores/mysql/leases/fast-path.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { lenientClock } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request, untilIdle } from '../harness.js'
@@ -39,6 +42,14 @@ async function grantedElsewhere(table: string, keys: readonly string[]): Promise
 }
 
 describe.skipIf(isMysql)('the fast path', () => {
+  it('remembers the latest 10,000 released keys only', async () => {
+    const clock = lenientClock()
+    const fastPath = new FastPath(new MysqlDriver(bench.shared, clock), namesOf({}), clock)
+    for (let i = 0; i <= 10_000; i++) fastPath.released(`key ${i}`)
+    await waitUntil('the version of the server', () => fastPath.canRelease('key 10000'))
+    expect([fastPath.canRelease('key 0'), fastPath.canRelease('key 1')]).toEqual([false, true])
+  })
+
   for (const count of [1, 3, 50]) {
     it(`acquires and releases ${count} keys without a procedure, and locks no other row`, async () => {
       const table = fresh('plain')

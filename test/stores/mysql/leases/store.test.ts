@@ -30,6 +30,7 @@ describe('arguments', () => {
       [callbackConnection, /has callbacks/],
       [connection, /one connection/],
       [cluster, /PoolCluster/],
+      [{ idleConnections() {}, activeConnections() {} }, /pool of the mariadb package: use mysql2/],
       [undefined, /must be a pool of mysql2\/promise/],
       [{}, /no pool of mysql2 within it/],
       ['mysql://db', /must be a pool/],

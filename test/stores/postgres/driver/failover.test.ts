@@ -1,12 +1,20 @@
 // After a failover the address leads to the new primary, but the pool still has connections to the old one, which is
 // read-only.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
-import { type PostgresClient, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
+import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
+import { serverBehind } from '../../../../src/stores/postgres/driver/failover.js'
+import {
+  type PostgresClient,
+  postgresFence,
+  postgresRecords,
+  postgresStore,
+} from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { clientKinds } from '../clients.js'
-import { errorOf, granted, request } from '../harness.js'
+import { errorOf, granted, grantOf, request } from '../harness.js'
 
 /** Keeps a connection busy, so that others are opened. */
 const sleepOn = (client: PostgresClient) =>
@@ -58,5 +66,31 @@ describe.each(clientKinds)('$name', ({ name, open }) => {
     expect(await once(records, { key: 'a', fingerprint: 'a' }, async () => 'paid')).toBe('paid')
     await close()
     await proxy.close()
+  })
+
+  it('a fenced transaction on a connection to a read-only server is repeated on the primary', async () => {
+    const fence = postgresFence()
+    await primary.sql(fence.schema)
+    const [{ lsn } = {}] = await primary.sql('select pg_current_wal_lsn()::text as lsn')
+    const replayed = () => standby.sql('select where pg_last_wal_replay_lsn() >= $1::pg_lsn', [lsn])
+    await waitUntil('the table on the standby', async () => (await replayed()).length > 0)
+    const address = { port: standby.port }
+    const proxy = await tcpProxy(address)
+    const { client, close } = open(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`, 1)
+    await sleepOn(client)
+    address.port = primary.port
+    expect(await fence.transaction(client, grantOf(name, 'a'), async () => 'written')).toBe('written')
+    await close()
+    await proxy.close()
+  })
+
+  it('the search for the primary gives up when its time is over or the pool has ended', async () => {
+    const { client, close } = open(primary.url, 1)
+    const { adapter } = new PostgresDriver(client, systemClock)
+    const within = (ms: number) =>
+      serverBehind(adapter, systemClock, { sinceMonoMs: 0, untilMonoMs: systemClock.monoMs() + ms })
+    expect([await within(30_000), await within(0)]).toEqual(['primary', 'standby'])
+    await close()
+    expect(await within(30_000)).toBe('standby')
   })
 })

@@ -141,6 +141,19 @@ describe('the connection that listens', () => {
     await waitUntil('its connections are back', () => pool.idleCount === pool.totalCount)
   })
 
+  it('when such a pool provides it after the store was closed, it is returned', async () => {
+    const pool = bench.pool({ max: 1 })
+    const busy = await pool.connect()
+    const store = bench.store({
+      listen: { connect: () => pool.connect(), query: (text: string, values?: unknown[]) => pool.query(text, values) },
+    })
+    store.watch?.(fresh(), { claim: 'b', signal: new AbortController().signal })
+    await waitUntil('the request for a connection', () => pool.waitingCount > 0)
+    await store.close()
+    busy.release()
+    await waitUntil('its connection is back', () => pool.waitingCount === 0 && pool.idleCount === pool.totalCount)
+  })
+
   it('when it receives nothing, it is returned to such a pool once, and waiting clients get an error', async () => {
     const url = new URL(bench.server.url)
     url.pathname = '/template1' // notifications stay within a database

@@ -136,3 +136,8 @@ it('the function receives the transaction of the library, with its types', () =>
   expectTypeOf<Awaited<ReturnType<typeof withPostgresJs>>>().toExtend<PostgresTransaction>()
   expectTypeOf<Awaited<ReturnType<typeof withPostgresJs>>>().toHaveProperty('savepoint')
 })
+
+it('a tx whose query returns no list of rows is refused, with the supported clients', async () => {
+  const tx = { query: async () => ({}) }
+  await expect(postgresFence().admit(tx as never, grantOf(fresh(), 'a'))).rejects.toThrow(/^tx must be a client of pg/)
+})

@@ -11,9 +11,11 @@ import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
 import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
 import { lenientClock } from '../../shared/sql/timing.js'
-import { type Connected, clientKind, pgPool } from '../clients.js'
+import { type Connected, clientKind, clientKinds, pgPool } from '../clients.js'
 
 vi.setConfig({ maxConcurrency: 40 })
+
+const PATIENT = { timeoutMs: 30_000 }
 
 let server: PostgresServer
 let bouncer: PgBouncer
@@ -207,6 +209,37 @@ describe('postgres records', () => {
       await records.begin(asks({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
       return (await left()) === 0
     })
+  })
+
+  it('refuse calls after close, with the outcome none', async () => {
+    const records = postgresRecords(pool, { table: 'closed' })
+    await records.close()
+    const calls = [records.begin(asks()), records.finish(asks(), { is: 'returned', text: '1' }, 1), records.prune()]
+    const reason = { outcome: 'none', message: 'these records are closed' }
+    expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
+  })
+
+  it.each(clientKinds)('work after a failed statement in a read-only session of $name', async ({ name, open }) => {
+    const { client, close } = open(`${server.url}?options=-c%20default_transaction_read_only%3Don`, 1)
+    const table = `read only ${name}`
+    const records = postgresRecords(client, { table, migrate: false })
+    await server.sql(postgresRecordsSchema({ table }))
+    await server.sql(`alter table "${table}" add check (key <> 'bad')`)
+    await expect(records.begin(asks({ key: 'bad' }), PATIENT)).rejects.toThrow('check constraint')
+    expect(await records.begin(asks(), PATIENT)).toMatchObject({ is: 'run' })
+    await records.close()
+    await close()
+  })
+
+  it.each([
+    ['whose row is gone at each attempt', 'return null', 'kept changing the record'],
+    ['whose token would be rounded', 'new.token = 9007199254740993; return new', 'at most 2^53 - 1'],
+  ])('fail a claim %s', async (table, body, message) => {
+    const records = postgresRecords(pool, { table })
+    await records.install()
+    await server.sql(`create function "${table}"() returns trigger language plpgsql as 'begin ${body}; end';
+      create trigger spoil before insert on "${table}" for each row execute function "${table}"()`)
+    await expect(records.begin(asks(), PATIENT)).rejects.toThrow(message)
   })
 
   it('refuse names and clients that are invalid', () => {

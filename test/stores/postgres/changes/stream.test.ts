@@ -1,0 +1,88 @@
+// The replication connection frees its slot when it is not used or another process needs it.
+import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import { replicationClient, SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
+import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
+import type { PgClient } from '../../../../src/stores/postgres/driver/pg-pool.js'
+import { postgresChanges } from '../../../../src/stores/postgres/index.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { Bench, errorOf } from '../harness.js'
+
+async function install(bench: Bench): Promise<void> {
+  await bench.server.sql('create table items (id int primary key)')
+  const log = await (postgresChanges(bench.pool(), { from: 'replication' }) as ChangeDatabase).open(['items'])
+  await log.release()
+}
+
+describe('without wal_level = logical', () => {
+  const bench = Bench.here()
+
+  it('replication is refused, and the error names the setting', async () => {
+    await expect(install(bench)).rejects.toThrow('needs wal_level = logical, and the server has replica')
+  })
+})
+
+describe('a stream', () => {
+  const bench = Bench.here({ settings: ['wal_level = logical'] })
+  beforeAll(() => install(bench))
+
+  const has = async (rows: string) => (await bench.server.sql(`select from ${rows}`)).length > 0
+  const isFree = async () =>
+    !(await has('pg_replication_slots where active')) && !(await has("pg_locks where locktype = 'advisory'"))
+
+  async function newStream(url = bench.server.url) {
+    await waitUntil('a free slot', isFree)
+    const pool = bench.pool({}, url)
+    const client = replicationClient(pool) as PgClient
+    const clock = new VirtualClock()
+    const stream = new SlotStream(client, clock)
+    onTestFinished(async () => void (await Promise.all([stream.close(), clock.advance(1_000)])))
+    return { stream, client, clock, own: new CacheTables(pool, 'public', 'holdfast_changes', 'a test') }
+  }
+
+  it('that is not read for ten seconds frees the slot', async () => {
+    const { stream, clock, own } = await newStream()
+    expect(await stream.open(own)).toBe(true)
+    await clock.advance(10_000)
+    expect(stream.isClosed).toBe(true)
+    await waitUntil('a free slot', isFree)
+  })
+
+  it('that the server has ended fails the next read, and ignores a confirmation', async () => {
+    const { stream, own } = await newStream()
+    await stream.open(own)
+    const taken = await stream.peek(0n)
+    await has('pg_replication_slots where pg_terminate_backend(active_pid)')
+    await waitUntil('the end', () => stream.isClosed)
+    stream.confirm(taken)
+    await expect(stream.peek(0n)).rejects.toThrow(/terminat/)
+  })
+
+  it('whose server does not answer gives up after five seconds', async () => {
+    const proxy = await bench.proxy()
+    proxy.hang()
+    const { stream, clock, own } = await newStream(bench.by(proxy))
+    const failure = errorOf(stream.open(own))
+    await waitUntil('the connection', () => proxy.counts.open > 0)
+    await clock.advance(5_000)
+    expect(await failure).toBeInstanceOf(Error)
+  })
+
+  it('gives way to a process that waits for the lock of the slot', async () => {
+    const { stream, client, own } = await newStream()
+    const query = client.query.bind(client)
+    let waiter: Promise<unknown> | undefined
+    const queryAfterWaiter = async (sql: string) => {
+      if (sql.includes('pg_sleep')) {
+        waiter = bench.pool().query(`select pg_advisory_xact_lock(${own.lockKey('slot')})`)
+        await waitUntil('the waiter', () => has('pg_locks where not granted'))
+      }
+      return query(sql)
+    }
+    Object.assign(client, { query: queryAfterWaiter })
+    expect(await stream.open(own)).toBe(false)
+    await stream.close()
+    await waiter
+  })
+})
