@@ -67,8 +67,11 @@ export interface EtcdFence {
   verify(grant: Grant, answer: unknown, options?: AdmitOptions): EtcdTransactionAnswer
   /**
    * Returns comparisons that succeed only while the grant holds its key (G1). They work only in the cluster that stores
-   * the lease. The comparisons do not record the token in the fence, so a former holder that uses only `put` could
-   * still overwrite your write. Either use the comparisons inside `transaction`, or make every writer use them.
+   * the lease.
+   *
+   * If you write with these comparisons alone, the fence does not learn your token. The fence would then still admit a
+   * `put` from a former holder, and that `put` could overwrite your write. To prevent this, either use the comparisons
+   * inside `transaction`, or make every writer use the comparisons.
    */
   whileHeld(grant: Grant): readonly Readonly<Record<string, string>>[]
 }

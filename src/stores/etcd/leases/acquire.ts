@@ -3,8 +3,9 @@
 // `held` with the claim, and `record` with the details of the grant. The revision of the transaction is the fencing
 // token (guarantee G2). The key expires with an "etcd lease", the server's own ttl object.
 //
-// If the checks fail, a second request reads the state of the key to find out why. If this process was refused the same
-// key last time, another refusal is likely, so the transaction itself includes that read.
+// If the checks fail, a second request reads the state of the key to find out why. When this process's previous acquire
+// of the key was refused, another refusal is likely. In that case the transaction includes the read, which saves the
+// second request.
 
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
@@ -114,7 +115,8 @@ class Acquisition {
     const { key, replaces } = this.#request
     for (let attempt = 1; ; attempt++) {
       const etcdLease = this.#etcdLease ?? (await etcdLeaseFor(this.#context, this.#request, this.#deadline))
-      this.#etcdLease = undefined // The request may attach the key, so the etcd lease must not return to the pool.
+      // Even a request that throws may have attached the key. `recycleLease` must not pool the etcd lease in that case.
+      this.#etcdLease = undefined
       try {
         const txn = txnOf(etcdLease.id)
         const answer = await this.#context.batcher.ask('an acquire', this.#names.held, txn, this.#deadline)
@@ -141,9 +143,10 @@ class Acquisition {
   /**
    * The transaction for a claim that is not in the queue. It succeeds only if the key has no holder and no waiter.
    *
-   * A claim that has released the key must not get the key again, so the etcd key `last` must differ from the claim.
-   * But `last` may be missing, and then every comparison of its value fails, even "not equal". So the nested
-   * transaction tests for "equal" and makes the writes in its failure branch.
+   * A claim that has released the key must not get the key again. The etcd key `last` contains the claim that released
+   * the key most recently, so the writes may happen only if `last` differs from this claim. But `last` may be missing,
+   * and then every comparison of its value fails, even "not equal". So the nested transaction tests for "equal" and
+   * makes the writes in its failure branch.
    */
   readonly #unqueuedTxn = () => (lease: string) => {
     const { last, wanted, ended } = this.#names
@@ -173,8 +176,9 @@ class Acquisition {
     const { held, last, queue, ended } = this.#names
     const { claim } = this.#request
     const compare = [hasValue(held, asHeld(replaces)), isAbsent(queue), isAbsent({ key: ended(claim) })]
-    // The handover leaves the old claim's etcd lease unused. With a ttl above LONG_TTL_MS, that etcd lease would
-    // linger, so `ask` revokes it. Its id is read from etcd, because another process may have created it.
+    // After the handover, the old claim's etcd lease has no key and is normally left to expire. With a ttl above
+    // LONG_TTL_MS that takes too long, so `ask` revokes the old etcd lease. The transaction reads the id for `ask`,
+    // because another process may have created that etcd lease.
     const before = this.#request.ttlMs > LONG_TTL_MS ? [get({ key: held })] : []
     const success = [...before, ...this.#writes(lease), put(last, replaces, retained)]
     return { compare, success, failure: [] }

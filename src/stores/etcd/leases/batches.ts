@@ -1,7 +1,7 @@
-// Batches transactions on different keys into one request, because a request costs much more than a transaction. The
-// transactions are nested in one unconditional transaction, so each keeps its own conditions and response. All grants
-// in a batch get the same revision, and thus the same fencing token. That is safe, because tokens of different keys are
-// never compared.
+// Sends several transactions on different keys in one request, because most of the cost of a transaction is the
+// overhead of its request. The transactions are nested in one unconditional transaction, so each keeps its own
+// conditions and response. All grants in a batch get the same revision, and thus the same fencing token. That is safe,
+// because tokens of different keys are never compared.
 //
 // While an earlier request is in flight, a new batch collects transactions until the end of the event loop's turn. With
 // no request in flight, the batch is sent in the next microtask.
@@ -47,8 +47,9 @@ export class TxnBatcher {
   constructor(gateway: Gateway, clock: Clock, prefix: string) {
     this.#gateway = gateway
     this.#clock = clock
-    // Many versions of etcd skip permission checks in nested transactions (GHSA-rfx7-8w68-q57q). Deleting a nonexistent
-    // key in the outer transaction forces a check.
+    // Many versions of etcd skip permission checks in nested transactions (GHSA-rfx7-8w68-q57q), and a batch consists
+    // of nested transactions. So each batch also has a top-level delete of a key that does not exist. The delete
+    // changes nothing, but etcd checks the user's permission for it.
     this.#permissionCheck = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
   }
 
@@ -124,8 +125,9 @@ export class TxnBatcher {
   }
 
   /**
-   * The request for a batch runs until the latest deadline of its transactions. This method rejects each transaction
-   * with an earlier deadline when that deadline passes. Returns a function that cancels the timer.
+   * Each transaction in a batch has its own deadline, and the request runs until the latest of these deadlines. This
+   * method sets a timer so that the other transactions still time out at their own deadlines. Returns a function that
+   * cancels the timer.
    */
   #timeOutMembers(open: Set<Member>, latestMonoMs: number): () => void {
     const endpoint = this.#gateway.endpoint

@@ -1,5 +1,7 @@
-// The state that the operations of one etcd store share. Its caches only save reads: every transaction checks its
-// conditions in etcd.
+// The state that the operations of one etcd store share. The caches in this state exist only to avoid reads. A stale
+// entry is harmless, because every transaction checks its conditions in etcd.
+//
+// An "etcd lease" is the server's own ttl object. When an etcd lease expires, etcd deletes the keys attached to it.
 
 import type { Clock } from '../../../core/clock.js'
 import type { Timeline } from '../../../core/timeline.js'
@@ -64,8 +66,8 @@ export function retireLeaseOf({ held }: Context, key: string, claim: string): vo
 }
 
 /**
- * 12 hours. etcd remembers an ended claim in order to refuse an acquire for that claim that arrives late. Each
- * remembered claim takes space, and no network delays a request by more than 12 hours.
+ * etcd remembers an ended claim in order to refuse an acquire for that claim that arrives late. Each remembered claim
+ * takes space, so a long ttl extends the retention to at most 12 hours. No network delays a request for longer.
  */
 const RETENTION_MS_MAX = 43_200_000
 
@@ -77,7 +79,7 @@ export function retentionOf(context: Context, ttlMs = 0): number {
   return Math.max(context.endedRetentionMs, Math.min(RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)))
 }
 
-/** A cache of this size evicts its oldest entry. An operation that misses the entry reads from etcd instead. */
+/** The most entries in one cache. A full cache evicts its oldest entry. After a miss, an operation reads from etcd. */
 const CACHED_MAX = 100_000
 
 /** A bounded cache with one value per key and claim. */

@@ -26,7 +26,10 @@ export interface QueueEntry {
   readonly kv: KeyValue
 }
 
-/** The state of a key. `ended` and `own` (a queue entry) describe the claim for which the snapshot was read. */
+/**
+ * The state of a key, read on behalf of one claim. `ended` says whether that claim has ended, and `own` is that claim's
+ * entry in the queue. `last` is the claim that released the key most recently.
+ */
 export interface Snapshot {
   readonly held: { readonly claim: string; readonly revoked: boolean; readonly kv: KeyValue } | undefined
   readonly grant: { readonly value: GrantValue; readonly token: number; readonly changes: number } | undefined
@@ -122,8 +125,9 @@ export const wasReleasedBy = (snapshot: Snapshot, claim: string): boolean =>
   snapshot.last === claim && snapshot.ended !== 'revoked'
 
 /**
- * The ttl to report. The stored grant has the ttl in ms that the acquire asked for. A renewal with another ttl may
- * since have moved the key to a longer or shorter etcd lease. In that case the ttl of the etcd lease is reported.
+ * Returns the ttl that `inspect` reports. Normally that is the ttl from the acquire, which is stored with the grant.
+ * But a renewal can ask for a different ttl, and then may move the key to a longer or shorter etcd lease (the server's
+ * own ttl object). If the etcd lease does not match the stored ttl, the ttl of the etcd lease is reported.
  */
 function ttlOf({ held, grant }: Snapshot, left: TimeLeft | undefined): number {
   const grantedMs = grant?.value.ttlMs ?? 0

@@ -3,8 +3,8 @@
 // key has its own etcd lease, which returns to the pool when the key is released.
 //
 // Remaining times are measured on the `Timeline`, a clock that keeps counting while this machine sleeps. The monotonic
-// clock may stand still during sleep. With that clock, a holder could wake up and keep working although its lease has
-// expired (guarantee G5).
+// clock is unsuitable, because it may stand still during sleep. A holder could then wake up and keep working although
+// its lease has expired (guarantee G5).
 
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
@@ -19,13 +19,16 @@ import { type Header, parsed } from '../driver/wire.js'
 export interface EtcdLease {
   readonly id: string
   readonly seconds: number
-  /** The latest raft term that this process knew when it requested the etcd lease. The true term may be later. */
+  /**
+   * The raft term, which rises with each election of an etcd leader. This is the latest term that this process had seen
+   * before it requested the etcd lease. The cluster may already have been in a later term.
+   */
   readonly raftTerm: string | undefined
   /** When the etcd lease was requested. All three times are instants of the timeline. */
   readonly madeMs: number
   /**
-   * `sentMs` and `answeredMs` are the start and the end of the latest request that created or kept alive the etcd
-   * lease. The server started counting the ttl between these two times.
+   * `sentMs` and `answeredMs` are the start and the end of the latest keep-alive request. Before the first keep-alive,
+   * they describe the request that created the etcd lease. The server started counting the ttl between these two times.
    */
   sentMs: number
   answeredMs: number
@@ -58,8 +61,9 @@ export const secondsOf = (ms: number): number => Math.max(1, Math.ceil(ms / 1_00
 export const AGE_MS_MAX = 600_000
 
 /**
- * An etcd lease is created with this many seconds more than the requested ttl. During these seconds it still covers a
- * whole ttl, so another acquire can reuse it without a keep-alive.
+ * The seconds that are added to the requested ttl when an etcd lease is created. For example, a ttl of 30 s gets an
+ * etcd lease of 33 s. For its first 3 s, that etcd lease has at least 30 s left, so another acquire can reuse it
+ * without a keep-alive.
  */
 export const spareSeconds = (seconds: number) => Math.min(5, Math.ceil(seconds / 10))
 
@@ -180,9 +184,9 @@ export class LeasePool {
   }
 
   /**
-   * When a claim ends, the store writes a marker key so that a late acquire for that claim is refused. This method
-   * returns the etcd lease that makes the markers expire. It has at least `ms` left. A new etcd lease is created with
-   * twice `ms`, so that later calls can reuse it.
+   * When a claim ends, the store writes a marker key so that a late acquire for that claim is refused. The markers are
+   * attached to an etcd lease so that they expire. This method returns an etcd lease for markers, with at least `ms`
+   * left. A new etcd lease is created with twice `ms`, so that later calls can reuse it.
    */
   async retain(ms: number, deadline: Deadline): Promise<EtcdLease> {
     const known = this.#retained
@@ -230,7 +234,10 @@ export class LeasePool {
     return alive
   }
 
-  /** An upper bound of the remaining ms of an etcd lease, or 0 if it has expired. etcd rounds down to seconds. */
+  /**
+   * An upper bound of the remaining ms of an etcd lease, or 0 if it has expired. etcd rounds the remaining time down to
+   * whole seconds, so up to one second is added.
+   */
   async left(id: string, deadline: Deadline): Promise<number> {
     return (await this.timeToLive(id, deadline)).leftMs
   }

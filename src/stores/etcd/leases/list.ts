@@ -8,7 +8,7 @@ import type { Context } from './context.js'
 import { grantIn, heldBy, query, queueEntriesIn, recordOf, run, type Snapshot } from './key.js'
 import { beginningWith, namesOf } from './names.js'
 
-/** Each key takes three of the 128 operations that a transaction may have by default. */
+/** The keys per page. Each key needs three reads, and by default etcd allows 128 operations in a transaction. */
 const PAGE = 40
 const ASKED_AT_ONCE = 16
 

@@ -7,8 +7,8 @@
 // - `l/<key>` (`last`) contains the claim that most recently released the key. It is kept for a limited time.
 // - `t/<key>\0<claim>` (`ended`) marks a claim that was withdrawn or revoked by force. It is kept for a limited time.
 //
-// The key of a lock cannot contain NUL (`\0`), so the names of two locks never collide (guarantee G11). The queue
-// entries sort directly after `held`, so one comparison of a range can test for "no holder and no waiter".
+// The key of a lock cannot contain NUL (`\0`), so `h/<key>\0<claim>` is never the name of another lock (guarantee G11).
+// The queue entries sort directly after `held`, so one comparison of a range can test for "no holder and no waiter".
 import { encode, type Range } from '../driver/wire.js'
 
 export const HELD = 'c'
@@ -64,8 +64,8 @@ export interface WaiterValue {
   /** The start of the wait by the waiter's wall clock. For display only. */
   readonly sinceMs: number
   /**
-   * Set when the key is free and this waiter is first. The waiter then has one poll interval to take the key before its
-   * entry expires.
+   * Another client sets this flag when it finds the key free and this waiter first in the queue. The waiter then has
+   * one poll interval to take the key. After that, the waiter's entry expires.
    */
   readonly reserved?: boolean
   /**

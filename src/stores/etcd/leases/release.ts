@@ -11,8 +11,9 @@ import { asHeld, asRevoked, type Snapshot, snapshotOf, snapshotReads } from './k
 import type { Names } from './names.js'
 
 /**
- * The markers of ended claims expire with a common etcd lease. Calls `send` with the id of that etcd lease. If the etcd
- * lease is gone, for example because an operator revoked it, creates a new one and calls `send` again.
+ * The markers of ended claims are all attached to one etcd lease (the server's own ttl object), so that they expire.
+ * This function calls `send` with the id of that etcd lease. The etcd lease may be gone, for example because an
+ * operator revoked it. The function then creates a new etcd lease and calls `send` again.
  */
 async function withMarkerLease<Answer>(
   { pool }: Context,

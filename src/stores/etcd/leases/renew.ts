@@ -60,8 +60,9 @@ export async function renew(
     etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
-  // `isUsable` below stops the keep-alives of a shared etcd lease if any of its claims has gone a whole ttl without a
-  // renewal. The claims of this batch are being renewed and must not cause that, so their times are updated first.
+  // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `isUsable` below
+  // considers that claim abandoned and stops the keep-alives of the etcd lease. A claim in this batch may be late, but
+  // is not abandoned. So its renewal is recorded before `isUsable` runs.
   for (const { lease, etcdLease } of pending) {
     if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
   }
@@ -117,7 +118,8 @@ async function keepAlive(
       const { lease, etcdLease } = renewal
       const attachedId = etcdLeaseIdOf(now[i]?.kv, lease.claim)
       if (attachedId === undefined) settle(renewal, await lost(context, lease, deadline))
-      // If the key exists although its etcd lease was reported as expired, the report came from a deposed leader.
+      // `gone` has the etcd leases that the keep-alive reported as expired. If the key is still attached to such an
+      // etcd lease, the report came from a former etcd leader. The renewal is then retried.
       else if (attachedId !== etcdLease.id || gone.has(etcdLease) || !isConfirmed(etcdLease, now[i]?.header))
         settle(renewal, { is: 'again', id: attachedId })
       else settle(renewal, renewed(lease, etcdLease, sentMs))

@@ -1,7 +1,9 @@
-// Revokes a lease. The holder extends its lease by sending keep-alives for the etcd lease to which the key is attached.
-// A revocation marks the key as revoked and moves it to a new etcd lease, which those keep-alives do not reach. The new
-// etcd lease lasts as long as the old one had left. If it ended sooner, a second holder could get the key while the
-// first is still working (guarantee G1). With `force`, the key is deleted at once instead.
+// Revokes a lease. The key is attached to an "etcd lease", the server's own ttl object, and the holder renews by
+// sending keep-alives for that etcd lease. A revocation marks the key as revoked and moves the key to a new etcd lease,
+// which those keep-alives do not reach. The new etcd lease gets the remaining time of the old etcd lease. With less
+// time, a second holder could get the key while the first is still working (guarantee G1).
+//
+// With `force`, the key is deleted at once instead.
 
 import { StoreError } from '../../../core/errors.js'
 import type { LeaseRecord } from '../../../protocol/contract.js'

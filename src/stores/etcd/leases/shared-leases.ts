@@ -101,8 +101,9 @@ export function leave({ usage }: EtcdLease, key: string, claim: string): void {
 }
 
 /**
- * Ends the keep-alives of a shared etcd lease, and gives it no new keys. Called when a request with an unknown outcome
- * may have left a key attached that no holder will release.
+ * Marks a shared etcd lease so that it gets no more keep-alives and no new keys. Called after a request with an unknown
+ * outcome, such as an acquire that timed out. That request may have left a key attached without a holder. Further
+ * keep-alives would keep that key locked.
  */
 export function retire({ usage }: EtcdLease): void {
   if (usage !== undefined) usage.retired = true

@@ -112,13 +112,13 @@ async function untilChanged(
           kv?: { key?: string; create_revision?: string; mod_revision?: string }
         }
         const isOwn = kv?.key === names.waiting(claim)
-        // The holder is gone. Only the first waiter watches the holder, so it is this waiter's turn. `follow` would
-        // find that out too, but only after two more reads.
+        // The holder is gone. Only the first waiter watches the holder, so it is this waiter's turn. Without this call,
+        // `follow` would still wake the waiter, but only after two more reads.
         if (kv?.key === names.held) wake()
         if (!isOwn) return true // The holder or waiter ahead is gone.
         if (type === 'DELETE' || kv?.create_revision !== kv?.mod_revision)
           wake() // This waiter's entry has expired, or the key was reserved for this waiter.
-        else return true // The claim was queued, so it must watch another key.
+        else return true // This waiter has just joined the queue. `follow` must find the waiter ahead and watch it.
       }
     }
     return false

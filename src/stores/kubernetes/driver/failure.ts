@@ -30,7 +30,10 @@ interface Refusal {
  */
 const CLUSTER_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
 
-/** A new quota refuses every creation until the cluster's controller has counted its objects. */
+/**
+ * After a quota is added to a namespace, Kubernetes must first count the existing objects. Until then, the API server
+ * refuses to create a Lease and sends this message.
+ */
 const UNCOUNTED_QUOTA = /status unknown for quota/
 
 /**

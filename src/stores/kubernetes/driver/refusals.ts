@@ -13,7 +13,10 @@ const SERIES_MAX = 10_000
 
 export class Refusals {
   readonly #clock: Clock
-  /** For each verb and Lease name, the time of the first 401 or 403 in a row. Any other outcome removes the entry. */
+  /**
+   * For each verb and Lease name, the time since which every response has been a 401 or 403. Any other outcome removes
+   * the entry.
+   */
   readonly #sinceMs = new BoundedMap<number>(SERIES_MAX)
 
   constructor(clock: Clock) {

@@ -1,8 +1,8 @@
 // Reads and writes the state of each key (its record) as a Lease object. A write is a compare-and-set: the PUT carries
 // the resourceVersion and the uid from the last read. Without the uid, a PUT would recreate a deleted Lease.
 //
-// The first grant of a key takes two writes. The first write creates the Lease without a holder. After SECOND_MS,
-// another write sets the holder.
+// The first grant of a key takes two writes. The first write creates the Lease without a holder. A second later,
+// another write sets the holder. The pause keeps fencing tokens unique: see SECOND_MS.
 
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
@@ -88,8 +88,9 @@ export function kubernetesRecords(
   }
 
   /**
-   * Waits until the Lease is at least a second old, and returns 0. If that would take more than half of the time until
-   * the call's deadline `untilMs`, the function does not wait. It returns the number of ms that remain of the second.
+   * Waits until the Lease is at least a second old, and returns 0. The wait may use at most half of the time that is
+   * left until the call's deadline `untilMs`. If a longer wait is needed, the function returns at once with the length
+   * of that wait in ms.
    */
   async function waitOutCreation({ lease }: LeaseRead, untilMs: number): Promise<number> {
     const uid = lease.metadata?.uid ?? ''

@@ -22,14 +22,15 @@ export interface LeaseRead extends Versioned {
 const RECORD = 'holdfast/record'
 const KEY = 'holdfast/key'
 /**
- * `leaseTransitions` counts grants, and is set back before it overflows. This annotation stores the total that was
- * subtracted. The true number of grants is the sum of the annotation and `leaseTransitions`.
+ * `leaseTransitions` counts grants. Before that count overflows, the store lowers it and adds the difference to this
+ * annotation. The true number of grants is the sum of the annotation and `leaseTransitions`.
  */
 const CARRIED = 'holdfast/carried-transitions'
 /**
  * A fencing token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. If a Lease is deleted and
- * created again, the number of grants restarts, but the creation time is later. Each second adds more to the token than
- * an API server can grant in a second. So the new Lease has higher tokens than the old Lease.
+ * created again, the number of grants restarts, but the creation time is later. A creation time that is one second
+ * later adds about two million to the token. No API server can make that many grants in a second. So the new Lease has
+ * higher tokens than the old Lease.
  */
 const TOKENS_PER_SECOND = 2 ** 21
 /** `leaseTransitions` is an int32. */
@@ -39,8 +40,8 @@ const TRANSITIONS_MAX = 2 ** 31 - 1
  * Holdfast 0.1.0 may use the same Lease. That version ignores CARRIED, so at 0 it would repeat old tokens. At this
  * value it refuses to grant, which is safe.
  *
- * Deleting the Lease would also reset the count. But the store would need the right to delete, and the holder's `meta`
- * and the list of withdrawn claims would be lost.
+ * The store could avoid the overflow by deleting the Lease instead. But the store would need the right to delete, and
+ * the holder's `meta` and the list of withdrawn claims would be lost.
  */
 const TRANSITIONS_RESTART = 2 ** 21
 /** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */

@@ -1,5 +1,6 @@
-// Maps keys to Lease names one-to-one. A key that is a valid name stays as it is, so other electors can share the Lease.
-// Other keys are escaped with `-` and two hexadecimal digits per byte. A key is hashed if its escaped form is too long.
+// Maps keys to Lease names one-to-one. A key that is a valid name stays as it is, so that other leader election
+// clients, such as client-go, can use the same Lease. Other keys are escaped with `-` and two hexadecimal digits per
+// byte. A key is hashed if its escaped form is too long.
 
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { sha256 } from '../../../idempotency/sha256.js'

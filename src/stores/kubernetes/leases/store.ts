@@ -51,8 +51,9 @@ const METHODS = [
 
 /**
  * Creates a store that keeps leases as Leases of coordination.k8s.io/v1, through the `CoordinationV1Api` of
- * `@kubernetes/client-node` 1.4. Waiting clients measure expiry themselves, so a process must run for a whole ttl to
- * take over from a dead holder. A ttl is rounded up to whole seconds. The first grant of a new key takes a second.
+ * `@kubernetes/client-node` 1.4. The API server does not expire Leases. To take over from a dead holder, a waiting
+ * process must itself see the Lease go without a renewal for a whole ttl. A ttl is rounded up to whole seconds. The
+ * first grant of a new key takes a second.
  *
  * Throws InvalidArgumentError for an invalid API object or namespace.
  *
