@@ -19,9 +19,9 @@ export function tokenBeforeFirst(clock: Clock): number {
 }
 
 /**
- * The lowest token that a grant may have at this moment: the time in µs. `redisFence` interprets a token as a time, and
- * refuses a token from before the Redis dataset began. If tokens only counted up from the start of the process, a Redis
- * that was set up later would refuse them.
+ * The lowest token that a grant may have at this moment: the time in µs. `redisFence` reads a token as a time, and
+ * refuses a token from before the fence was set up in Redis. Suppose that tokens only counted up from the time at which
+ * this process started. A fence that was set up later would then refuse even new tokens.
  */
 export function leastToken(clock: Clock): number {
   if (clock !== systemClock) return 0

@@ -15,14 +15,20 @@ import { leastToken, tokenBeforeFirst } from './first-token.js'
 export interface MemoryStoreOptions {
   /** The clock whose monotonic time decides expiry. Default: the system clock. */
   clock?: Clock
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
+  /**
+   * How long a withdrawn claim is remembered, in ms. Default 60,000. If twice the ttl of the key is longer, the store
+   * uses that time instead.
+   */
   endedRetentionMs?: number
-  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
+  /**
+   * After how many ms a free key is forgotten. Default: 24 hours. If a forgotten key is acquired again, it still gets a
+   * higher token than before.
+   */
   retentionMs?: number
   /**
    * Enables local handover, as with Redis: the client passes a lease to the next waiter of its process, and informs the
-   * store afterwards. The store leaves every second token unused, so that the client can give it to that waiter.
-   * Default false, since a memory store has no round trip to save.
+   * store afterwards. That waiter needs a new token, so the store skips one token after each grant and leaves it to the
+   * client. Default false, since a memory store has no round trip to save.
    */
   localHandover?: boolean
   /** @deprecated Use `localHandover`. */
@@ -35,7 +41,7 @@ export interface MemoryStore extends LeaseStore {
   serverId(): Promise<string>
   /**
    * Forgets free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
-   * number. Their tokens keep rising (G2).
+   * number. If a forgotten key is acquired again, it still gets a higher token than before (G2).
    */
   prune(options?: { olderThanMs?: number }): number
 }
@@ -79,7 +85,8 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   const id = `memory ${systemRandom.claim()}`
   let closed = false
   /**
-   * Pruning forgets the token of a key. This value is at least every forgotten token. Unknown keys count up from it.
+   * Pruning forgets the token of a key, but the key's next token must still be higher. So `prune` raises this value to
+   * the highest token that it forgets, and the tokens of an unknown key start above this value.
    */
   let prunedToken = tokenBeforeFirst(clock)
   let grants = 0

@@ -57,9 +57,9 @@ export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {})
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
       inspect: () => installation.inspect(),
-      // After each statement, the driver needs the session's status to see whether a transaction is open. mysql2
-      // reports the status only for a statement that returns no rows. INTO makes this SELECT such a statement, and so
-      // saves a second round trip.
+      // After each statement, the driver checks in the session's status whether a transaction is open. mysql2 omits
+      // that status from an answer with rows, and the driver then needs a second round trip to get it. With INTO, this
+      // SELECT returns no rows, so one round trip is enough.
       async isIdleAt(number, atUs) {
         const { changed } = await executor.query(
           `SELECT 1 INTO @holdfast_idle FROM ${log} WHERE number = ${number} AND at_us = ${atUs}

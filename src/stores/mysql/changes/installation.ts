@@ -102,9 +102,9 @@ export class Installation {
     if (failures.length > 0) {
       const failure = this.#explain(failures[0], script)
       if ((await this.inspect()).isBlind) throw failure
-      // The repair failed, but changes are still recorded. The triggers may even be up to date: at the start, a repair
-      // tries to recreate the triggers of other accounts as a precaution, and may lack the right to do so. So warn only
-      // if the triggers are outdated.
+      // The repair failed, but changes are still recorded. The failure may be harmless: the repair at the start also
+      // tries to recreate up-to-date triggers, as a precaution, if another account defined them. This process may lack
+      // the right to recreate them. So warn only if the triggers are really outdated.
       const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
       if (isOutdated && !this.#hasWarned) warnOutdated(systemClock, this.#tables, failure)
     }
@@ -122,9 +122,10 @@ export class Installation {
   }
 
   /**
-   * Detects a TRUNCATE of the inbox. The inbox's ids start at `FIRST_ID`, and TRUNCATE resets them to 1. If the next id
-   * is too low, this method inserts a record that tells the caches that changes were lost. That record gets the time in
-   * µs as its id. The time is above `FIRST_ID`, so the insert also moves AUTO_INCREMENT back above `FIRST_ID`.
+   * Detects a TRUNCATE of the inbox. The inbox's ids start at `FIRST_ID`, and TRUNCATE resets the next id to 1. If the
+   * next id is below `FIRST_ID`, this method inserts a record that tells the caches that changes were lost. The id of
+   * that record is the current time in µs, which is a bigger number than `FIRST_ID`. Later ids continue from there, so
+   * the same TRUNCATE is not reported again.
    */
   async #recordTruncation(): Promise<void> {
     const { inbox } = this.#own
@@ -148,9 +149,10 @@ export class Installation {
     const installed = await installedTriggers(catalog, this.#own.name)
     const accounts = installed.some(({ definer }) => definer !== user) ? await knownAccounts(catalog) : undefined
     const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
-    // A trigger fails if the account that defined it has been dropped. Without the right to list accounts, this process
-    // cannot tell whether another account still exists. As a precaution, the repair at the start then recreates the
-    // triggers of other accounts. The root account is assumed to exist.
+    // A trigger runs with the rights of its definer, the account that created it. If that account has been dropped, the
+    // trigger fails. This process may lack the right to list accounts, and then cannot tell whether a definer still
+    // exists. In that case the repair at the start recreates the trigger as a precaution, unless the definer is root or
+    // the account of this process.
     const isInDoubt = (definer: string): boolean =>
       when === 'start' && accounts === undefined && definer !== user && !definer.startsWith('root@')
 

@@ -1,6 +1,6 @@
-// The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables.
-// A trigger has to list its columns. So its name contains a hash of the columns, and the trigger is replaced when the
-// columns change.
+// The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables. A trigger
+// names each column that it records, so it becomes outdated when the table's columns change. To reveal an outdated
+// trigger, the name of each trigger contains a hash of the table's columns.
 import { createHash } from 'node:crypto'
 import { digest } from '../../../cache/follow/digest.js'
 import { identifier, NOW, textSql } from '../driver/names.js'
@@ -72,8 +72,9 @@ export function wantedTriggers(
     const objects = rows.map((row) => `JSON_OBJECT(${columns.map((column) => memberSql(row, column)).join(', ')})`)
     // An error in a trigger would make the application's write fail, so the trigger has two error handlers.
     //
-    // The outer handler runs if the row cannot be recorded, for example after a migration has dropped a column. It
-    // records that any row may have changed. So each write clears the caches until the trigger is replaced.
+    // The outer handler runs if the row cannot be recorded, for example after a migration has dropped a column. The
+    // handler records that any row may have changed, and the caches clear themselves when they read that record. This
+    // happens on every write until the trigger is replaced.
     //
     // The inner handler ignores a missing inbox. No change is overlooked, because the repair that recreates the inbox
     // also clears the caches.

@@ -7,7 +7,7 @@ import { type Answer, answerOf, IN_TRANSACTION, type MysqlStatement, PLAIN_ROWS,
 import { joinOrm } from './orm.js'
 import { withProxyValue } from './proxies.js'
 
-/** A connection of `mysql2/promise` with an open transaction. Typed by the method that is called. */
+/** A connection of `mysql2/promise` with an open transaction. Declares only the method that Holdfast calls. */
 export interface MysqlTransaction {
   query(statement: MysqlStatement): Promise<[unknown, ...unknown[]]>
 }

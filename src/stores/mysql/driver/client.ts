@@ -19,7 +19,7 @@ export interface MysqlStatement {
 /** The callback of a statement. */
 export type Answered = (error: unknown, answer: unknown) => void
 
-/** A connection of the pool. Typed by the methods that are called. */
+/** A connection of the pool. Declares only the methods that Holdfast calls. */
 export interface MysqlConnection {
   query(statement: MysqlStatement, answered: Answered): unknown
   execute(statement: MysqlStatement, answered: Answered): unknown

@@ -115,7 +115,10 @@ export const isHarmless = (error: unknown): boolean =>
   error instanceof OpenTransactionError ? !error.hasWritten : HARMLESS.has(errnoOf(error) ?? 0)
 export const isReadOnly = (error: unknown): boolean => READ_ONLY_SERVER.has(errnoOf(error) ?? 0)
 
-/** Whether the data of one key may have made the statement of a whole batch fail. */
+/**
+ * One statement serves a whole batch of keys. Returns whether this error can come from the data of a single key, such
+ * as a value that is too long.
+ */
 export const isPerKeyError = (error: StoreError): boolean =>
   [1264, 1366, 1406, 3140, 3141, 4037, 4038].includes(errnoOf(error) ?? 0)
 

@@ -100,8 +100,8 @@ export class MysqlDriver implements Driver<Answer> {
    * cheaper than a promise.
    *
    * After a failover, the pool still has connections to the old primary, which is read-only. If `use` fails for that
-   * reason, the connection is destroyed and `use` is called with another connection. The retries end when a connection
-   * that was opened during this call fails too.
+   * reason, the connection is destroyed and `use` is called with another connection. Eventually the pool has to open a
+   * new connection. If `use` fails on that new connection too, this method rejects.
    *
    * The pool may also return a connection on which the application has left a transaction open. If `use` has written in
    * that transaction, destroying the connection rolls the write back. `use` is then retried in the same way.
@@ -170,7 +170,8 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
  * expected, and this function commits it. With autocommit on, the application must have left the transaction open, so
  * the statement fails with OpenTransactionError.
  *
- * A CALL is not checked, because Holdfast's stored procedures detect an open transaction and commit by themselves.
+ * A CALL is not checked. Holdfast's stored procedures fail if a transaction is already open, and they commit their own
+ * work.
  */
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement

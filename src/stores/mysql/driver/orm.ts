@@ -5,14 +5,15 @@ import type { Orm } from '../../shared/sql/orms.js'
 import type { MysqlStatement, Values } from './client.js'
 import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
 
-/** The answer to a statement without rows has only `affectedRows`. */
+/** An ORM that acts as a connection. If a statement returns no rows, the answer has only the field `affectedRows`. */
 export interface OrmConnection {
   query(statement: string | MysqlStatement, values?: Values): Promise<[unknown]>
 }
 
 /**
  * MySQL cannot prepare a SAVEPOINT. Prisma prepares every statement, so the savepoint check in `joinOrm` fails with
- * this error. The error is ignored, since Prisma itself refuses a transaction that has ended.
+ * this error. `joinOrm` ignores the error and relies on Prisma, which rejects a query if it knows that the transaction
+ * has ended.
  */
 const CANNOT_PREPARE = 1295
 

@@ -5,14 +5,14 @@ import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
 
-/** A connection of a pool of `mysql2/promise`. Typed by the methods that are called. */
+/** A connection of a pool of `mysql2/promise`. Declares only the methods that Holdfast calls. */
 export interface MysqlFencePoolConnection {
   query(sql: string, values?: (string | number | null | Uint8Array)[]): Promise<[unknown, ...unknown[]]>
   release(): void
   destroy(): void
 }
 
-/** A pool of `mysql2/promise`. Typed by the method that is called. */
+/** A pool of `mysql2/promise`. Declares only the method that Holdfast calls. */
 export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = MysqlFencePoolConnection> {
   getConnection(): Promise<Connection>
 }
@@ -23,8 +23,9 @@ const IDLE_SECONDS_MAX = 30
  * Runs `use` on a connection that the server closes after IDLE_SECONDS_MAX without a statement. Rolls back if `use`
  * rejects.
  *
- * After a deadlock, the server rolls back the transaction, including the fence check. The application may catch that
- * error and keep writing. Autocommit would commit those writes without a fence check, so it is turned off.
+ * This function also turns autocommit off. After a deadlock, the server rolls back the transaction, including the fence
+ * check. The application may catch that error and keep writing. With autocommit on, those writes would be committed
+ * without a fence check.
  */
 export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
   pool: MysqlFencePool<Connection>,

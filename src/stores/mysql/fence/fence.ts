@@ -26,7 +26,7 @@ import {
   withIdleLimit,
 } from '../driver/transaction.js'
 
-/** A connection of `mysql2/promise`. Typed by the method that is called. */
+/** A connection of `mysql2/promise`. Declares only the method that Holdfast calls. */
 export interface MysqlFenceConnection {
   query(sql: string, values?: (string | number | null | Uint8Array)[]): Promise<[unknown, ...unknown[]]>
 }
@@ -122,10 +122,11 @@ export interface MysqlFence {
    */
   trigger(options: { readonly table: string; readonly column?: string }): string
   /**
-   * Ties this transaction to the lease, if both are on the same server: no other client is granted the lease before the
-   * transaction ends. Renewals and the release do not wait. Rejects with LeaseLostError when another client has been
-   * granted the lease, and with InvalidArgumentError outside a transaction. It does not notice an expired lease that no
-   * other client has acquired.
+   * Keeps other clients from being granted the lease until the transaction `tx` ends. The leases must be stored on the
+   * server on which `tx` runs. The holder can still renew and release the lease without waiting.
+   *
+   * Rejects with LeaseLostError if another client has already been granted the lease, and with InvalidArgumentError
+   * outside a transaction. If the lease has expired but no other client has acquired it, the call succeeds.
    */
   whileHeld(tx: MysqlFenceConnection | OrmObject, grant: Grant): Promise<void>
 }
@@ -159,7 +160,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
 
   // Parameters: resource, token, claim. When the statement admits a grant to an existing row, it increments
   // `admissions`. The row therefore always changes, and the server reports 2 affected rows, with or without the
-  // connection flag FOUND_ROWS. A lower count means either a new row or a refusal. `readText` tells which.
+  // connection flag FOUND_ROWS. A lower count means that the row is new or that the grant was refused. The caller then
+  // runs `readText` to tell these two cases apart.
   const raiseText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE
   admissions = admissions + (VALUES(token) > token OR (VALUES(token) = token AND VALUES(claim) = claim)),
   claim = IF(VALUES(token) > token, VALUES(claim), claim), token = GREATEST(token, VALUES(token))`
@@ -171,8 +173,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   // Parameters: resource, token. Returns a row if the fence already has this token or a bigger one. Takes no lock.
   const raisedText = `SELECT 1 FROM ${name} WHERE resource = ? AND token >= ? AND ${IS_NEW_CALL}`
 
-  // Like `readText`, but takes a shared lock, and has the token as a further parameter. Returns a row only if the fence
-  // already has this token or a bigger one.
+  // Parameters: those of `readText`, then the token once more. Like `readText`, but takes a shared lock, and returns a
+  // row only if the fence already has this token or a bigger one.
   const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
 
   // Parameters: key, token. The query locks the lease's entry in the index `by_token`, but not the lease's row. A new
@@ -248,8 +250,9 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         {
           transact: (grants, use) =>
             withIdleLimit(pool, async (tx) => {
-              // These reads run before the transaction, because the first plain read in a transaction takes its
-              // snapshot. The previous holder may commit after these reads, and that snapshot would lack its writes.
+              // `lockFor` must run before the transaction starts. A transaction takes its snapshot at its first
+              // non-locking read. Inside the transaction, `lockFor` would thus take the snapshot before the fence is
+              // locked. The previous holder could still commit after that, and `work` would not see those writes.
               const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
               hasSeenTable = true
               return inTransaction(tx, async () => {

@@ -1,6 +1,9 @@
-// Deletes expired idempotency records, and skips records that a transaction has locked. Each pass finds the records
-// through an index on the expiry. A table created by an earlier version of Holdfast lacks that index. A pass then scans
-// the next rows in key order, and a background pass also tries to add the index.
+// Deletes expired idempotency records, and skips records that a transaction has locked. The work is done in passes,
+// each with a limited number of rows. A pass finds the expired records through an index on the expiry.
+//
+// A table created by an earlier version of Holdfast lacks that index. A pass then reads rows in key order, starting
+// where the previous pass stopped. If the pass runs in the background (not for `records.prune()`), it also tries to add
+// the index.
 import type { Clock } from '../../../core/clock.js'
 import type { Pass, Prunable } from '../../shared/pruning.js'
 import type { Database } from '../../shared/sql/database.js'

@@ -111,7 +111,10 @@ export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {})
     (label, text, values) =>
       closed ? Promise.reject(recordsClosedError()) : database.run({ text, values }, { label, ...limitsOf(call) })
 
-  /** Runs statements in the application's transaction. A missing table is created through the pool, since DDL commits. */
+  /**
+   * Runs statements in the application's transaction. CREATE TABLE would commit that transaction, so a missing table is
+   * created on another connection of the pool.
+   */
   async function within(tx: unknown): Promise<Run> {
     const { query } = await database.join(tx)
     return (_label, text, values) =>

@@ -1,6 +1,6 @@
 // The table of idempotency records and its statements. The common cases (a new key, storing the outcome) take one
-// statement each. In other cases the client reads the row, and idempotency/protocol.ts decides. The client then writes
-// the row, unless another client has changed it.
+// statement each. In other cases the client reads the row, and idempotency/protocol.ts computes the new row. The client
+// writes the new row only if the stored row has not changed since the read.
 
 import { StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
@@ -46,7 +46,7 @@ export interface RecordsSql {
   readonly save: string
   /** (state, text, retention, key, claim): stores the outcome, if the record is still running under this claim. */
   readonly done: string
-  /** (key) → the keys that follow this key, and whether each has expired. Takes no lock. */
+  /** (key) → the next `limit` keys after `key`, and whether each has expired. Takes no lock. */
   page(limit: number): string
   /** Deletes expired records that are not locked: the oldest ones, or those among `keys`. */
   deleteExpired(limit: number, keys?: readonly Uint8Array[]): string

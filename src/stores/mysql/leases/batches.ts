@@ -19,8 +19,9 @@ interface Operation<Op> {
   readonly label: string
   readonly batchMax: number
   /**
-   * Whether the operation may insert a row. An insert waits if another transaction is inserting the same key. Such an
-   * operation is retried outside any batch, so that the wait delays no other key.
+   * Whether the operation may insert a row. If an operation finds its row locked, it is sent again. The server cannot
+   * skip the lock when another transaction is inserting the same key, so an insert has to wait. An operation that may
+   * insert is therefore sent again alone. In a batch, its wait would delay the other keys.
    */
   readonly inserts?: boolean
   send(ops: readonly Op[], call: Call): Promise<readonly Reply[]>

@@ -15,7 +15,9 @@ import { isMariaDB, type MysqlDriver } from '../driver/mysql2.js'
 import { type Names, NOW } from '../driver/names.js'
 import { BATCHES_IN_FLIGHT, type Claimed } from './batches.js'
 
-/** Whether an operation was applied. A number means yes. For an acquire, that number is the token. */
+/**
+ * Whether an operation was applied. If it was, the value is a number: the token for an acquire, and 1 for a release.
+ */
 export type Applied = number | 'no' | 'unknown'
 
 const NO_WAIT = 'SET STATEMENT innodb_lock_wait_timeout = 0 FOR'
@@ -171,8 +173,8 @@ function statementFor<T>(texts: readonly string[], ops: readonly T[]): { text: s
  * Builds the statements for each of SIZES. Without FORCE INDEX, the server might scan a small table or use the index
  * `by_token`, and would then lock rows of other keys.
  *
- * The order within SET matters: a column is always read before it is assigned. A later read would see either the old or
- * the new value, depending on the sql_mode SIMULTANEOUS_ASSIGNMENT.
+ * The order within SET matters. For example, `last_ended = claim` must come before `claim = ''`. In the other order,
+ * `last_ended` would get either the old or the new claim, depending on the sql_mode SIMULTANEOUS_ASSIGNMENT.
  */
 function textsOf(table: string): { acquires: string[]; releases: string[] } {
   const update = `${NO_WAIT} UPDATE ${table} FORCE INDEX (PRIMARY) SET`

@@ -1,12 +1,13 @@
-// SQL for keys that can have several holders at once. A request's `limit` is the most holders that it tolerates (see
-// `protocol/limit.ts`). Each holder has a row in {holders}, and the key's row in {leases} has the claim SHARED.
+// SQL for keys that can have several holders at once. Each request has a `limit`: with a limit of 3, it shares the key
+// with at most two other holders (see `protocol/limit.ts`). Each holder has a row in the table {holders}, and the key's
+// row in {leases} has the claim SHARED. schema.ts replaces the names in braces.
 //
 // These fragments run inside the procedures of one-key-sql.ts, after the key's row has been locked and read into the
 // `v_` variables. `v_us` is the current time, and `p_` marks a parameter of the procedure.
 import { LIMIT_MAX } from '../../../protocol/contract.js'
 import { SHARED } from '../../shared/sql/shared-rows.js'
 
-/** Whether the key has holders with a limit. */
+/** Whether the key is currently held through requests with a limit above 1. */
 export const IS_SHARED = `v_claim = '${SHARED}' AND v_us < v_expires`
 
 /**
@@ -60,7 +61,10 @@ export const unshare = (
       UPDATE {leases} SET claim = v_claim, revoked = v_revoked, expires_us = v_expires, last_ended = v_last_ended WHERE lease_key = p_key;
     END IF;`
 
-/** Renews the lease of p_claim. With p_is_last (the holder will not renew again), the lease may become shorter. */
+/**
+ * Renews the lease of p_claim. A normal renewal never shortens the lease. The holder's final renewal (p_is_last) sets
+ * the lease to expire p_ttl from now, even if the previous expiry was later.
+ */
 export const RENEW_SHARED = `UPDATE {holders} SET expires_us = GREATEST(IF(p_is_last, 0, expires_us), v_us + p_ttl * 1000)
         WHERE lease_key = p_key AND claim = p_claim;
       IF p_is_last THEN SELECT MAX(expires_us) INTO v_expires FROM {holders} WHERE lease_key = p_key; END IF;

@@ -1,7 +1,8 @@
 // Stored procedures that run one operation on one key, by the rules of `protocol/protocol.ts`. Each procedure locks the
-// key's row first and reads the clock afterwards. In the other order, a lease could expire between the two steps and
-// still count as held. The row lock also guards the key's rows in other tables. If the row is already locked, the
-// procedure does not wait. It answers with the code -7 (locked), and the store calls again.
+// key's row first and reads the clock afterwards. If it read the clock first, a lease could expire before the row is
+// locked, and the procedure would still treat the lease as held. The row lock also guards the key's rows in other
+// tables. If the row is already locked, the procedure does not wait. It answers with the code -7 (locked), and the
+// store calls again.
 //
 // schema.ts replaces the names in braces. Installed procedures stay in the database when the library is updated. So a
 // change of their behaviour needs a new schema version: see `stores/shared/sql/schema-version.ts`.
@@ -70,7 +71,7 @@ const HELD = "v_claim <> '' AND v_us < v_expires"
 const hasReleased = (claim: string) => `(v_last_ended = ${claim} AND NOT (v_more
     AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = ${claim} AND revoked)))`
 
-/** Why a claim does not hold: 0 expired, -1 taken, -2 revoked, -3 released. */
+/** Sets o_is to the reason why p_claim does not hold the key: 0 expired, -1 taken, -2 revoked, -3 released. */
 const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
   ELSEIF v_more AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = p_claim) THEN
     SET o_is = IF((SELECT revoked FROM {ended} WHERE lease_key = p_key AND claim = p_claim), -2, -3);
@@ -79,9 +80,12 @@ const WHY_LOST = `IF v_claim = p_claim THEN SET o_is = IF(v_revoked, -2, 0);
   END IF;`
 
 /**
- * Reserves a free key for the first waiter, for one poll interval of that waiter. Before that, it removes waiters that
- * have stopped polling, and a waiter whose reservation has expired unused. p_reserved is the time at which the
- * reservation ends, or 0. o_head is the claim of the first remaining waiter, or NULL.
+ * Passes a free key to the first waiter. The procedure first removes the waiters that have stopped polling. If the key
+ * was reserved for a waiter that did not acquire it in time, that waiter is removed too. The key is then reserved for
+ * the first remaining waiter, for one poll interval of that waiter.
+ *
+ * p_reserved is the time at which the reservation ends, or 0. o_head is the claim of the first remaining waiter, or
+ * NULL.
  */
 const PASS_TURN = `PROCEDURE {procedure:pass_turn}(IN p_key VARBINARY(512), IN p_us BIGINT, INOUT p_reserved BIGINT, OUT o_head VARBINARY(255))
 BEGIN
@@ -107,12 +111,16 @@ BEGIN
   UPDATE {leases} SET last_ended = claim, expires_us = p_us, revoked = 0, claim = '' WHERE lease_key = p_key AND claim = p_claim;
 END`
 
-/** Writes the reservation and `more`. */
+/** Stores when the first waiter's reservation ends, and recomputes the column `more`. */
 const WRITE_QUEUE_STATE = `UPDATE {leases} SET reserved_us = v_reserved,
       more = EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key) OR EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key)
     WHERE lease_key = p_key`
 
-/** The answer to a refused acquire: the holder or first waiter, the key's token, and the remaining time. */
+/**
+ * Sets the answer to a refused acquire. o_token is the key's token. If the key is held, o_holder is a holder, and
+ * o_left is the time until the earliest expiry of a lease. If the key is reserved, o_holder is the first waiter, and
+ * o_left is the time until the reservation ends.
+ */
 const REFUSAL = `SET o_token = v_token, o_holder = '', o_left = 0;
   IF ${IS_SHARED} THEN
     SELECT holder INTO o_holder FROM {holders} WHERE lease_key = p_key AND v_us < expires_us ORDER BY token LIMIT 1;
