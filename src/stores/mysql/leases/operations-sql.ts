@@ -1,7 +1,7 @@
 // The stored procedures that the store calls. Each call is one transaction. Acquire, renew and release take a batch of
-// operations, as JSON that is sorted by key and has hex-encoded texts (see reply.ts). They first run a bulk statement,
-// which handles the common case for all keys at once: a free key for an acquire, otherwise a lease that is still held.
-// For each remaining operation, they call a procedure of one-key-sql.ts.
+// operations, as JSON that is sorted by key and has hex-encoded texts (see reply.ts). Each of the three first runs a
+// bulk statement, which handles the common case for all keys at once: acquiring a free key, or renewing or releasing a
+// lease that is still held. Each remaining operation is then passed to a procedure of one-key-sql.ts.
 //
 // A comment of the form `(a, b) → c` lists a procedure's parameters and its result. In a result, `wake` is the claim of
 // the waiter that the store should wake.
@@ -59,7 +59,7 @@ const KEY = "k VARCHAR(1024) CHARACTER SET ascii PATH '$[0]'"
 const CLAIM = "c VARCHAR(510) CHARACTER SET ascii PATH '$[1]'"
 const TTL = "t BIGINT PATH '$[2]'"
 const POLL = "q BIGINT PATH '$[3]'"
-const IS_LAST = "is_last INT EXISTS PATH '$[3]'" // of a renewal, which has no poll interval
+const IS_LAST = "is_last INT EXISTS PATH '$[3]'" // A renewal has this flag in place of the poll interval.
 const HOLDER = "h INT PATH '$[4]'"
 const HAS_MORE = "x INT EXISTS PATH '$[5]'"
 
@@ -82,8 +82,8 @@ const attempt = (statement: string, done = 'ROW_COUNT()') => `BEGIN
       END`
 
 /**
- * Runs the bulk statement of a renewal or release. If the statement takes longer than SLACK_US, it is rolled back.
- * Afterwards, v_us = 0 means that no bulk statement was applied.
+ * Runs the bulk statement of a renewal or release, unless the batch has only one operation. If the statement takes
+ * longer than SLACK_US, it is rolled back. v_us is set to 0 if the statement was skipped or took too long.
  */
 const forAllHeld = (statement: string): string => `SET v_us = 0;
     IF p_count > 1 THEN
@@ -241,7 +241,10 @@ ${transaction(
     SELECT CONCAT(v_is, ',', COALESCE(HEX(v_wake), '-')) AS answers;`,
 )}`
 
-/** Selects the records of `keys`, with a row for each waiter that is still polling and each holder with a limit. */
+/**
+ * Selects the records of `keys`. The result has a row for each waiter that is still polling. If a key was acquired with
+ * a `limit` (several holders at once), the result also has a row for each holder.
+ */
 const records = (
   keys: string,
   where = 'TRUE',
@@ -318,8 +321,9 @@ ${reading(`SELECT o.i AS place FROM ${ops(POSITION, KEY, CLAIM)} LEFT JOIN {leas
 /**
  * (after, limit, age) → the number of deleted keys, and the last key of this page (NULL on the last page).
  *
- * The biggest deleted token is stored as `pruned_token`, and the tokens of every new row start above it. Deleting a row
- * whose token is ahead of the clock would push the tokens of unrelated keys ahead too. So such a row is kept.
+ * The biggest deleted token is stored as `pruned_token`, and the tokens of every new row start above it. Tokens
+ * normally equal the server's time in µs. A row whose token is ahead of that time is not deleted, because its token
+ * would push the tokens of unrelated keys ahead of the clock too.
  */
 const PRUNE = `PROCEDURE {procedure:prune}(IN p_after VARBINARY(512), IN p_limit INT, IN p_older_ms BIGINT)
 ${transaction(

@@ -8,7 +8,7 @@ import { acquireOutcome, exactToken, LOCKED } from '../../shared/answer-codes.js
 import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
 import { type Row, textOf } from '../driver/client.js'
 
-/** The size of the column. */
+/** The size of the `claim` column. */
 const CLAIM_BYTES_MAX = 255
 
 /** The answer to one operation. `code`, `token` and `replaced` are as in answer-codes.ts. */
@@ -19,8 +19,8 @@ export interface Reply {
   readonly replaced: number
   readonly holder: string
   /**
-   * Which waiter to wake: the claim for which the key was reserved. An empty text means that the key became free for
-   * any claim. Undefined means that no waiter needs waking.
+   * The claim of the waiter to wake. When a key with a queue becomes free, the store reserves the key for the first
+   * waiter and names that waiter here. '' means that any waiter may take the key. Undefined means no wake-up.
    */
   readonly wake: string | undefined
 }
@@ -117,8 +117,8 @@ export const readAcquire = (reply: Reply, key: string, ttlMs: number): Granted |
   acquireOutcome({ ...reply, remainingMs: Math.ceil(reply.remainingUs / 1000) }, key, ttlMs)
 
 /**
- * Groups rows by key. Each waiter and each holder with a limit has a row. The record is null for a key that was
- * never granted and has no waiters.
+ * Builds one record from the rows of each key. There is a row for each waiter, and for each holder of a key that allows
+ * several holders. The record is null for a key that was never granted and has no waiters.
  */
 export function readRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
   const byKey = groupBy(rows, (row) => textOf(row.lease_key))

@@ -1,8 +1,9 @@
 // The SQL that creates the store's tables and procedures, and the check for missing ones. Each statement is safe to
 // repeat, even in several processes at once.
 //
-// `fence.whileHeld` locks a lease's entry in the index `by_token`. A new grant changes the token, so it has to wait for
-// that lock. A renewal must not wait, so no index covers a column that a renewal changes.
+// `fence.whileHeld` keeps a key from getting a new holder during the application's transaction. It does so by locking
+// the lease's entry in the index `by_token`. A new grant changes the token, so the grant has to wait for that lock. A
+// renewal must not wait, so no index covers a column that a renewal changes.
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
@@ -117,9 +118,9 @@ const named = (text: string, names: Names): string =>
 const versionSql = ({ meta }: Names): string => `SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`
 
 /**
- * Finds out which tables are missing, and whether the store was installed before. Procedures without tables mean that
- * the tables were lost. The procedures are read first. If the tables were read first, another process could run the
- * first installation between the two reads, and this check would wrongly report lost tables.
+ * Finds out which tables are missing, and whether the store was installed before. If the procedures exist but the
+ * tables do not, the tables were lost. This function looks for the procedures first. In the opposite order, another
+ * process could run the first installation between the two reads, and the check would wrongly report lost tables.
  */
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
   const { database, table } = names

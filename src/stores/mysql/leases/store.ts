@@ -71,7 +71,7 @@ export interface MysqlStore extends LeaseStore {
 /** What the MySQL store supports. */
 export const mysqlCapabilities: StoreCapabilities = sqlCapabilities('look')
 
-/** The sizes of batches: an acquire or release of 128 keys takes the server about 2 ms, a renewal of 500 about 5 ms. */
+/** The server needs about 2 ms to acquire or release 128 keys, and about 5 ms to renew 500 leases. */
 const BATCH_MAX = 128
 const RENEWAL_BATCH_MAX = 500
 
@@ -178,7 +178,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
   /**
    * Calls the procedure after the fast path (a plain UPDATE for uncontended keys) has answered `no` or `unknown`. After
    * `unknown`, the UPDATE may already have applied the operation. The procedure then reports success, but does not say
-   * which waiter to wake. In that case, the reply gets the parameter `wake`.
+   * which waiter to wake. This function fills that gap in the reply with its `wake` argument.
    */
   async function afterFastPath(
     applied: Applied,
@@ -253,7 +253,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
         return procedures.orUpgraded(call, () => callProcedure(call).then(read))
       const startMonoMs = clock.monoMs()
       return fastPath.release(claimed, call).then((applied) => {
-        // The UPDATE releases only keys without a queue, so no waiter has a reservation. '' wakes any waiter.
+        // The fast path releases only keys without a queue, so no particular waiter is next. '' wakes any waiter.
         if (typeof applied !== 'number') return afterFastPath(applied, startMonoMs, '', callProcedure, call).then(read)
         watches.wake(key, '')
         return { is: 'released' }

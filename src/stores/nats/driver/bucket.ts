@@ -62,8 +62,8 @@ export class BucketCheck {
   }
 
   /**
-   * A bucket with `max_age` drops each entry at that age. Throws if the ttl is more than half of `max_age`, because the
-   * bucket could then drop a lease or its withdrawn claims too early.
+   * A bucket with `max_age` drops each entry at that age. A key's entry must last until the lease expires, and must
+   * also remember withdrawn claims for some time. So this method throws if the ttl is more than half of `max_age`.
    */
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return

@@ -1,8 +1,8 @@
 // Stores each key's record as JSON in a bucket, with compare-and-set on the entry's revision.
 //
-// The fencing token is the revision of the write that granted the lease. The server assigns the revision, so that write
-// cannot contain the token and stores 0 instead. A read replaces the 0 with the entry's revision. Later writes of the
-// lease, such as renewals, store the real token.
+// The fencing token is the revision of the write that granted the lease. The client learns that revision only from the
+// server's answer, so the granting write stores 0 as the token. A read replaces the 0 with the entry's revision. Later
+// writes of the lease, such as renewals, store the real token.
 
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'

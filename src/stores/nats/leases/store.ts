@@ -26,8 +26,9 @@ export interface NatsStoreOptions {
 /** A store in a bucket of NATS. */
 export interface NatsStore extends LeaseStore {
   /**
-   * Deletes the keys that have no holder, and returns how many it deleted. A withdrawn claim must be remembered for
-   * some time, which starts when this process first sees the claim. Its key is kept until that time is over.
+   * Deletes the keys that have no holder, and returns how many it deleted. A key is kept while it still has to remember
+   * a withdrawn claim, in order to refuse a delayed request with that claim. The time for which a claim is remembered
+   * starts when this process first sees the claim.
    *
    * Tokens keep rising after a key is deleted, because all keys of the bucket draw them from one sequence.
    */

@@ -7,8 +7,8 @@ import { failure } from '../driver/failure.js'
 const CLOCK_KEY = 'holdfast.clock'
 
 /**
- * Returns the server's time in ms. After a permanent error, such as a full bucket that refuses the empty entry, it
- * returns NaN. A schedule asks for this time and can do without it, but an error would keep the schedule from running.
+ * Returns the server's time in ms, or NaN after a permanent error, such as a full bucket that refuses the empty entry.
+ * Scheduled tasks call this function. They can run without the server's time, but an exception would stop them.
  */
 export async function timeMsOf(kv: NatsKv): Promise<number> {
   try {

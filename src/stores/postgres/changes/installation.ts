@@ -33,7 +33,7 @@ import {
   upgradeSql,
 } from './sql.js'
 
-/** Keeps the wait for a table lock short, because the application's writes queue behind the waiting statement. */
+/** While a statement waits for a table lock, it blocks the application's writes to that table. So the wait is short. */
 const LIMIT_WAIT = "set local lock_timeout = '200ms';"
 
 export interface Wanted {
@@ -101,10 +101,10 @@ export class Installation {
 
   async inspect(): Promise<Inspection> {
     const { structure, partitions, isRecorded } = await this.#describe(await this.#findTables())
-    // When a trigger cannot record a write, it takes the advisory lock 'missed' until its transaction ends. Then it
-    // increments the sequence `_missed`. This method reads in the opposite order: `#describe` has read the sequence,
-    // and the next query looks for the lock. So if the sequence included a write that is still uncommitted, the query
-    // finds that write's lock.
+    // A trigger that cannot record a write takes the advisory lock 'missed', and then increments the sequence
+    // `_missed`. The new value makes caches clear themselves. But until the write commits, a cache could load the old
+    // row again. So `isBlind` is true while any transaction holds that lock. The lock must be checked after `#describe`
+    // has read the sequence. Otherwise a trigger could run between the two reads, and only its increment would be seen.
     const [open] = await this.#own.catalog(
       `select 1 from pg_locks join pg_database d on d.oid = database where datname = current_database()
       and locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = ${this.#own.lockKey('missed')} limit 1`,
@@ -220,7 +220,7 @@ export class Installation {
 }
 
 function obstacleOf(table: string, isPartitioned: boolean, isIncomplete: boolean): string | undefined {
-  // A partition that is added later would not log its old rows.
+  // A partition that is added later would lack `replica identity full`, so Postgres would not log its old row values.
   if (isPartitioned) return `cannot follow the partitioned table ${table}: name its partitions`
   return isIncomplete ? `needs ${table} to have no virtual column and no publication with a column list` : undefined
 }

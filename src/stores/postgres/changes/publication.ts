@@ -77,11 +77,11 @@ end if;`
 
 /**
  * Creates the slot unless a usable one exists. A slot can be lost in a failover, or by exceeding
- * `max_slot_wal_keep_size`. Changes may be lost with it, so a new slot makes all caches that follow the log clear
- * themselves.
+ * `max_slot_wal_keep_size`. The slot's unread changes are then lost too. So after creating a slot, this function tells
+ * all caches that follow the change log to clear themselves.
  */
 export async function createSlot(own: CacheTables): Promise<void> {
-  // A slot whose log the server has deleted has no restart_lsn.
+  // `restart_lsn` is null if the server has deleted a part of the write-ahead log that the slot still needed.
   const usable = `select 1 ${slotSql(own)} and restart_lsn is not null and confirmed_flush_lsn is not null`
   if ((await own.catalog(usable)).length > 0) return
   const creates = "current_setting('holdfast.new_slot') <> ''"

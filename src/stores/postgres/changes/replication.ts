@@ -40,7 +40,10 @@ const STREAM_RETRY_MS = 60_000
 const BUSY_RETRY_MS = 500
 const PAGE_BYTES = 8_192n
 const SLOT_IN_USE = '55006'
-/** The SQLSTATE classes with which `convert` fails if a migration has since dropped or restricted a value's type. */
+/**
+ * A migration may drop or restrict a type after a value was logged. `convert` then fails with one of these SQLSTATE
+ * classes.
+ */
 const UNCONVERTIBLE = /^(22|23|3F|42|XX)/
 
 interface Copied {
@@ -60,8 +63,8 @@ export class Replication implements Feed {
   #streamAtMs = 0
   #pollAtMs = 0
   /**
-   * How long polling pauses after the slot has advanced, even if another process advanced it. Otherwise each additional
-   * process would add lines to the server's log file.
+   * How long polling pauses after the slot has advanced (see `LOGGED_PAUSE_MS`). This process also pauses when another
+   * process has advanced the slot, so that more processes do not cause more lines in the server's log file.
    */
   #afterMoveMs = 0
   #lastConfirmed = 0n
@@ -136,8 +139,8 @@ export class Replication implements Feed {
   }
 
   /**
-   * Tries to open a stream. Returns false if streaming is unavailable, and the caller must poll instead. If another
-   * process is using the slot, no stream is opened, but the result is true.
+   * Tries to open a stream. Returns whether the caller should skip polling: true if the stream is open or another
+   * process is using the slot, and false if streaming is unavailable.
    */
   async #openStream(): Promise<boolean> {
     const client = replicationClient(this.#client)
@@ -170,7 +173,10 @@ export class Replication implements Feed {
     return copied.hasCopied
   }
 
-  /** Returns undefined if another process is using the slot. The cursor keeps a large transaction on the server. */
+  /**
+   * Returns undefined if another process is using the slot. The changes are fetched through a cursor, so that a large
+   * transaction does not have to fit into this process's memory.
+   */
   async #peekAndCopy(tx: Executor, endLsn: string): Promise<Copied | undefined> {
     const own = this.#own
     if ((await textRows(tx, `select 1 where pg_try_advisory_xact_lock(${own.lockKey('slot')})`)).length === 0) return

@@ -40,7 +40,7 @@ ${create(inbox, inboxDefinition)}
 ${create(log, '(number bigint primary key, at_us bigint not null, records text not null)')}`
 }
 
-/** Revokes all rights from those grantees of `table`, other than its owner, that meet `condition`. */
+/** Revokes all rights on `table` from each role that meets `condition`. The table's owner keeps its rights. */
 const revokeSql = (table: string, condition: string): string => `declare role text; begin
     for role in select distinct case grantee when 0 then 'public' else grantee::regrole::text end
       from pg_class, aclexplode(relacl) acl where oid = to_regclass(${literal(table)}) and grantee <> relowner and ${condition}
@@ -91,8 +91,9 @@ revoke all on function ${functionName(own, columns)}() from public;`
 
 /**
  * The body of the trigger function. At the first changed row of a transaction, the trigger locks the inbox table and
- * tests it with an insert of zero rows. If the test succeeds, a setting lets the rest of the transaction skip the test.
- * The real insert is outside the exception block, because a write inside such a block uses up an extra transaction id.
+ * tests it with an insert of zero rows. The trigger notes a success in a transaction-local setting, and skips the test
+ * for later rows. The real insert is outside the exception block, because a write inside such a block uses up an extra
+ * transaction id.
  *
  * If the inbox is missing or locked, the application's write succeeds, but is not recorded. The trigger then increments
  * the sequence `_missed`, which tells the caches that they have missed a change. The trigger also takes an advisory

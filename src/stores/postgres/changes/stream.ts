@@ -14,8 +14,8 @@ import { slotNameSql } from './publication.js'
 const BUFFER_BYTES = 2 ** 20
 const CONNECT_MS = 5_000
 /**
- * How long `peek` and `close` wait for the server. If a reader of the change log makes no progress for some time,
- * another process takes over from it. This wait must be shorter than that time.
+ * How long `peek` and `close` wait for the server. The process that reads the change log makes no progress during this
+ * wait. If the wait were too long, another process would consider the reader stuck and take over.
  */
 const WAIT_MS = 1_000
 const STATUS_MS = 1_000
@@ -84,8 +84,9 @@ export class SlotStream {
     const key = own.lockKey('slot')
     try {
       await this.#client.connect()
-      // A pooler may ignore the parameter `replication` and supply an ordinary, shared session. This command fails in
-      // such a session, so it comes before the statements that take a lock and change a setting.
+      // A pooler may ignore the parameter `replication` and supply an ordinary session that other clients share. The
+      // lock and the setting below must not be left behind in a shared session. IDENTIFY_SYSTEM prevents that, because
+      // it fails unless this is a replication connection.
       await first('IDENTIFY_SYSTEM')
       const slot = await first(`select ${slotNameSql(own)}::text as value where pg_try_advisory_lock(${key})`)
       if (slot === undefined) return false

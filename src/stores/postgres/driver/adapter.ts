@@ -3,7 +3,10 @@ import type { Cells, Statement } from '../../shared/sql/driver.js'
 
 export type Row = Readonly<Record<string, unknown>>
 
-/** Reads a row by position. The `transform` option of postgres.js can rename columns and replace nulls. */
+/**
+ * Returns a row's values in column order. The `transform` option of postgres.js can rename columns, so their names are
+ * not used. That option can also turn null into undefined, which this function undoes.
+ */
 export const cellsOf = (row: object): Cells => Object.values(row).map((cell: unknown) => cell ?? null)
 
 export interface RunOptions {

@@ -38,7 +38,8 @@ export class CacheTables {
   }
 
   /**
-   * Adds a delete of zero rows to a query. A standby then refuses the query, and the driver reconnects to the primary.
+   * Makes a query count as a write, by adding a DELETE that matches no rows. If the connection leads to a standby, the
+   * query then fails, and the driver reconnects to the primary.
    */
   asWrite(query: string): string {
     return withCte(`as_write as (delete from ${this.name()} where false)`, query)
@@ -49,7 +50,10 @@ export class CacheTables {
     return textRows(executorFor(this.driver, this.call), text, ...values)
   }
 
-  /** Runs `definition` if one of the tables is missing, and then `steps`. With nothing to do, it needs no rights. */
+  /**
+   * Runs `definition` if one of the tables is missing. Then runs `steps` in any case. If there is nothing to create or
+   * change, the role needs no privileges.
+   */
   create(tables: readonly string[], definition: string, steps: readonly string[]): Promise<void> {
     const body = `if to_regnamespace(${literal(this.schema)}) is null then create schema ${this.schema}; end if;
 if ${tables.map((table) => `to_regclass(${literal(table)}) is null`).join(' or ')} then

@@ -63,9 +63,9 @@ export async function inspectTables(executor: Executor, objects: Objects): Promi
 }
 
 /**
- * Returns a function that upgrades the tables of an earlier Holdfast version. Its first call runs `sql` in the
- * background, and later calls do nothing. A failure is ignored, and the next process that starts tries again. So the
- * tables must also work without the upgrade. The SQL must not wait for locks.
+ * Returns a function that upgrades the tables of an earlier Holdfast version. The first call runs `sql` in the
+ * background, and later calls do nothing. If `sql` fails, the tables stay as they are until the next process starts and
+ * tries again. So the code must also work with the old tables. `sql` must not wait for locks.
  */
 export function migrateOnce(driver: PostgresDriver, sql: string): () => void {
   let hasStarted = false
@@ -76,7 +76,7 @@ export function migrateOnce(driver: PostgresDriver, sql: string): () => void {
   }
 }
 
-/** The command that prints the SQL of tables with these names. */
+/** Returns the shell command that prints the installation SQL for this schema and table name. */
 export function schemaCommand({ schema, table }: PostgresNames, ...flags: string[]): string {
   const quote = (name: string) => (/^\w+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`)
   if (schema !== undefined) flags.push('--schema', quote(schema))

@@ -1,5 +1,6 @@
-// Replaces connections after a failover: the address leads to the new primary, but the pool still has connections to
-// the old one, which is read-only. The driver ends those connections, and the pool opens new ones.
+// Replaces connections after a failover. The database's address then leads to the new primary, but the pool's open
+// connections still lead to the old primary, which has become read-only. The driver ends those connections, and the
+// pool opens new ones.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { Adapter } from './adapter.js'

@@ -5,7 +5,7 @@ import { literal } from './names.js'
 
 const ROLES = "('anon', 'anonymous', 'authenticated')"
 
-/** Keeps the wait for a table lock short, because lease renewals queue behind the waiting statement. */
+/** While a statement waits for a table lock, it blocks lease renewals in that table. So the wait is short. */
 const LOCK_TIMEOUT_MS = 200
 
 /**
