@@ -7,8 +7,8 @@ import { failure } from './failure.js'
 import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
 
 /**
- * pg sends one query at a time, so an unanswered LISTEN blocks the connection. After this long, the connection is
- * ended.
+ * pg sends one query at a time, so an unanswered LISTEN blocks all later queries on the connection. If the server does
+ * not confirm a LISTEN within this time, the connection is closed.
  */
 const LISTEN_TIMEOUT_MS = 5_000
 

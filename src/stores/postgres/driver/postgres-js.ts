@@ -51,8 +51,9 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
               tx.unsafe(text, values as never[], options),
             ) as Promise<readonly Row[]>
         : () => sql.unsafe(text, values as never[], options)
-      // With `spareMs`, the wait for a connection may take `timeoutMs + spareMs`, and the statement another
-      // `timeoutMs`. postgres.js does not report when the wait ends, so a single timer covers the sum.
+      // `spareMs` is extra time for getting a connection. If it is above 0, the call may wait `timeoutMs + spareMs` for
+      // a connection, and the statement then has `timeoutMs` to run. postgres.js does not report when it has got the
+      // connection, so a single timer covers both steps.
       const limitMs = spareMs > 0 ? 2 * timeoutMs + spareMs : timeoutMs
       return (await run(label, limitMs, send)).map(cellsOf)
     },
@@ -87,8 +88,10 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
 
 /**
  * A LISTEN fails on a standby. postgres.js remembers the failure, and rejects every later LISTEN on that channel, even
- * after the standby is promoted. So this function deletes the channel from the library's internal list. As a side
- * effect, another store on the same channel gets no notifications until that store next tests its subscription.
+ * after the standby is promoted. So this function deletes the channel from the internal list of postgres.js.
+ *
+ * Another store that listens on the same channel then stops getting notifications. Each store regularly sends itself a
+ * test notification, so that store will notice the loss and subscribe again.
  */
 function removeFailedChannel({ listen }: { listen: unknown }, channel: string): void {
   delete (listen as { channels?: Record<string, unknown> }).channels?.[channel]

@@ -1,6 +1,6 @@
 // Keeps proxies from answering in place of the primary. Cloudflare Hyperdrive answers a repeated SELECT from its cache,
-// so each query gets a unique parameter. Pgpool-II sends a SELECT to a replica, and a leading SQL comment prevents
-// that.
+// so each query gets a unique parameter. Pgpool-II sends a SELECT to a replica, so each query begins with the SQL
+// comment `NO LOAD BALANCE`, which makes Pgpool-II use the primary.
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import type { Statement } from '../../shared/sql/driver.js'
 

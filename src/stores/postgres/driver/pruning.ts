@@ -8,8 +8,9 @@ import { literal } from './names.js'
 const KEYS_PER_SAMPLED_PAGE = 8
 
 /**
- * SQL for the key after which a pass of `limit` keys begins. It picks an expired row from the sample, and goes back by
- * `limit / 2` keys. The result is null if the sample has no expired row.
+ * Returns an SQL expression that chooses where a pass starts. The expression picks an expired row from the sample, and
+ * goes back by `limit / 2` keys. The pass examines the next `limit` keys, so the expired row is in the middle. The
+ * expression is null if the sample has no expired row.
  */
 export const passStartSql = (table: string, isExpired: string, limit: string): string => `(
   select coalesce((select key from ${table} where key < sample.key order by key desc offset ${limit} / 2 limit 1), '')

@@ -39,8 +39,10 @@ export function inTransaction<T>(
 /**
  * Works around a flaw of postgres.js 3.4, which goes on using a transaction after its connection has closed. The next
  * statement would throw outside of any promise, or would run on a new connection, outside the transaction and its fence
- * check. So once the connection has closed, `tx` refuses all statements. The callback that is passed to `begin` then
- * never settles, because postgres.js would follow it with COMMIT or ROLLBACK.
+ * check. So once the connection has closed, `tx` refuses all statements.
+ *
+ * postgres.js also sends COMMIT or ROLLBACK when the callback of `begin` settles. To prevent those statements too, the
+ * callback stays pending if the connection has closed.
  */
 async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
   const ended = new AbortController()
@@ -51,8 +53,8 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
       working = Promise.resolve(tx.unsafe(IDLE_LIMIT))
         .then(async () => {
           const result = await use(guarded(tx, AbortSignal.any([ended.signal, returned.signal])))
-          // postgres.js sends a statement only when it is awaited. Its own `begin` also runs the statements in an array
-          // that the callback returns, so the same is done here.
+          // postgres.js sends a statement only when the statement is awaited. With a plain `sql.begin`, a callback may
+          // return an array of statements, and postgres.js awaits them. `use` may return such an array too.
           if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
           return result
         })

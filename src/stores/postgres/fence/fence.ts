@@ -78,8 +78,8 @@ export interface PostgresFence {
    * StaleTokenError when a later holder has written. If `work` fails, rolls back and rejects with that error. Creates
    * the fence's table if it is missing. `grant` may be a list of grants.
    *
-   * Transactions of one holder run concurrently. The exception is the holder's first transaction: later ones may have
-   * to wait until it ends. The server ends a transaction that sends no statement for 30 seconds.
+   * A holder's first transaction can block that holder's other transactions until it ends. After that, the holder's
+   * transactions run concurrently. The server ends a transaction that sends no statement for 30 seconds.
    */
   transaction<Client extends PostgresClient, Result = undefined>(
     client: Client,
@@ -184,9 +184,11 @@ admitted as (
 select f.resource, f.token::text as admitted, asked.token::text as asked, f.token = asked.token and f.claim = asked.claim as ok
 from admitted f, asked`
 
-  // Parameters: resource, token. Takes an advisory lock on the resource. A new holder has to raise the stored token,
-  // and takes the lock exclusively. Other transactions share the lock. Row locks alone would let an old holder starve
-  // the new holder, since Postgres grants further shared row locks while a writer waits.
+  // Parameters: resource, token. Takes an advisory lock on the resource. The lock is exclusive if the stored token has
+  // to be raised, as in a new holder's first transaction. In all other cases the lock is shared.
+  //
+  // Row locks alone are not enough. While a new holder waits for an exclusive row lock, Postgres keeps granting shared
+  // row locks. An old holder with overlapping transactions could thus keep the new holder waiting for ever.
   const lockKey = `hashtextextended(${literal(name)} || $1::text, 0)`
   const lockText = `select case when exists (select from ${name} where resource = $1::text and token >= $2::bigint)
   then pg_advisory_xact_lock_shared(${lockKey})::text || 'shared'
@@ -199,8 +201,8 @@ from admitted f, asked`
   const sharedText = `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
 from ${name} where resource = $1 and token >= $2::bigint for share`
 
-  // At REPEATABLE READ and SERIALIZABLE, the transaction reads the expiry from its snapshot. A lease that has been
-  // renewed since could look expired. So the expiry is checked only at READ COMMITTED.
+  // At REPEATABLE READ and SERIALIZABLE, the transaction does not see renewals that came after its snapshot. It could
+  // read an old expiry, and report a valid lease as expired. So the expiry is checked only at READ COMMITTED.
   const heldText = `with lease as materialized (
   select claim, expires_us, revoked from ${leases} where key = $1 and token = $2 for key share
 ), timed as materialized (

@@ -44,8 +44,8 @@ export class RecordBatches<Op, Answer> {
   }
 
   /**
-   * If no other operation is in flight, `op` is sent alone. That saves a round trip whenever a batch would have left
-   * `op` undecided.
+   * If no other operation is in flight, `op` is sent alone at once. A batch of one would gain nothing. It could also
+   * leave `op` undecided, which costs a second round trip.
    */
   async run(op: Op, call: CallOptions | undefined): Promise<Answer> {
     const { clock, read, sendAlone } = this.#options
@@ -64,8 +64,8 @@ export class RecordBatches<Op, Answer> {
     const statement = { text, values: [JSON.stringify(ops)], prepared: true }
     const { rows } = await database.attempt({ label, timeoutMs, spareMs }, (leftMs) =>
       driver.run(statement, { label, timeoutMs: leftMs, spareMs }).catch((error: unknown) => {
-        // The server has rolled the whole batch back, although a single key may be the cause. Returning no rows leaves
-        // all operations undecided, so each is sent again alone.
+        // One key may have caused this error, but the server has rolled back the whole batch. Returning no rows leaves
+        // all operations undecided, so each operation is sent again alone.
         if (error instanceof StoreError && (isPerKeyError(error) || driver.classify(error) === 'conflict'))
           return { rows: [] }
         throw error

@@ -16,8 +16,8 @@ export const pruningOf = (driver: PostgresDriver, sql: RecordsSql, call?: CallOp
       const [forgotten, last] = rows[0] ?? []
       return { forgotten: Number(forgotten), last: typeof last === 'string' ? last : undefined }
     } catch (error) {
-      // The table may have been created in a transaction of the application that has not committed yet. A background
-      // pass, which has no `after`, then cannot see the table and has nothing to delete.
+      // The application may have created the table in a transaction that has not committed yet. A background pass uses
+      // another connection, so it finds no table and has nothing to delete. Only background passes have no `after`.
       if (after === undefined && driver.classify(error) === 'missing') return { forgotten: 0, last: undefined }
       throw error
     }

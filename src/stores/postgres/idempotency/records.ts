@@ -210,8 +210,8 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
         ormOfTransaction(tx)
         const executor = executorOf(tx)
         // A query on a missing table would abort the application's transaction. So the statement `mark` first asks
-        // whether the table exists. A missing table is created in this same transaction, because the pool may have no
-        // second connection.
+        // whether the table exists. If the table is missing, it is created inside the application's transaction.
+        // Waiting for another connection could hang, because `tx` may be using the pool's only connection.
         const { rows } = await executor.query(sql.mark, [request.claim])
         if (Number(rows[0]?.[0]) !== 1) await database.repair(executor)
         const begun = await begin(within(executor), sql.beginInside, request)

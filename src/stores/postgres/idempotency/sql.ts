@@ -52,7 +52,10 @@ export interface RecordsSql {
   readonly extend: string
   /** (key, claim, retention, state, text) → a row if the claim was running. */
   readonly done: string
-  /** (JSON array of `Done`, with different keys) → the numbers of the recorded results. Skips locked rows. */
+  /**
+   * (JSON array of `Done`, with different keys) → a row for each stored result, with its position in the array, counted
+   * from 1. Skips locked records.
+   */
   readonly doneMany: string
   /** (key, claim, retention, whether to free the key) → a row if the claim was running. */
   readonly leave: string
@@ -76,9 +79,10 @@ export interface Done extends RunId, StoredEnd {
 export const BATCHED_TEXT_MAX = 4_096
 
 /**
- * How long `beginMany` waits for a key that another open transaction has written. An insert cannot skip such a key.
- * That transaction may in turn be waiting for a key of the batch, which is a deadlock. The wait is far shorter than
- * `deadlock_timeout`, so the batch gives up before the server would cancel the other transaction.
+ * The lock timeout of `beginMany`. If another open transaction has written a key of the batch, the batch's insert has
+ * to wait for that transaction. If that transaction then needs a key that the batch has already inserted, the two
+ * deadlock. This timeout is far shorter than `deadlock_timeout`, so the batch gives up before the server would cancel
+ * the other transaction.
  */
 const BATCH_LOCK_WAIT_MS = 20
 
@@ -103,8 +107,8 @@ const tableText = (name: string) => `create table if not exists ${name} (
  * Whether a transaction is open. The preceding statement, `mark`, has stored the claim in a transaction-local setting.
  * Outside a transaction, that setting is gone as soon as `mark` ends.
  *
- * Comparing the start times of the transaction and the statement would not work. With the extended query protocol,
- * these times differ outside a transaction too.
+ * A simpler test would be whether the transaction started earlier than the statement. But with the extended query
+ * protocol, the two start times differ even outside a transaction.
  */
 const IN_TRANSACTION = "coalesce(current_setting('holdfast.run', true), '') = $2"
 
@@ -115,7 +119,10 @@ const IN_TRANSACTION = "coalesce(current_setting('holdfast.run', true), '') = $2
 const REPEATED = `r.state = 1 and r.claim = excluded.claim
       and ${NOW} < case when $7::boolean then r.term_us else r.keep_us end`
 
-/** How long the row of a freed key remembers its claim. Equals ENDED_RETENTION_MS of idempotency/protocol.ts. */
+/**
+ * When a claim gives up its key, the row keeps the claim for at least this time, so that a delayed `begin` with that
+ * claim is refused. Equals ENDED_RETENTION_MS of idempotency/protocol.ts.
+ */
 const ENDED_US = 60_000_000
 
 /**
@@ -168,9 +175,10 @@ select ${inside ? `${FOUND}, i.inside::int from (select ${IN_TRANSACTION} as ins
 
   return {
     schema: [beginInstallSql(inSchema, `holdfast ${name}`), tableText(name), ...additions],
-    // The migration adds the marker: an empty function that proves that the table once existed. But the table may have
-    // been created in a transaction that is still open. If that transaction rolled back, the marker would remain, and
-    // the table would be reported as lost. The cast prevents that: it fails until the table is committed.
+    // The migration adds the marker: an empty function that proves that the table once existed. Suppose the table was
+    // created in a transaction that is still open. If the marker were added and that transaction then rolled back, the
+    // marker would remain, and the table would be reported as lost. So the migration begins with a cast to `regclass`,
+    // which fails until the table is committed.
     migration: [`select ${literal(name)}::regclass`, ...additions].join(';\n'),
     objects: { tables: [name], functions: [marker.name] },
     mark: `select (to_regclass(${literal(name)}) is not null)::int as there, set_config('holdfast.run', $1::text, true)`,

@@ -21,11 +21,13 @@ import type { PostgresTransactionOf } from '../driver/transaction.js'
 import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql } from './sql.js'
 
 /**
- * How long a transaction of the journal waits for a lock that the application holds. If the two deadlock, the journal
- * should be the one to give up. Postgres checks a waiting statement for a deadlock once, after `deadlock_timeout` (1
- * s), and aborts that statement if it finds one. The journal's wait is far shorter, so the journal usually times out
- * first. But if the check of the application's statement falls within this short wait, Postgres aborts the
- * application's transaction.
+ * How long a transaction of the journal waits for a lock that the application holds. If the journal and the application
+ * deadlock, the journal should give up, so that the application's transaction survives.
+ *
+ * When a statement has waited for `deadlock_timeout` (1 s), Postgres checks once for a deadlock, and aborts that
+ * statement if there is one. The journal times out far sooner, which usually ends the deadlock before any check. A
+ * small risk remains: the application's statement may reach its check while the journal is still waiting. Postgres then
+ * aborts the application's transaction.
  */
 const LOCK_TIMEOUT_MS = 50
 /** The SQLSTATE codes of a lock timeout and of a deadlock. */
@@ -120,9 +122,9 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     use: (tx: never, executor: Executor) => Promise<T>,
   ): Promise<T | undefined> {
     const { wait, signal } = scope
-    // There are two locks. The exclusive lock is for the owner, which is the cache that wrote the entries. Processes
-    // that run Holdfast 0.2 know no owners, and lock the whole namespace exclusively. A shared lock on the namespace
-    // keeps those processes out.
+    // The transaction takes two locks. The first is a shared lock on the namespace. It keeps out processes that run
+    // Holdfast 0.2, which lock the whole namespace exclusively. The second is an exclusive lock on the entries of one
+    // owner. An owner is the cache that wrote an entry.
     const namespaceKey = own.lockKey(`save ${scope.namespace}`)
     const ownerKey = `hashtextextended(${ownerOf(scope)}, ${namespaceKey})`
     const lock = wait
@@ -176,7 +178,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     },
 
     async drop(request, use) {
-      // `query` creates the table if it is missing. The transaction below would only fail.
+      // The transaction below would fail if the table were missing. `query` creates a missing table, so it runs first.
       await query(`select 1 from ${table} where false`)
       await whileLocked({ ...request, wait: true }, async (tx, executor) => {
         await executor.query(dropSql(table, ownerOf(request)), [request.names.join('\n')])

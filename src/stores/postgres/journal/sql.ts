@@ -46,8 +46,9 @@ export const newestSql = (table: string, owner: string): string =>
   lateral (select name, entry from ${table} where ${IS_WANTED} and ${belongsTo(owner)} order by id desc limit 1) newest`
 
 /**
- * Returns up to two rows of kind, age in ms and owner. The kind `own` describes the oldest entry of `owner`. The kind
- * `foreign` describes the oldest entry of the whole namespace, and appears only if another owner wrote that entry.
+ * The statement returns up to two rows. Each row describes one entry in three columns: a label, the entry's age in ms,
+ * and the entry's owner. The row labelled `own` describes the oldest entry of `owner`. The row labelled `foreign`
+ * describes the oldest entry of the whole namespace, and appears only if another owner wrote that entry.
  */
 export function backlogSql(table: string, owner: string): string {
   const oldest = (condition: string): string =>
@@ -62,8 +63,8 @@ export function backlogSql(table: string, owner: string): string {
 /**
  * Deletes and returns the owner's oldest entries. The planner's statistics are often wrong for a table that serves as a
  * queue, so the statement leaves the planner little choice. It deletes rows by `ctid` instead of by a join. It also
- * hides the limit in a subquery: a planner that expects fewer rows than the limit would read and sort the whole
- * journal.
+ * hides the limit in a subquery. If the planner saw the limit and believed the table to be smaller than that, it would
+ * read and sort the whole journal.
  */
 export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
   const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`

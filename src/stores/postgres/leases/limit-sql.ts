@@ -52,8 +52,8 @@ end $body$;
 /**
  * Adds a holder to the key, and returns the key's new row. `granted` is the key's row with the new grant filled in.
  *
- * Revoking a key sets `revoked` only in the key's row, where the flag applies to all holders. The new holder must not
- * inherit the flag. So this function moves the flag to the rows of the earlier holders.
+ * If the key was revoked earlier, its row has the flag `revoked`, which applies to all holders. The new holder must not
+ * count as revoked. So this function moves the flag from the key's row to the rows of the earlier holders.
  */
 const SHARE: Sql = ({ leases, holders, fn }) => `
 create or replace function ${fn('share')}(r ${leases}, inout granted ${leases}, lim int, us bigint) language plpgsql as $body$

@@ -1,6 +1,7 @@
 // PL/pgSQL functions that decide about one key, by the rules of `protocol/protocol.ts`. An operation locks the key's
-// row first, and only then reads the clock. A time from before the wait for the lock would shorten a new lease, or make
-// an expired lease look valid. The row lock also guards the key's rows in the other tables.
+// row first, and only then reads the clock. If it read the clock first, the time would be out of date after a wait for
+// the lock. A new lease would then be too short, or an expired lease would look valid. The row lock also guards the
+// key's rows in the other tables.
 //
 // Databases keep their stored functions, so a change of behaviour needs a new version: see
 // `shared/sql/schema-version.ts`.
@@ -133,9 +134,9 @@ end $body$;
 `
 
 /**
- * Builds the answer to a refused acquire: [because, name, token, ms, replaced]. For a held key, `name` is the holder
- * and `ms` is the time left on the lease. For a reserved key, they are the first waiter and the time left on the
- * reservation.
+ * Builds the answer to a refused acquire: [because, name, token, ms, replaced]. If the key is held, `name` is the
+ * holder and `ms` is the time left on the lease. If the key is reserved for the first waiter, `name` is that waiter and
+ * `ms` is the time left on the reservation.
  */
 const REFUSAL: Sql = ({ leases, waiters, holders, fn }) => `
 create or replace function ${fn('refusal')}(r ${leases}, because int, us bigint, replaced int) returns jsonb language plpgsql as $body$
@@ -158,8 +159,8 @@ end $body$;
 `
 
 /**
- * Whether the claim `c` was the last to give up the key, and was not forced out by a revocation. If so, a repeated
- * release of `c` reports success again.
+ * Whether the claim `c` has already released the key. If so, a repeated release of `c` reports success again. The row
+ * remembers only the claim that ended most recently. A claim that was ended by a revocation does not count.
  */
 const HAS_RELEASED: Sql = ({ leases, ended, fn }) => `
 create or replace function ${fn('has_released')}(r ${leases}, c text) returns boolean language sql as $body$

@@ -30,10 +30,11 @@ const keyIs = (key: string) => `l.key = any(array[${key}])`
 
 /**
  * Whether the row's header shows no lock. This check is cheaper than locking the row, but another transaction may lock
- * the row just afterwards. The update then waits, and goes on with a time that it read before the wait.
+ * the row just afterwards. The update then waits for the lock, and its reading of the clock becomes out of date.
  *
- * Only a release can use this check. A renewal could revive a lease that expired during the wait. An acquire must lock
- * the row FOR UPDATE, so that it is blocked by transactions that called `fence.whileHeld` for the old lease.
+ * Only a release can use this check. With an outdated time, a renewal could revive a lease that expired during the
+ * wait. An acquire has to wait for transactions that called `fence.whileHeld` for the old lease, and therefore must
+ * lock the row FOR UPDATE.
  */
 const UNLOCKED = '(l.xmax = 0 or l.xmax = l.xmin)'
 
@@ -165,8 +166,9 @@ end $body$;
 `
 
 /**
- * Runs after the statement for the common cases, which lists the operations that it has decided in `places`. If it has
- * decided them all, the function returns. Otherwise `done` gets 1 for each decided operation, and null for the others.
+ * A part of the SQL functions `renew` and `release`. It follows the statement for the common cases, which has put the
+ * positions of the decided operations into `places`. If all operations are decided, the function returns. If some
+ * remain, the array `done` gets 1 for each decided operation, and null for each remaining one.
  */
 const MARK_DONE = `if cardinality(places) = n then
     plain := array_to_json(array_fill(1, array[n]));
@@ -226,8 +228,8 @@ end $body$;
 
 /**
  * Answers 1 when released. The other codes are those of a renewal. A release commits without waiting for the disk. If a
- * crash undoes the release, the key stays taken until the lease expires. The next acquire does wait for the disk, which
- * makes the release durable too.
+ * crash undoes the release, the key stays taken until the lease expires. A crash cannot undo the release once the key
+ * has a new holder: an acquire waits for the disk, and that flush includes all earlier commits.
  */
 const RELEASE: Sql = ({ leases, fn }) => `
 create or replace function ${fn('release_plain')}(j jsonb, out places int[]) language plpgsql ${INDEX_PLANS} as $body$

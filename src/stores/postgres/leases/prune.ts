@@ -1,6 +1,6 @@
-// Deletes the rows of keys that have long been unused. Tokens come from the server's clock, which may be set back after
-// a key's row is gone. So the meta table remembers the biggest token of any deleted row, and a new row gets a bigger
-// token than that.
+// Deletes the rows of keys that have long been unused. Tokens come from the server's clock. If a key's row is deleted
+// and the clock is then set back, the key could get a lower token than before. To prevent that, the meta table
+// remembers the biggest token of any deleted row, and every new row gets a bigger token.
 import type { Prunable } from '../../shared/pruning.js'
 import { NOW } from '../driver/names.js'
 import { passStartSql } from '../driver/pruning.js'

@@ -77,8 +77,9 @@ insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
 `
 
 /**
- * Upgrades the tables of schema version 1. That version is recognized by the columns of the table of waiters, because
- * the meta table with the version number may have been lost.
+ * Upgrades the tables of schema version 1. The version number in the meta table is not reliable, because that table may
+ * have been dropped and created again. So version 1 is recognized by its table of waiters, which has `fresh_us` but
+ * lacks `max_holders`.
  *
  * `alter table` needs a table lock, which blocks acquires from the moment it is requested until the commit. So this
  * step comes last in the transaction, and waits only briefly for the lock.
@@ -110,8 +111,9 @@ export function postgresSchema(options: PostgresNames = {}): string {
 }
 
 /**
- * The SQL of `postgresSchema` without `begin` and `commit`. Postgres runs the statements of one query as one
- * transaction anyway. After an explicit `begin`, a failed statement would leave the transaction open.
+ * The SQL of `postgresSchema` without `begin` and `commit`. The store sends this text as one query, which Postgres runs
+ * as one transaction anyway. If the text had its own `begin`, a failed statement would skip the `commit`, and leave the
+ * connection inside an aborted transaction.
  */
 export function schemaText(names: Names): string {
   const parts = [TABLES, ...LIMIT_FUNCTIONS, ...ONE_KEY_FUNCTIONS, ...OPERATION_FUNCTIONS, UPGRADE]

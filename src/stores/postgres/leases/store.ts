@@ -248,9 +248,9 @@ function rareFieldsOf({ replaces, tokenFloor, meta = null, limit = 1 }: AcquireR
 }
 
 /**
- * A holder's final renewal (`last: true`) may shorten the lease. The SQL functions of schema version 1 cannot shorten a
- * lease, so this is a plain statement. The first waiter has planned its next poll for the old expiry, and could notice
- * the free key too late. So the statement also wakes that waiter.
+ * A holder's final renewal (`last: true`) may shorten the lease. The database may still have the SQL functions of
+ * schema version 1, which cannot shorten a lease. So this statement updates the row directly. It also wakes the first
+ * waiter, which has planned its next poll for the old expiry and could notice the free key too late.
  */
 const lastRenewal = ({ leases, waiters, channel }: Names, { key, claim, ttlMs }: RenewRequest): Statement => ({
   text: `with renewed as (

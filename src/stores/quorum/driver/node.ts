@@ -23,12 +23,13 @@ export interface Listener<T> {
 export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
 
 /**
- * Extra time for slow nodes. A time limit is extended only while a majority is still possible but has not yet answered.
+ * Extra time for slow nodes. When a time limit runs out, it is extended if too few nodes have answered for a majority,
+ * and the pending nodes could still complete that majority.
  */
 export interface Extension {
   /** The longest time that is added. */
   readonly ms: number
-  /** How many nodes a majority can do without. */
+  /** How many nodes may fail without making a majority impossible. For example, 2 of 5. */
   readonly spareNodes: number
 }
 
@@ -215,9 +216,11 @@ export class Node {
   }
 
   /**
-   * Called when a request has failed. The node's address may lead to another server after a failure, so the server id
-   * must be checked again. No check is needed if a check has finished since the failed request began. New requests wait
-   * for the check, so a hung node gets only one request at a time.
+   * Called when a request has failed. After a failure, the node's address may lead to another server, so the server id
+   * must be checked again. New requests wait for that check, so a hung node gets only one request at a time.
+   *
+   * `idChecks` is the number of finished checks when the failed request began. If another check has finished since
+   * then, the id is recent enough, and is not checked again.
    */
   #requireIdCheck(idChecks: number): void {
     if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined
