@@ -85,8 +85,8 @@ export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
   backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
 
 /**
- * Some stores notify a waiting client of every write to the key. While these notifications work, this slower policy is
- * the default. Polling is only a fallback, in case the notifications stop without an error.
+ * The default policy while the store notifies a waiting client of every write to the key. The delays can be long,
+ * because the client polls only in case the notifications stop without an error.
  */
 export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 

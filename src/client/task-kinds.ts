@@ -16,9 +16,9 @@ export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_M
 const YEAR_MS = 365 * 86_400_000
 
 /**
- * Reads a number from the stored state of a task. A task keeps its state in the `meta` of a lease with a very long ttl,
- * under a key such as `orders#plan`. An application could use the same key for an ordinary lock, so this function also
- * checks the ttl and the type of the field.
+ * A task stores its state in the `meta` of a lease with a very long ttl, under a key such as `orders#plan`. This
+ * function reads one number from that state. An application could use the same key for an ordinary lock, so the result
+ * is undefined unless the ttl is over a year and the field is a number.
  */
 export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
   const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined

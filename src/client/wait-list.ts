@@ -1,7 +1,7 @@
 // When several callers of one client want the same key, only one at a time asks the store. The others wait in this
-// list, first in, first out. Their timeouts and retry policies still apply. When such a caller is due for an attempt,
-// the client refuses the attempt without a request. The refusal is based on a lease that the client itself holds, or on
-// the store's last refusal.
+// list, first in, first out. Their timeouts and retry policies still apply, but their attempts never reach the store.
+// The client answers each such attempt itself with a refusal. It knows that the key is unavailable either because it
+// holds the lease, or because the store has refused the caller in front.
 
 import { Fifo } from '../core/fifo.js'
 import type { Context } from './context.js'
@@ -23,8 +23,9 @@ export class WaitList {
   readonly #queue: WaitListOwner
   readonly #waiters = new Fifo<Waiter>()
   /**
-   * A waiter with `waitMs: 0` or its own retry policy may give up at its first refusal. Such a waiter stays in this set
-   * until the client knows a refusal to give it.
+   * The waiters whose first attempt has no answer yet, because the client does not know whether the key is taken. Only
+   * waiters with `waitMs: 0` or their own retry policy are kept here. They need an early answer, because they may give
+   * up after one refusal.
    */
   readonly #unanswered = new Set<Waiter>()
   #coalesced = 0
@@ -94,8 +95,8 @@ export class WaitList {
   }
 
   #attempt(waiter: Waiter, refusal: Refusal): void {
-    // While the owner computed `refusal`, it may have noticed that a lease of this client had expired. The owner may
-    // then have taken this waiter off the list, so that the waiter can ask the store.
+    // Computing `refusal` can have a side effect. If it reveals that a lease of this client has expired, the first
+    // waiter leaves the list and asks the store. That waiter must not be refused here.
     if (waiter.place === undefined) return
     const nowMs = this.#context.timeline.now()
     try {
@@ -110,7 +111,8 @@ export class WaitList {
   #refuse(waiter: Waiter, refusal: Refusal): void {
     this.remove(waiter)
     waiter.refuse(refusal)
-    // The next waiter may have a higher `limit`, which lets it hold the key alongside the current holders.
+    // On a semaphore, each waiter has its own `limit` of holders. If the next waiter's `limit` is higher, there may be
+    // room for that waiter already.
     this.#queue.startNext()
   }
 }

@@ -20,8 +20,8 @@ export interface Taken {
   readonly remainingMs: number
   readonly waitedMs: number
   /**
-   * Set if this client's own leases are enough to block the caller. If the key is a semaphore and this client holds all
-   * of its permits, `permits` is the number of permits.
+   * Set if the caller is blocked by leases that this same client holds. `permits` is set if the key is a semaphore and
+   * this client holds all of its permits.
    */
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }

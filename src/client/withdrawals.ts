@@ -29,8 +29,8 @@ export class Withdrawals {
   readonly #context: WithdrawalsContext
   readonly #jobs = new JobQueue(IN_FLIGHT_MAX)
   /**
-   * The number of withdrawals that `close()` waits for. After a permanent error, a retry is unlikely to succeed. So
-   * such a withdrawal is left out of the count until its next attempt begins.
+   * The number of withdrawals that `close()` waits for. A withdrawal is not counted while it sleeps after a permanent
+   * error, such as a missing permission. Its retry will probably fail too, and should not delay `close()`.
    */
   #open = 0
   #onSettled: (() => void) | undefined

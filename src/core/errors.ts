@@ -101,13 +101,16 @@ interface Holding {
   task?: string | undefined
 }
 
-/** Another caller held the lease at the last attempt. `remainingMs` is an upper bound. */
+/**
+ * The key was still held by another caller when the wait ended. `remainingMs` is the longest that the holder's lease
+ * can last without a renewal.
+ */
 export class LeaseHeldError extends HoldfastError {
   readonly key: string
   readonly holder: string
   readonly remainingMs: number
   readonly waitedMs: number
-  /** How long the holder has had the key, if the store reported that in time. */
+  /** How long the holder has had the key. Undefined if the client could not find out quickly. */
   readonly heldMs: number | undefined
 
   /**
@@ -150,8 +153,11 @@ const REASON_TEXTS: Record<LostReason, string> = {
 }
 
 /**
- * The lease ended before its holder released it. This error is also the abort reason of `lease.signal`, even after a
- * normal release or `close`. When `hold` rejects with this error, `outcome` has the value or the error of the work.
+ * The lease ended before its holder released it. When `hold` rejects with this error, `outcome` has the value or the
+ * error of the work.
+ *
+ * `lease.signal` always aborts with an error of this class, even if the lease ends normally through a release or
+ * `close`.
  */
 export class LeaseLostError extends HoldfastError {
   readonly key: string

@@ -41,7 +41,8 @@ export type LeaseEvent =
   /** The function of a task threw, or the task could not reach the store. `retryInMs` is set if it tries again. */
   | { readonly type: 'work-failed'; readonly key: string; readonly cause: unknown; readonly retryInMs?: number }
   /**
-   * A task's signal aborted, and `drainMs` later its function has not ended. `overdueMs` is the time since the abort.
+   * The function of a task was asked to stop through its signal, but did not end within `drainMs`. `overdueMs` is the
+   * time since the signal aborted.
    */
   | { readonly type: 'work-overdue'; readonly key: string; readonly token: number; readonly overdueMs: number }
   /** A scheduled time passed without a run. */
@@ -54,7 +55,7 @@ export type LeaseEvent =
       readonly holder: string
       readonly because: InterruptReason
     }
-  /** An interrupted run is not started again, despite `restartInterrupted`. */
+  /** `restartInterrupted` is set, but a run is too old for a restart or was interrupted too often. */
   | { readonly type: 'run-given-up'; readonly key: string; readonly scheduledFor: Date; readonly starts: number }
   /** A schedule runs, but probably not as it was meant to. */
   | { readonly type: 'schedule-misconfigured'; readonly key: string; readonly problem: string }

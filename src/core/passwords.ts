@@ -5,8 +5,8 @@
  * Finds a possible password in a URL. The first group is `://user:`. The second group is the text up to the next space.
  * If the second group contains an `@`, the text before the last `@` is the password.
  *
- * A password may itself contain spaces, so the second group may cross spaces to reach an `@`. It crosses none if a
- * number follows the colon, as in `://host:5432 failed`, because that number is probably a port.
+ * A password can contain spaces, so the second group extends past spaces if an `@` follows. The exception is a number
+ * right after the colon, as in `://host:5432 failed`. That number is probably a port, so the group ends at the space.
  *
  * A web address such as `http://host:8080/@name` is not matched, because its `@` belongs to the path.
  */

@@ -1,5 +1,5 @@
-// The repeated requests of one operation. A request that has timed out may be slow rather than lost, so the caller uses
-// the first answer to any of the requests.
+// Tracks the requests of one operation, such as an acquire. When a request times out, the caller sends it again. The
+// first request may only be slow, so its answer can still arrive. The caller uses whichever answer arrives first.
 
 import type { HoldfastError } from './errors.js'
 import type { CallContext, Caller, CallOptions, RunOptions } from './store-call.js'
@@ -24,8 +24,8 @@ export interface CallTimes {
 const ANSWER_MS_MAX = 15_000
 
 /**
- * Returns the `lateMs` to use when the application has not set `callTimeoutMs`. If the application has set it, the
- * timeout is a hard limit and `lateMs` is 0.
+ * Returns the `lateMs` that goes with the default `callTimeoutMs`. An application that sets its own `callTimeoutMs`
+ * expects a hard limit, so in that case the client uses a `lateMs` of 0 instead of this function.
  */
 export const lateMsOf = (ttlMs: number, callTimeoutMs: number): number =>
   Math.min(ANSWER_MS_MAX, ttlMs / 2) - callTimeoutMs
@@ -38,8 +38,9 @@ export const lateMsIfSlow = (caller: Caller, { lateMs }: CallTimes): number => (
 
 export interface RepeatOptions<T> extends Pick<RunOptions<T>, 'key' | 'keepAlive' | 'limit' | 'onSettled'> {
   /**
-   * Decides whether to keep an answer that arrives while no call of `ask` or `late` is waiting. The next such call
-   * returns the kept answer at once, without sending a request. Default: every answer is kept.
+   * An answer can arrive between two attempts, while neither `ask` nor `late` is waiting. This function decides whether
+   * to keep that answer. The next `ask` or `late` returns a kept answer at once, without sending a request. Default:
+   * every answer is kept.
    */
   keeps?(answer: T): boolean
 }

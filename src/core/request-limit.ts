@@ -25,8 +25,8 @@ export class RequestLimit {
   #inFlight = 0
   #isSending = false
   /**
-   * When the store last answered, or when the queue last went from empty to non-empty, whichever is later. The store's
-   * silence is measured from this time.
+   * The time of the store's last answer, from which the store's silence is measured. It is also reset when a request
+   * enters the empty queue, so that an idle period does not count as silence.
    */
   #answeredMs = 0
 

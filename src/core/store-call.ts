@@ -39,11 +39,14 @@ export interface RunOptions<T> {
   readonly limit?: RequestLimit | undefined
   /** See `CallOptions.lateMs`. A late answer goes to `onLate`. */
   readonly lateMs?: number
-  /** With `true`, the call times out only after `timeoutMs` plus `lateMs`. Use it if the request is not repeated. */
+  /**
+   * With `true`, the call times out only after `timeoutMs` plus `lateMs`. This suits a caller that sends no second
+   * request and so has no use for the earlier timeout.
+   */
   readonly awaitsLate?: boolean
   /**
-   * Whether the caller still wants the answer. After `false`, a request that is still queued in `limit` is dropped. If
-   * the request was already sent, its signal aborts the next time the store reads the `signal` property.
+   * Returns false once the caller has given up. A request that is still queued in `limit` is then dropped. If the
+   * request was already sent, its signal aborts the next time the store reads the `signal` property.
    */
   isWanted?(): boolean
   /**
@@ -203,7 +206,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     }
   }
 
-  /** Called when an answer arrives. If the answer was due by `timeoutAtMs` and is late, marks the store as slow. */
+  /** Called when an answer arrives. If `timeoutAtMs` has already passed, marks the store as slow. */
   #markSlowIfLate(timeoutAtMs: number): void {
     const nowMs = this.#shared.timeline.now()
     if (nowMs >= timeoutAtMs) this.#shared.slowUntilMs = nowMs + SLOW_FOR_MS

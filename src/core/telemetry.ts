@@ -1,6 +1,6 @@
-// The hooks through which `holdfast/otel` observes all clients and caches of a process. Event listeners cannot do this
-// job: an event that has a listener is not printed as a warning, so telemetry would hide the warnings. Without an
-// observer, a hook costs only one property read.
+// The hooks through which `holdfast/otel` observes all clients and caches of a process. Holdfast prints a failure as a
+// warning only if the failure's event has no listener. If telemetry listened to events, it would switch those warnings
+// off, so it uses these hooks instead. Without an observer, a hook costs only one property read.
 
 /** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'

@@ -1,7 +1,7 @@
-// Measures elapsed time with the monotonic clock and the wall clock together. Either clock alone can miss time: the
-// monotonic clock stops while the machine sleeps, and the wall clock can be set back. A holder that misses time would
-// go on working after its lease has expired (G5). Using both clocks has a price: setting the wall clock forward ends
-// leases early.
+// Measures elapsed time with the monotonic clock and the wall clock together. Either clock alone can report too little:
+// the monotonic clock stops while the machine sleeps, and the wall clock can be set back. A holder would then go on
+// working after its lease has expired (G5). Using both clocks has a price: setting the wall clock forward ends leases
+// early.
 import type { Clock } from './clock.js'
 
 /**

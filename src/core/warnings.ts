@@ -23,8 +23,8 @@ export interface Trouble {
 
 const WINDOW_MS = 60_000
 /**
- * The most keys for which one code is printed separately within a minute. Warnings for further keys share one counter,
- * which bounds the memory.
+ * Within a minute, at most this many keys get a warning of their own for the same code. All further keys share one
+ * counter, which limits the memory used.
  */
 const KEYS_PER_WINDOW = 5
 

@@ -11,7 +11,8 @@ export async function withGuardedConnection<Connection, Result>(
   connection: Connection,
   work: (connection: Connection) => Result | PromiseLike<Result>,
 ): Promise<Result> {
-  // With postgres.js, the connection is a function. Holdfast's Postgres driver guards that kind of connection.
+  // With postgres.js, the connection is a function. It needs no guard here, because Holdfast's Postgres driver adds
+  // one.
   if (typeof connection !== 'object' || connection === null) return work(connection)
   let isOpen = true
   const guarded = new Proxy(connection, {
