@@ -15,8 +15,8 @@ export class AbortHub {
   }
 
   /**
-   * Unregisters `fn` from `fns`. The set cannot be looked up here, because an abort removes it from `#listening` before
-   * it calls the functions.
+   * Unregisters `fn`. After an abort, `#listening` has no entry for the signal, but a function that is still waiting to
+   * be called can be unregistered. That is why the set `fns` is passed in.
    */
   #off(signal: AbortSignal, fns: Set<() => void>, fn: () => void): void {
     if (!fns.delete(fn) || fns.size > 0 || this.#listening.get(signal) !== fns) return

@@ -38,8 +38,8 @@ export class AcquireLoop {
   #isAwaitingAnswer = false
   #isStopped = false
   /**
-   * Set if another caller of this client is handing the key over. The acquire request then also releases that caller's
-   * lease, which is stored here until the store has answered the release.
+   * In a handover, the lease that another caller of this client is releasing. The acquire request also releases that
+   * lease. The field is cleared when the store has answered the release.
    */
   #previous: LeaseHandle | undefined
   /** The error of the first request that failed but may have been applied. */
@@ -99,7 +99,7 @@ export class AcquireLoop {
     this.#previous.finishRelease({ is: 'unknown', cause })
   }
 
-  /** Makes one attempt. Repeats the request if its result leaves open whether the key is free. */
+  /** Makes one attempt. This takes several requests if a result does not show whether the key is free. */
   async #attempt(): Promise<Result> {
     for (let waits = 0; ; waits++) {
       let result = await this.#request()
@@ -129,10 +129,10 @@ export class AcquireLoop {
   }
 
   /**
-   * A store without a clock cannot tell when a lease expires. This process has to watch the record itself, and may take
-   * the key only after a whole ttl without a heartbeat. Callers that give up sooner, such as `tryAcquire`, would never
-   * get the key of a dead holder. So if the holder seems to be dead, this method prolongs the first attempt until the
-   * holder's lease expires or a heartbeat arrives.
+   * A store without a clock cannot tell when a lease expires. This process may take the key only after it has watched
+   * the record for a whole ttl and seen no renewal. Callers that give up sooner, such as `tryAcquire`, would never get
+   * the key of a dead holder. So the store sets `looksAbandoned` if wall clocks suggest that the holder is dead. This
+   * method then prolongs the first attempt until the holder renews or its lease expires.
    */
   async #watchHolder(first: Refused): Promise<Result> {
     if (this.#isStopped) return first
@@ -234,8 +234,8 @@ export class AcquireLoop {
   }
 
   /**
-   * The outcome `none` (not applied) describes only the last request. If an earlier request may have been applied, the
-   * outcome is changed to `unknown` (G13).
+   * An error with the outcome `none` tells the caller that the store applied nothing. But the error comes from the
+   * latest request, and an earlier request may have been applied. The outcome is then changed to `unknown` (G13).
    */
   #attemptFailed(cause: unknown): Failure {
     let error = cause

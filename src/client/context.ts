@@ -36,7 +36,7 @@ export class Context {
   readonly caller: Caller
   /** Limits the number of acquires in flight. */
   readonly acquires: RequestLimit
-  /** Limits the requests in flight for existing leases. With a limit of their own, they never wait behind acquires. */
+  /** Limits the releases and other requests for existing leases. A separate limit keeps acquires from delaying them. */
   readonly releases: RequestLimit
   /** Limits the inspections in flight, because many schedules may read the store at the same moment. */
   readonly reads: RequestLimit

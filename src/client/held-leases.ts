@@ -1,7 +1,8 @@
 // The leases that `close()` has to wait for: those that are held, and those whose release is unanswered.
 //
-// The leases are kept in an array, and each lease stores its own index. A Set would be slower. After many changes, V8
-// gives a Set a new hash table. The discarded tables keep released leases in memory until a full garbage collection.
+// The leases are kept in an array, and each lease stores its own index. This is faster than a Set. When entries are
+// often added and deleted, V8 keeps replacing a Set's hash table. The discarded tables keep released leases in memory
+// until a full garbage collection.
 
 import type { LeaseLostError, LostReason } from '../core/errors.js'
 

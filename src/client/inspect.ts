@@ -79,9 +79,9 @@ export async function inspect(context: Context, key: string, times: CallTimes): 
 }
 
 /**
- * The options for a store call. The request stays open for `lateMs` after its timeout, because the client recognises a
- * slow store only by a late answer. If the store is already known to be slow, the caller waits for that answer.
- * Otherwise the caller gets an error at the timeout.
+ * The options for a store call. A timeout does not show whether the store is slow or down. So the client listens for
+ * another `lateMs`, and marks the store as slow if the answer arrives in that time. If the store is already marked as
+ * slow, the call waits for such a late answer. If it is not marked, the call rejects at the timeout.
  */
 const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
 

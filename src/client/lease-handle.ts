@@ -41,8 +41,8 @@ export class LeaseHandle implements Lease {
   /** The lease's index in `context.held`. */
   heldIndex = -1
   /**
-   * If true, `close()` does not abort this lease's signal. The code that sets the flag must stop the work itself, by
-   * aborting the `signal` option that it acquired the lease with.
+   * If true, `close()` does not abort this lease's signal, so that a scheduled run can finish (`finishOnShutdown`). To
+   * stop the work, the scheduler must abort the `signal` that it passed to `acquire`.
    */
   ignoresClose = false
   readonly #context: Context
@@ -232,10 +232,10 @@ export class LeaseHandle implements Lease {
       this.#renewalLateMs = 0
       events.emit({ type: 'renewed', key, token, remainingMs: this.#deadlineMs - nowMs })
     } else if (outcome.is === 'unknown') {
-      // On a slow store, a renewal can time out, be retried, and then be confirmed late. The retry may time out too,
-      // and retrying it in turn would never end. So a failure is ignored if a confirmation arrived after the failed
-      // renewal was sent. The exception is a lease with no renewal scheduled: its next renewal came due while the
-      // failed one was pending, and was skipped. That lease needs the retry.
+      // On a slow store, renewal A times out and retry B is sent. Then A is confirmed late, and B times out too.
+      // Retrying B would repeat this pattern forever, so B's failure is ignored. There is one exception. If the next
+      // regular renewal came due while B was pending, that renewal was skipped and `#renewalDueMs` is `NEVER`. B must
+      // then be retried, because nothing else would renew the lease.
       if (this.#confirmedMs > sentMs && this.#renewalDueMs !== NEVER) return
       this.#renewalError = outcome.cause
       this.#renewAt(retryDueMs(settings, nowMs, ++this.#renewalFailures, random.unit()))
@@ -262,8 +262,9 @@ export class LeaseHandle implements Lease {
   /** Releases the claim at the store. If that may leave an orphaned lease, it also withdraws the claim (G6). */
   async sendRelease(): Promise<void> {
     const { caller, store, releases } = this.#context
-    // If an acquire is still unanswered, the store may apply it after the release and grant the claim again. The answer
-    // to that acquire can arrive before the answer to the release, so the count is read before the release is sent.
+    // An acquire request may have timed out before a retry won this lease. The store could still apply the first
+    // request after the release, and grant the claim again. Even then, the answer to that request can arrive before the
+    // answer to the release. So `pendingAcquires` is read before the release is sent.
     const hadPendingAcquire = this.claim.pendingAcquires > 0
     let released: Released
     try {
@@ -319,8 +320,8 @@ export class LeaseHandle implements Lease {
 
   /**
    * After the lease is lost, a request in flight can still extend it at the store. Withdrawing the claim undoes that.
-   * The withdrawal frees the key, so it is delayed until `expiresMs` to give the work time to stop. If the lease was
-   * lost because `close()` gave up waiting, the work is still running. The claim is then left to expire.
+   * The withdrawal frees the key, so it is delayed until `expiresMs` to give the work time to stop. The reason
+   * `closing` means that `close()` gave up waiting for work that is still running. Such a claim is not withdrawn here.
    */
   #withdrawAtExpiry(): void {
     if (this.#isWithdrawn || this.#lost?.reason === 'closing') return

@@ -26,9 +26,9 @@ export async function acquireAll(
   try {
     for (const key of [...new Set(keys)].sort(byText)) {
       const waitMs = Math.max(0, startedMs + settings.waitMs - timeline.now())
-      // `controller` aborts when the signal of any acquired lease aborts. Waiting with `controller` therefore ends the
-      // wait if an earlier lease is lost. Only the first key needs the caller's signal: the first lease passes an abort
-      // of that signal on to `controller`.
+      // If an acquired lease is lost, the wait for the next key must end. So later keys are requested with the signal
+      // of `controller`, which aborts when the signal of any acquired lease aborts. The caller's signal still works: it
+      // aborts the first lease's signal, and therefore `controller`.
       const signal = leases.length === 0 ? settings.signal : controller.signal
       const result = await queues.acquire(key, { ...settings, waitMs, signal })
       if (isTaken(result)) {

@@ -50,11 +50,11 @@ export class LocalHandover {
 function canFollow(previous: LeaseHandle, next: LeaseSettings, nowMs: number): boolean {
   // If the key can have several holders, the store may already have given `previous.token + 1` to one of them.
   if (previous.settings.limit > 1 || next.limit > 1) return false
-  // The store learns of the new lease only later, through a renewal. These options need the store to know the lease
-  // from the moment when the work starts.
+  // The store learns of the new lease only through a renewal, after the work has started. That does not suit a lease
+  // that is never renewed. It is also too late for `minHoldMs` and `meta`, which must apply from the start.
   if (!next.renew || next.minHoldMs > 0 || next.meta !== undefined) return false
-  // The new lease inherits the old expiry. With a shorter ttl or margin than the old lease, the new lease could then
-  // last longer than its own settings allow. Half a ttl must also remain, so that a failed renewal can be retried.
+  // The new lease inherits the old expiry. If the new lease has a shorter ttl or margin, that expiry could let it last
+  // longer than its settings allow. Also, half a ttl must remain, so that a failed renewal can be retried.
   if (next.ttlMs < previous.settings.ttlMs || next.marginMs < previous.settings.marginMs) return false
   if (previous.expiresMs - next.marginMs - nowMs < next.ttlMs / 2) return false
   // The store could apply an unanswered renewal of the old claim after both leases have ended. The key would then stay
@@ -72,7 +72,7 @@ class HandedOverLease extends LeaseHandle {
   readonly #queue: LeaseQueue
   /** Cleared when the store has confirmed the handover. */
   #unconfirmed: HandoverRequest | undefined
-  /** The previous lease. Its `release()` resolves with the outcome of this lease's first renewal. */
+  /** The previous lease. Its `release()` stays pending until the first renewal of the new lease has an outcome. */
   #previous: LeaseHandle | undefined
   #outcome: Released = { is: 'unknown', cause: undefined }
 
@@ -126,8 +126,8 @@ class HandedOverLease extends LeaseHandle {
   }
 
   /**
-   * The grant of a detached lease contains the new claim, and `adopt` fails unless the store knows that claim. So this
-   * method retries the handover, and `close()` waits for these retries.
+   * `detach()` returns a grant with the new claim. `adopt` accepts that grant only after the store has learned of the
+   * handover. So this method repeats the renewal that reports the handover, and `close()` waits for these retries.
    */
   protected override async finishDetach(): Promise<void> {
     const { alarms, renewals, timeline } = this.#context

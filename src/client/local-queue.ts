@@ -34,7 +34,7 @@ export class LocalQueues {
     return new Promise((resolve, reject) => this.enqueue(key, settings, { resolve, reject }))
   }
 
-  /** `acquire` with callbacks. Returns a function that ends the wait without calling them. */
+  /** Like `acquire`, but with callbacks. The returned function cancels the wait, and calls neither callback. */
   enqueue(key: string, settings: LeaseSettings, callbacks: Callbacks): () => void {
     if (this.#context.closing) throw new ClosedError()
     settings.signal?.throwIfAborted()
@@ -149,8 +149,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   #onRefusal(waiter: Waiter, refusal: Refusal): void {
     this.#lastRefusal = refusal
     if (waiter.settings.waitMs > 0) {
-      // The timer for `waitMs` is set only after a refusal. Even the shortest `waitMs` thus allows one complete
-      // attempt.
+      // The timer for `waitMs` is set only after a refusal, so that a short `waitMs` cannot cut off the first attempt.
       waiter.setTimer(waiter.untilMs, () => this.cancel(waiter, refusal))
       waiter.announce(refusal)
     }
@@ -165,9 +164,9 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   handOver(lease: LeaseHandle, nowMs: number): boolean {
-    // If an acquire for this lease's claim is still unanswered, the store could apply it after the handover and grant
-    // the claim again. Only a withdrawal prevents that. Returning false leads to a normal release, which withdraws the
-    // claim.
+    // An acquire request may have timed out before a retry won this lease. The store could still apply the first
+    // request after the handover, and grant the claim again. Only a withdrawal prevents that. Returning false leads to
+    // a normal release, which withdraws the claim.
     if (lease.claim.pendingAcquires > 0) return false
     const next = this.#waiting?.first()
     if (next === undefined || this.#mustYield()) return false

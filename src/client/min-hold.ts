@@ -60,9 +60,9 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
       alarms.cancel(timeout)
       if (outcome.is === 'lost')
         return outcome.reason === 'revoked' ? lease.sendRelease() : lease.finishRelease(outcome)
-      // The claim is also withdrawn at `untilMs`, so that the store wakes the next waiter on time. Some stores ignore
-      // `last: true` and never shorten an expiry. On those stores, the key would stay taken too long without the
-      // withdrawal.
+      // At `untilMs` the client also withdraws the claim, for two reasons. The withdrawal makes the store wake the next
+      // waiter on time. And some stores ignore `last: true` and never shorten an expiry, so the key would stay taken
+      // too long.
       alarms.set(untilMs, () => !context.closing && withdrawals.add(grant.key, grant.claim, settings), false)
       return lease.finishRelease({ is: 'released' })
     } catch (error) {

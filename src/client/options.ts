@@ -106,8 +106,8 @@ export interface ClientOptions extends LeaseOptions {
 }
 
 /**
- * The list includes `waitMs` and `retry` even for `tryAcquire`, which ignores them. An application can therefore pass
- * the same options object to `acquire` and to `tryAcquire`.
+ * The option names that a call accepts. `tryAcquire` accepts `waitMs` and `retry` but ignores them, so that an
+ * application can pass the same options object to `acquire` and to `tryAcquire`.
  */
 export const LEASE_OPTIONS = [
   'ttlMs',

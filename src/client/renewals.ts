@@ -27,8 +27,8 @@ const JITTER_AFTER_STALL = 0.5
 export type RenewalResult = (RenewOutcome | { readonly is: 'stopping' }) & { readonly isOverdue?: boolean }
 
 /**
- * A caller that waits for a renewal. Meanwhile, the answer to an earlier request that timed out may arrive. The caller
- * accepts that answer if the earlier request was sent at or after `sinceMs`.
+ * A caller that is waiting for the outcome of a renewal. An earlier renewal may have timed out, and its answer may
+ * arrive during the wait. The caller accepts that late answer if the earlier renewal was sent at or after `sinceMs`.
  */
 interface Waiting {
   readonly sinceMs: number
@@ -143,8 +143,8 @@ export class Renewals {
       void this.#isStillStored(lease).then((isStored) => apply(isStored ? { is: 'stopping' } : outcome))
     else if (outcome?.is === 'renewed' || outcome?.is === 'lost') apply(outcome)
     else {
-      // The store answered the batch, but gave no definite outcome for this lease. The store may yet apply the renewal,
-      // so the renewal stays counted as pending.
+      // The store answered the batch, but gave no definite outcome for this lease, and may still apply the renewal.
+      // `onSettled` has already lowered `pendingRenewals`, so the count is raised again.
       lease.claim.pendingRenewals++
       apply({ is: 'unknown', cause: unknownOutcomeError(this.#context.store.name, outcome) })
     }

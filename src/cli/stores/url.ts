@@ -1,8 +1,8 @@
 // Parses `scheme://[user[:password]@]host[:port][,host[:port]…][/path][?name=value&…]`. The built-in `URL` is not used,
 // because it accepts no list of hosts and quotes its input in errors.
 //
-// Messages here avoid quoting any part of the URL. If a password has an unescaped "/" or "?", pieces of the password
-// are parsed as the port, the path or the query.
+// If a password has an unescaped "/" or "?", pieces of the password are parsed as the port, the path or the query. Any
+// part of the URL may therefore be secret, and error messages avoid quoting it.
 import { readFileSync } from 'node:fs'
 import { type CliError, usageError } from '../exit.js'
 import { quote } from '../text.js'

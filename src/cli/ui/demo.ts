@@ -13,7 +13,7 @@ export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLe
 
 const PROGRAM = fileURLToPath(new URL('./demo-process.js', import.meta.url))
 const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
-/** How long a process leads before it is killed. The first leader has renewed its lease once by then. */
+/** How long the first leader runs before it is killed. This is long enough for one renewal of its lease. */
 const FIRST_TERM_MS = 2_000
 const LATER_TERM_MS = 45_000
 const RESTART_MS = 4_000

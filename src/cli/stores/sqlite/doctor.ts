@@ -58,8 +58,8 @@ function rightsFinding(path: string): Finding {
 }
 
 /**
- * `own` is the SQLite version in this process. `last` is the version that most recently made the file larger, which is
- * usually the application's version.
+ * `own` is the SQLite version in this process. `last` is the version in the file's header, which SQLite updates when
+ * the file grows. That is usually the version that the application uses.
  */
 function versionFinding(own: string, last?: string): Finding {
   const read = `SQLite ${own} here${last === undefined ? '' : `, ${last} when the file last grew`}`
@@ -76,8 +76,8 @@ const READ_VERSION = `
 
 /**
  * Returns the SQLite version that last wrote the file's first page. The header stores it as a number such as 3051003.
- * If this process opened and closed the file, it would lose all its POSIX locks on the file, including SQLite's. So a
- * child process reads the header.
+ * When a process closes any descriptor of a file, POSIX drops all of that process's locks on the file. Reading the
+ * header here would thus drop SQLite's locks, so a child process reads it.
  */
 function lastVersion(path: string): string {
   const number = Number(execFileSync(process.execPath, ['-e', READ_VERSION, '--', path], { encoding: 'utf8' }))
