@@ -90,9 +90,9 @@ export class SlotStream {
       await first('IDENTIFY_SYSTEM')
       const slot = await first(`select ${slotNameSql(own)}::text as value where pg_try_advisory_lock(${key})`)
       if (slot === undefined) return false
-      // A process that polls the slot releases the lock after copying changes, and needs it again to advance the slot.
-      // This stream may have taken the lock in between, and would keep it indefinitely. So the stream pauses briefly,
-      // and gives up if another process is then waiting for the lock.
+      // Version 0.2.0 polls the slot. It releases the lock after copying changes, and then waits for the lock again to
+      // advance the slot. If this stream has taken the lock in between, that process would wait until its timeout. So
+      // the stream pauses briefly, and gives up if another process is then waiting for the lock.
       await first(`select pg_sleep(0.05), set_config('wal_sender_timeout', '${ABANDONED_MS}', false)`)
       const waiter = `select 1 as value from pg_locks where not granted and (classid::bigint << 32 | objid::bigint) = ${key}`
       if ((await first(waiter)) !== undefined) return false
