@@ -2,8 +2,8 @@
 // nodes, as `tokenFloor`. A node may grant a higher token. A node's grant is called a vote. The outcomes are:
 //
 // - A majority grants the same token. The lease is granted.
-// - A majority grants, but with different tokens. The attempt first writes the greatest token back, until a majority
-//   has that token. The next holder's majority then includes a node with that token, and yields a higher token.
+// - A majority grants, but with different tokens. The attempt asks again with the greatest token, until a majority has
+//   that token. Any two majorities share a node, and that node will give the next holder a higher token.
 // - Another claim has a majority. The attempt is refused, and gives back any votes that it has received.
 // - The votes are split among several claims. The claim with the smallest token keeps its votes, and the other claims
 //   withdraw. The remaining claim asks the refusing nodes again. It also joins their queues, so that new claims cannot
@@ -31,11 +31,11 @@ import {
 } from './vote.js'
 
 /**
- * Three requests in a row must fit into the caller's timeout: the first request, a write-back of the token, and a
- * repeat after a split vote.
+ * The caller's timeout is divided among this many requests in a row: the first request, a write-back of the token, and
+ * a repeat after a split vote.
  */
 const ROUNDS = 3
-/** How often the claim with the smallest token asks again after a split vote. */
+/** After a split vote, the claim with the smallest token asks again up to this many times. */
 const TRIES = 3
 /**
  * Copying a new lease to the nodes that lack it (healing) starts after this delay, so that short leases cause no
@@ -43,8 +43,8 @@ const TRIES = 3
  */
 const HEAL_AFTER_MS = 50
 /**
- * The loser of a split vote waits for this many round trips. The winner needs that time: it pauses for up to 1.5 round
- * trips, and then sends another request.
+ * The loser of a split vote waits for this many round trips, so that the winner can take the freed votes. The winner
+ * pauses for up to 1.5 round trips, and then its request has to reach the nodes.
  */
 const YIELD_ROUND_TRIPS = 3
 
@@ -197,9 +197,9 @@ export class Attempt {
   }
 
   /**
-   * Resolves a split vote without waiting for silent nodes, which are nodes whose latest request failed or timed out.
-   * Suppose that each claim kept its votes until a hung node timed out. Every claim that arrived meanwhile would also
-   * get a split vote, wait and withdraw. On a busy key, no claim would ever win.
+   * Resolves a split vote without waiting for silent nodes. A node is silent if its latest request failed or timed out.
+   * Without this method, each claim would keep its votes until the request to a hung node timed out. Every claim that
+   * arrived meanwhile would also get a split vote, wait and withdraw. On a busy key, no claim would ever win.
    *
    * The losing claim withdraws early, but its caller still waits for the silent nodes. Their replies decide whether the
    * caller gets a refusal or an error.
@@ -344,7 +344,7 @@ export class Attempt {
    */
   #withdraw(): void {
     if (this.#tieBreak === 'lost' || !this.#undo.allVotes()) return
-    this.#answered = true // cancel() skips attempts that are answered
+    this.#answered = true // only for the next line, which must cancel the claim's other attempts but skip this one
     this.#quorum.attempts.cancel(this.#id)
     this.#answered = false
   }
@@ -355,8 +355,8 @@ export class Attempt {
 
   #replaced(): { replaced?: boolean } {
     if (this.#request.replaces === undefined) return {}
-    // The replaced claim had expired by this process's clock. A node that received that claim late may still report it
-    // as the holder, so the nodes' answers are ignored.
+    // The replaced claim had expired by this process's clock. On a node that received that claim late, the claim also
+    // expires late. Such a node may still report the claim as the holder, so the nodes' answers are ignored.
     if (this.#state.replacedExpired) return { replaced: false }
     const replaced = mergeReplaced(this.#votes, this.#quorum.majority)
     return replaced === undefined ? {} : { replaced }

@@ -1,8 +1,9 @@
 // A process can take over another process's lease with `adopt`. The quorum store then lacks the lease's holder, meta
 // and token, but needs them to copy the lease to a node that has lost it. This file reads them from the nodes.
 //
-// The nodes may report different tokens, and the greatest token of a majority is used. That token is at least the
-// grant's token, because this majority shares a node with the majority that granted the lease.
+// The nodes may report different tokens. The store waits until a majority reports the claim, and takes the greatest of
+// the reported tokens. That token is at least the grant's token, because this majority shares a node with the majority
+// that granted the lease.
 import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
 import { idOf } from './claims.js'
 import { answersOf, type Quorum, round } from './quorum.js'

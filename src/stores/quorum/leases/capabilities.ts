@@ -21,8 +21,9 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
       nodes.map(({ holdSurvives }) => holdSurvives),
       mayLoseOne ? ['fail-over'] : [],
     ),
-    // If a majority loses its data, the next token comes from a client's clock. That token is higher only if the
-    // clients' clocks agree. So the quorum never promises that tokens survive `data loss`.
+    // A client proposes each token from its own clock, and a node raises the proposal if the node knows a higher token.
+    // After a majority has lost its data, those nodes accept any proposal. Tokens then rise only if the clients' clocks
+    // agree. So the quorum never promises that tokens survive `data loss`.
     tokensSurvive: common(
       nodes.map(({ tokensSurvive }) => tokensSurvive),
       mayLoseOne ? ['fail-over'] : [],

@@ -26,8 +26,9 @@ export interface ClaimState {
   untilMs: number
   readonly inFlight: InFlight
   /**
-   * Nodes that may have voted for a failed attempt while a later attempt with the same claim was running. The later
-   * attempt may need those votes, so it decides whether to keep them or give them back.
+   * An attempt that fails normally gives its votes back. But the caller may already have started another attempt with
+   * the same claim, which may need those votes. The failed attempt then only lists the nodes here, and the later
+   * attempt decides whether to keep the votes.
    */
   readonly stray: Set<number>
   /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
@@ -152,7 +153,7 @@ const MICROS_PER_MS = 1_000
 
 /**
  * Proposes tokens. A proposal is the wall clock in µs, raised if necessary to exceed the key's last known token. A
- * wrong clock cannot cause two holders at once.
+ * wrong clock cannot cause two holders at once, because a proposal has no effect on whether a node is free.
  */
 export class Ballots {
   readonly #last = new BoundedMap<number>(KEYS_MAX)

@@ -40,8 +40,8 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
       if (reasons.length > nodes.length - majority) return { is: 'lost', reason: whyLost(reasons) }
       return undefined
     },
-    // After a decision, the claim is withdrawn from the nodes that failed. Without a decision, the release rejects, and
-    // the caller withdraws the claim from every node.
+    // If the answers have decided the outcome (released or lost), the claim is withdrawn here from the nodes that
+    // failed. If too few nodes agreed, the release rejects, and the caller withdraws the claim from every node.
     end: (replies, decision) => decision !== undefined && withdrawals.add(key, claim, failedOf(replies), 0),
   })
 }

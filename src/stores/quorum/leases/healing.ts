@@ -23,9 +23,9 @@ import type { Withdrawals } from './withdrawals.js'
 /** The pauses between requests to a node that refuses the lease. */
 const BACKOFF = { minMs: 10, maxMs: 500 }
 /**
- * A lease whose ttl exceeds this value is used to store data, such as the last run of a schedule. To change the data, a
- * new claim replaces the old claim. A node that missed the change would keep the old claim for years. So for such
- * leases, healing also replaces the old claim on that node.
+ * Some leases serve to store data, such as the last run of a schedule. They are recognized by a ttl above this value.
+ * To change the data, a new claim replaces the old claim. A node that missed the change would keep the old claim for
+ * years. So for such leases, healing also replaces the old claim on that node.
  */
 const LONG_TTL_MS = 365 * DAY_MS
 
@@ -75,7 +75,8 @@ export class Healing {
   }
 
   /**
-   * Stops healing. Returns true if a request was already sent. The caller must then withdraw the claim from the node.
+   * Stops healing. Returns true if an acquire was already sent, so that the node may have granted or queued the claim.
+   * In that case, the caller must withdraw the claim from the node.
    */
   stop(index: number, id: string): boolean {
     const heal = this.#open[index]?.get(id)
@@ -136,7 +137,7 @@ export class Healing {
     return withdrawals.of(id)?.has(index) === true ? undefined : claims.held(id, clock.monoMs())
   }
 
-  /** Asks for the rest of the ttl, so that the lease expires on all nodes together. */
+  /** The request's ttl is the time that the lease has left, so that the lease expires on all nodes together. */
   #request(index: number, { key, claim }: Heal, { holder, meta, token, untilMs }: ClaimState): AcquireRequest {
     const { nodes, nodeTimeoutMs, clock } = this.#quorum
     const isFair = nodes[index]?.store.capabilities.fair === true

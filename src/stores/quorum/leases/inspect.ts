@@ -72,9 +72,9 @@ interface Stream {
 }
 
 /**
- * Merges the sorted lists of all nodes. A node that has failed may be part of any lease's majority. So each failure
- * lowers by one the number of nodes that must report a lease, and no lease is missed. Rejects when fewer than a
- * majority answer.
+ * Merges the sorted lists of all nodes. A lease normally counts as held if a majority reports it. But a node that fails
+ * during the listing may be one of the nodes that have the lease. So after each failure, one report fewer is enough: if
+ * one of three nodes fails, a single report suffices. Rejects when fewer than a majority answer.
  */
 export async function* list(quorum: Quorum, options: ListOptions): AsyncGenerator<LeaseRecord> {
   checkCall(quorum, undefined, 'a list')

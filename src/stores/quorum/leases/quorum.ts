@@ -19,7 +19,7 @@ export interface Quorum {
   readonly nodeTimeoutMs: number
   /** Whether a call may wait longer than `nodeTimeoutMs` for a slow majority. */
   readonly waitsForMajority: boolean
-  /** A node that may have lost data within this time has no vote. 0 turns the check off. */
+  /** After a restart, in which a node may have lost data, the node has no vote for this long. 0 turns the check off. */
   readonly waitAfterLossMs: number
   readonly servers: Servers
   readonly claims: Claims
@@ -129,9 +129,9 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
 }
 
 /**
- * A node that restarts may forget leases whose holders still rely on them. So the node must not vote for
- * `waitAfterLossMs`, in which those leases expire. During that wait, this function returns the time since the restart.
- * Otherwise it returns undefined.
+ * A node that restarts may forget leases whose holders still rely on them. So the node must not vote until those leases
+ * have expired, which takes up to `waitAfterLossMs`. Returns the time since the restart if the node still has to wait,
+ * and undefined if the node may vote.
  *
  * Call it after the node has answered, so that a restart just before the answer is noticed.
  */

@@ -12,7 +12,10 @@ export type Vote =
   | { readonly is: 'pending' }
   | { readonly is: 'granted'; readonly granted: Granted }
   | { readonly is: 'held'; readonly held: Refused }
-  /** `applied` is `yes` for the grant of a recently restarted node, which does not count. */
+  /**
+   * `applied` says whether the node has granted the request. It is `yes` if a recently restarted node has granted it.
+   * Such a grant does not count as a vote, so it is treated as a failure.
+   */
   | { readonly is: 'failed'; readonly error: HoldfastError; readonly applied: 'no' | 'maybe' | 'yes' }
 
 /** The result of the votes so far. */
@@ -31,8 +34,9 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
   const pending = count(votes, 'pending')
   if (pending + count(votes, 'granted') < majority) {
     const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
-    // The claim cannot win, but a node that is down often fails before the others answer. If the pending nodes can
-    // still show that the key is held, wait for them. The caller then gets a refusal instead of an error (G13).
+    // The claim cannot win. It remains to decide whether the caller gets a refusal or an error (G13). A node that is
+    // down often fails before the healthy nodes answer. So if the pending nodes can still show that the key is held,
+    // the decision waits for them.
     return refusals < enough && refusals + pending >= enough ? OPEN : { is: 'impossible', refused: refusals >= enough }
   }
   if (count(votes, 'granted') < majority) return OPEN
@@ -110,8 +114,9 @@ export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
 }
 
 /**
- * For a request with `replaces`: whether the replaced claim still held the key. Returns false if so many nodes answer
- * no that the other nodes are fewer than a majority. Returns undefined if no node has answered the question.
+ * For a request with `replaces`: whether the replaced claim still held the key. Each node reports this for itself. The
+ * result is true unless the nodes that report false rule out a majority, as two of three nodes do. The result is
+ * undefined if no node has reported.
  */
 export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
   const answers = votes.flatMap((vote) => {

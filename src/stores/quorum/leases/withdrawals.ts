@@ -12,8 +12,8 @@ import { idOf } from './claims.js'
 
 const BACKOFF = { minMs: 100, maxMs: 5_000 }
 /**
- * The retries of a failed withdrawal go on for at least this long. If they all fail, the node keeps an orphaned lease
- * for up to one ttl.
+ * The minimum time for which a failed withdrawal is retried. If all retries fail, the orphaned lease stays on the node
+ * until the lease expires.
  */
 const TRY_FOR_MS = 60_000
 

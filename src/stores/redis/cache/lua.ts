@@ -65,15 +65,15 @@ const EPOCH_MS = 30 * 86_400_000
 /**
  * Keys:
  * - The number of the last invalidation message.
- * - The history, which is a digest of the servers' identities.
+ * - The history: a digest of the servers' identities, which changes with a restart or a failover.
  * - The epoch of the whole cache.
  * - The epochs to read.
  *
  * Arguments: the identities of a Cluster's primaries, the history that the caller last saw, and the message number that
  * the caller last saw.
  *
- * The script must also work at maxmemory, where Redis refuses SET but allows DEL. Redis checks only a script's first
- * write, so a DEL comes before each SET.
+ * The script must also work at maxmemory, where Redis refuses SET but allows DEL. Once Redis has allowed a script's
+ * first write, it allows all further writes of that script. So a DEL comes before each SET.
  */
 const STATUS = `${IDENTITY}
 local sequence = call('GET', KEYS[1])
@@ -171,9 +171,10 @@ const RECENT_TAGS_MS = 600_000
  * Keys: the tag counter, the hash of recent tag invalidations, then the tags. Arguments: the ttl of the tags in ms, and
  * the value that the counter had before the caller's load.
  *
- * If a tag has no key in Redis, the script looks in the hash to see whether the tag was invalidated during the load.
- * The hash can have gaps, for example because Holdfast 0.2 increments the counter without adding to the hash. If there
- * is a gap, the script assumes that the tag was invalidated.
+ * Every invalidation of a tag increments the tag counter. If a tag has no key in Redis, the script has to find out
+ * whether the tag was invalidated during the load. So it looks up each increment since the start of the load in the
+ * hash. An increment can be missing there, for example because Holdfast 0.2 does not write to the hash. The script then
+ * assumes that the tag was invalidated.
  */
 const TAG_VERSIONS = `
 local counter = call('GET', KEYS[1]) or startCounter(KEYS[1])

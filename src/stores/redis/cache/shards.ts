@@ -1,5 +1,6 @@
-// Finds one hash tag for each primary of a Cluster. A command with such a tag reaches the current primary of its
-// shard, even if the client's own list of primaries is out of date.
+// Some commands have to reach every primary of a Cluster, but the client's list of primaries may be out of date. So
+// this file finds, for each shard, a hash tag such as `{3}` that maps to one of the shard's slots. The Cluster routes a
+// command with that tag in its key to the shard's current primary.
 import { slotOf } from '../driver/slot.js'
 
 interface Range {

@@ -45,8 +45,8 @@ const HISTORY = '{meta}:history'
 const TAG_COUNTER = '{meta}:tags'
 const RECENT_TAGS = '{meta}:recent-tags'
 /**
- * The most entries in one command. Clients spread a command into a function call, and JavaScript limits the number of
- * arguments.
+ * The maximum number of entries in one command. Redis clients pass each part of a command as a separate function
+ * argument, and JavaScript limits the number of arguments.
  */
 const ITEMS_MAX = 2_000
 

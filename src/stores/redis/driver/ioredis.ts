@@ -72,8 +72,8 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     },
 
     subscriber(sharded, events) {
-      // Subscribing may take longer than the application's `commandTimeout` allows, so this connection has no timeout.
-      // A SUBSCRIBE is sent again only after the connection has broken.
+      // A duplicate would inherit the application's `commandTimeout`, and a slow SUBSCRIBE would then fail. So this
+      // connection has no timeout: a SUBSCRIBE keeps waiting for its reply for as long as the connection is up.
       const noTimeout = { commandTimeout: undefined }
       const options = { ...noTimeout, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
       // The `duplicate` of an ioredis 5 Cluster replaces `redisOptions` instead of merging them. The original options

@@ -17,8 +17,8 @@ interface Member {
   readonly events: SubscriberEvents
   /**
    * The connection that was current when this store joined or last received `onUp`. Several stores may report the same
-   * half-open connection, one after another. The first report replaces the connection. Later reports are compared with
-   * this field, so that they do not close the replacement.
+   * half-open connection, one after another. The first report replaces the connection, and later reports must not close
+   * the replacement. So a store's report counts only if its `lastUp` is still the current connection.
    */
   lastUp: Subscriber | undefined
   readonly channels: Set<string>

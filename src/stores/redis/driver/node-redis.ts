@@ -193,7 +193,7 @@ function confirmAtPrimary(client: Sentinel): Confirmer {
   }
 }
 
-/** A socket that is still connecting after this time is destroyed anyway. */
+/** The longest time that `destroyAfter` waits for a socket to finish connecting. */
 const OPENING_MS = 2_000
 
 /**
