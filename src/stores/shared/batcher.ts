@@ -209,14 +209,14 @@ export class Batcher<Op, Answer> {
 }
 
 /**
- * A `keyOf` for renewals and releases. A key can have several holders. Including the claim lets their operations share
- * a statement.
+ * A `keyOf` for renewals and releases. A key can have several holders. If `keyOf` returned the key alone, each holder's
+ * operation would need a separate statement. So this function adds the claim.
  */
 export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly claim: string }): string => claim + key
 
 const unchanged = (answer: unknown) => answer
 
-/** An error that `read` throws rejects this operation only. */
+/** If `read` throws, only this operation is rejected, and the rest of the batch is unaffected. */
 function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, answer: Answer): void {
   try {
     resolve(read(answer))

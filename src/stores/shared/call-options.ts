@@ -4,18 +4,18 @@ import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
 
 /**
- * How long a statement of this call may occupy a pooled connection. After `timeoutMs`, the caller still accepts an
- * answer for another `lateMs`. The statement may use only the first half of `lateMs`. The reason is that the statement
- * may hang on a broken connection while the caller's retry waits for a free connection in the same pool. The retry then
- * has the second half.
+ * How long a statement of this call may occupy a pooled connection. After `timeoutMs`, the caller may send a retry, but
+ * still accepts an answer for another `lateMs`. Suppose that the statement hangs on a broken connection, and the retry
+ * waits for a free connection in the same pool. The statement is given up halfway through `lateMs`, so that the retry
+ * still has time to run.
  */
 export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 /**
  * The extra time, on top of `statementMsOf`, for which a call may wait for a connection. Opening a connection takes
- * several round trips. The factor is below 0.5, so the wait fails before the caller stops accepting answers. If the
- * pool is full, the caller therefore receives the error that says so.
+ * several round trips. The whole wait ends after `timeoutMs + 0.9 * lateMs`, shortly before the caller stops accepting
+ * answers. If the pool is full, the caller therefore receives the error that says so.
  */
 export const spareMsOf = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 

@@ -1,9 +1,12 @@
-// Decodes the keys of stores that allow few characters in a name, and so escape the other bytes.
+// Decodes escaped keys. Some stores allow only a few characters in a name, so all other bytes of a key are escaped.
 
 /** `ignoreBOM` keeps a byte order mark at the start of a key. */
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
-/** Reads `marker` with two hexadecimal digits as one byte. Returns undefined unless the bytes are valid UTF-8. */
+/**
+ * An escaped byte is `marker` followed by two hexadecimal digits. Returns the decoded key, or undefined if its bytes
+ * are not valid UTF-8.
+ */
 export function unescapeKey(text: string, marker: string): string | undefined {
   const bytes: number[] = []
   for (let place = 0; place < text.length; place++) {

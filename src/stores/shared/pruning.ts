@@ -7,7 +7,7 @@ import { warn } from '../../core/warnings.js'
 
 /** The size of the first pass. Every process pays for this pass, however short its life. */
 const FIRST_PASS_ROWS = 100
-/** The interval is the number of writes between two passes. It grows to at most this multiple of `rowsPerPass`. */
+/** The interval is the number of writes between two passes. The longest interval is `rowsPerPass` times this factor. */
 const INTERVAL_FACTOR_MAX = 16
 /** If a pass deletes less than this share of the rows that it was allowed to delete, the interval doubles. */
 const WORTHWHILE_SHARE = 0.05

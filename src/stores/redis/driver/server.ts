@@ -48,7 +48,7 @@ export interface ServerOptions {
 
 export class Server {
   readonly driver: Driver
-  /** Whether messages are sent only to the shard of their key. Known after `ready`. */
+  /** Whether Pub/Sub is sharded (SPUBLISH): a message reaches only the shard of its key. Known after `ready`. */
   sharded = false
   /**
    * Whether the server is a Cluster, where all keys of a command must be in one slot. A standalone client can reach a
@@ -71,8 +71,8 @@ export class Server {
   }
 
   /**
-   * Returns a promise for the check of the server's version and mode. After one check has passed, returns undefined, so
-   * that callers need not wait. Throws if the client cannot send commands.
+   * Checks the server's version, and whether the server is a Cluster. Returns a promise until a check has passed. From
+   * then on it returns undefined, so that callers need not wait. Throws if the client cannot send commands.
    */
   ready(): Promise<void> | undefined {
     const why = this.driver.unusable()

@@ -49,8 +49,9 @@ let lastNumber = 0
 
 /** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
 export function beginCall(prefix: string): Call {
-  // The number follows the clock. With a plain counter, a virtual machine that is restored from a snapshot would repeat
-  // both call keys and numbers, so its new calls would look like repeats.
+  // The number is based on the clock. Suppose that it were a plain counter, and a virtual machine were restored from a
+  // snapshot. The process would use the same call keys and numbers again, and the server would mistake its new calls
+  // for repeats.
   lastNumber = Math.max(lastNumber + 1, systemClock.wallMs() * 1_000)
   return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
 }

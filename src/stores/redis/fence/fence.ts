@@ -85,7 +85,7 @@ const CLOCK_TOKEN_MIN = 1e14
  */
 const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
-/** The most application scripts whose SHA is cached. */
+/** The limit on the number of application scripts that are cached with their SHA. */
 const SCRIPTS_MAX = 500
 /** How many birth marks are written at a time. */
 const MARKS_AT_ONCE = 256
@@ -148,8 +148,8 @@ if redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') then return 1 end
 local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
 return math.floor(born / 1000) == time[1] * 1000 + math.floor(time[2] / 1000) and 1 or 0`)
 /**
- * `install` repeats its script until the server's clock reaches the next millisecond, which takes far fewer calls than
- * this. The limit ends the loop if the server's clock stands still.
+ * `install` repeats its script until the server's clock reaches the next millisecond. Normally a few repeats are
+ * enough. This limit ends the loop if the server's clock stands still.
  */
 const INSTALL_REPEATS_MAX = 200
 
@@ -192,8 +192,9 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   }
 
   /**
-   * A server may turn out to be a Cluster only when it refuses a command. `work` then runs again, and adds hash tags to
-   * its keys.
+   * Runs `work`, and runs it again if its error reveals that the server is a Cluster. A Cluster behind a single address
+   * can look like a standalone server until it refuses a command with CROSSSLOT. That error sets `server.clustered`, so
+   * the second run builds its key names with hash tags.
    */
   async function retryIfCluster<Answer>(work: () => Promise<Answer>): Promise<Answer> {
     const { clustered } = server

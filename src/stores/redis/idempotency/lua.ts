@@ -4,9 +4,10 @@
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /**
- * After a claim is withdrawn or its run is forgotten, a delayed `begin` with that claim may still arrive. To refuse
- * that request, the record is kept for this many µs beyond the run's expiry, or from the present if that is later. The
- * same duration as ENDED_RETENTION_MS in idempotency/protocol.ts.
+ * A caller may withdraw its claim, or end its run without storing a result. A delayed `begin` with that claim may still
+ * arrive afterwards, and must be refused. So the record is kept for this many µs. The time counts from the run's
+ * expiry, or from now if the run has already expired. ENDED_RETENTION_MS in idempotency/protocol.ts is the same
+ * duration.
  */
 const ENDED_US = '60000000'
 
@@ -107,7 +108,10 @@ const BEFORE_FINISH = `local ending, keptMs = ARGV[1] + 0, ARGV[2]
 local keptUntil = now + keptMs * 1000
 local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
 
-/** Most runs return or throw. For those, a fast path replaces only the fields that change. */
+/**
+ * Most runs end with a result to store: a returned value or a thrown error. For these runs, a fast path replaces only
+ * the fields that change.
+ */
 const FINISH = `${READ}
 if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
   local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('${FORM}', v)

@@ -1,6 +1,7 @@
 // Idempotency records in Redis, timed by the server's clock. A run is one execution of the caller's function. After a
 // run has finished, its record is kept for `retentionMs`, and then expires in Redis. If the process crashes, the run
-// expires instead of finishing. Its record is kept for `retentionMs` too, since the key would otherwise look unused.
+// expires instead of finishing. The record of an expired run is also kept for `retentionMs`, so that the next caller
+// learns that the function may already have run.
 
 import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
@@ -75,7 +76,10 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   const batcher = new Batcher(server)
   let large = 0
 
-  /** Runs an operation on one key. `read` converts the reply here, because a `then` in the caller costs a promise. */
+  /**
+   * Runs an operation on one key, and converts the reply with `read`. If each caller converted the reply in its own
+   * `then`, every operation would allocate one more promise.
+   */
   function run<T>(call: ScriptCall, key: string, args: readonly string[], read: (reply: unknown) => T): Promise<T> {
     if (closed) return Promise.reject(recordsClosedError())
     return batcher.run(call, prefix + key, args).then((reply) => {

@@ -10,9 +10,9 @@ export const BATCH_MAX = 128
 /** Urgent batches are small, so that the server can execute one batch while this process writes the next. */
 const URGENT_BATCH_MAX = 16
 /**
- * If a Cluster refuses a batch, the slot is probably migrating, and the next batch would be refused too. So the next
- * operations with the same slot and the same `ScriptCall` are sent one by one. Batching resumes after this many calls
- * of `#flush` have included such operations.
+ * If a Cluster refuses a batch, the slot is probably migrating, and the next batch would be refused too. So batching
+ * pauses for that group of operations (same slot, same `ScriptCall`), and they are sent one by one. The pause lasts for
+ * this many flushes. Only flushes that contain an operation of the group are counted.
  */
 const UNBATCHED_TIMES = 32
 

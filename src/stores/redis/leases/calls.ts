@@ -83,7 +83,8 @@ export function rareOfAcquire(request: Omit<AcquireRequest, 'key'>): string {
 
 /**
  * Encodes the rarely used options of a renewal as one argument. A renewal that records a local handover sends the new
- * holder's token and the previous holder's claim. A renewal with the option `last` sends the word `last`.
+ * holder's token and the previous holder's claim. The final renewal of a claim, which may shorten the lease, sends the
+ * word `last`.
  */
 export function rareOfRenewal({ succeeds, last }: RenewRequest): string {
   if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`

@@ -8,7 +8,8 @@
 // for new entries.
 //
 // The parts of an indexed record are, in this order:
-// - The front: the fixed part of the record, and the first four fields of its MessagePack tail.
+// - The front: everything before the lists. It has the record's binary fields (the "fixed part" in lua-record.ts),
+//   followed by the first four MessagePack fields.
 // - The three lists. `ended` begins with an extra gap that contains the directory. The directory has the offsets of the
 //   lists and of their indexes. Offsets count from 0.
 // - One string with two indexes for each list. The buckets are a hash table with linear probing, which finds an entry

@@ -1,4 +1,5 @@
-// Lua code for the three lists in the record of a key: ended claims, waiters and shared holders.
+// Lua code for the three lists in the record of a key: the waiters, the shared holders, and the ended claims. An ended
+// claim was withdrawn or revoked, for example. The record remembers such a claim in order to refuse a late acquire.
 //
 // A small record is loaded whole, and all entries of a list are then in the Lua array `added`. A large record has
 // indexes (lua-index.ts), and its entries are read from Redis only when they are needed. In that case `count` is the
@@ -7,7 +8,7 @@
 // These functions change only Lua tables. The script stores the changes at its end, with `write` of lua-record.ts. A
 // script that fails before `write` leaves the record unchanged.
 
-/** The operations on a list. On an indexed list, only `all` takes longer as the list grows. */
+/** The operations on a list. If the list is indexed, `all` is the only operation whose cost grows with the list. */
 export const LISTS = `
 -- time and limit are the fields of an entry with its expiry and its limit. A ninth field would double the table.
 local function newList(time, limit)

@@ -1,10 +1,10 @@
 // Lua code that reads and writes the record of a key. The record is one Redis string, so Redis cannot lose only a part
 // of it, and it lies in one slot of a Cluster. The string has these fields, in this order:
 // - One byte for the kind: 0xF1 without a tail, 0xF2 with a tail, 0xF3 with shared holders in the tail. Versions of
-//   Holdfast that lack the option `limit` refuse 0xF3.
+//   Holdfast that do not support shared holders (the option `limit`) refuse 0xF3.
 // - The expiry, the token and the number of changes. An expiry of 0 means that the key has no exclusive holder.
-// - The holder's claim, and the claim that was released last. A release may do no more than set the expiry to 0. If the
-//   expiry is 0 and the first of these two fields is not empty, that field is the claim that was released last.
+// - The holder's claim, and the claim that was released last. The fast path of a release updates neither field: it only
+//   sets the expiry to 0. So if the expiry is 0 and the holder's claim is not empty, that claim was released last.
 // - The time of the grant, the ttl, and the holder's name.
 // - The optional tail, in MessagePack: [revoked, meta, reserved until, watched, ended claims, queue, shared holders,
 //   writes].
@@ -32,7 +32,10 @@ export const PEEK_BYTES = 1_024
 export const PEEK = `v, isWhole = redis.pcall('GETRANGE', key, '0', '${PEEK_BYTES - 1}'), false
   if v.err then v, isWhole = redis.pcall('GET', key) or '', true end`
 
-/** A record gets indexes above this number of entries, and loses them when it shrinks to a quarter of this number. */
+/**
+ * A record with more entries than this is large, and gets indexes. The indexes are dropped when the record shrinks to a
+ * quarter of this number.
+ */
 const PLAIN_ENTRIES_MAX = 32
 
 /**

@@ -300,9 +300,9 @@ end
 `
 
 /**
- * The arguments are `force` and a unique id of the call. A client may resend the call after the key has got a new
- * holder. So the script stores the id and its answer among the ended claims. A resent call gets the stored answer and
- * revokes nothing.
+ * The arguments are `force` and a unique id of the call. If the answer is lost, a client may resend the call. By then
+ * the key may have a new holder, whose lease must not be revoked. So the script stores the id and the answer in the
+ * record's list of ended claims. A resent call gets the stored answer and revokes nothing.
  */
 export const REVOKE = `${DESCRIBE}
 local s, foreign = read(KEYS[1])
@@ -361,8 +361,8 @@ return { page[1], names }
 `
 
 /**
- * Marks the key as watched, unless the claim is in the queue. The script that frees a watched key publishes a wake-up
- * if the queue is empty.
+ * Marks the key as watched. When a watched key is freed and its queue is empty, a wake-up is published on the key's
+ * channel. If the claim is in the queue, this script does nothing, because queued claims get their own wake-ups.
  */
 export const WATCH = `
 local s = read(KEYS[1])
@@ -374,8 +374,8 @@ return 1
 `
 
 /**
- * Deletes the records of free keys that were unused for the given number of ms. A record is kept if it has an unexpired
- * waiter or ended claim, or if its token is ahead of the clock.
+ * Deletes the records of free keys that were unused for the given number of ms. A record is kept while one of its
+ * waiters or ended claims has not expired. It is also kept while its token, a timestamp, is ahead of the clock.
  */
 export const PRUNE = `
 local count, older = 0, tonumber(ARGV[1])

@@ -76,9 +76,9 @@ return out
 `
 
 // The fast paths let Redis keep a record for `keptMs`, which is the lease's ttl plus the retention. The client sends
-// that sum as text, because converting a number to text in Lua takes time. Tokens are timestamps, and a record must be
-// kept for the retention after the time of its token as well. If a token is more than one ttl ahead of the clock,
-// `keptMs` is too short for that. The fast paths leave such a token to the general protocol.
+// that sum as text, because converting a number to text in Lua takes time. There is a second rule: a token is a
+// timestamp, and its record must be kept until that timestamp plus the retention. If a token is more than one ttl ahead
+// of the clock, `keptMs` is too short for this rule. The fast paths leave such a token to the general protocol.
 
 const BEFORE_ACQUIRES = `
 local holder, ttl, keptMs, floorName = ARGV[1], ARGV[2] + 0, ARGV[3], ARGV[5]

@@ -113,9 +113,9 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     replicas,
     replicasTimeoutMs: checkInteger('replicasTimeoutMs', options.replicasTimeoutMs ?? 1_000, { min: 1 }),
   })
-  // The inbox is the Pub/Sub channel on which this store receives its wake-ups. Other channels are named after keys. A
-  // key cannot contain NUL, so the names cannot collide. In a Cluster, a message stays in the shard of its key and
-  // might not reach the inbox, so the store has no inbox there.
+  // The inbox is the Pub/Sub channel on which this store receives its wake-ups. Each key also has a channel, named
+  // after the key. The name of the inbox contains NUL, which no key may contain, so the names cannot collide. In a
+  // Cluster, a message stays in the shard of its key and might not reach the inbox, so the store has no inbox there.
   const inbox = driver.cluster ? '' : `${prefix}\0${random.claim()}`
   const watches = watchesOf({ client, server, prefix, inbox, clock, random })
   /** Used if the server reports no id. */
