@@ -9,8 +9,8 @@ import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
  * If a retry is sent just before the call times out, its answer may come too late, and the outcome is then unknown. So
- * retries stop early. The unused time is this share of the time that is left when the retries begin, but at least
- * `RESERVED_MS_MIN` and at most `RESERVED_MS_MAX`.
+ * the end of the call's time is reserved, and no retry starts in it. The reserve is `RESERVED_SHARE` of the time that
+ * is left before the first retry, kept between `RESERVED_MS_MIN` and `RESERVED_MS_MAX`.
  */
 const RESERVED_SHARE = 0.25
 const RESERVED_MS_MIN = 100
@@ -51,8 +51,8 @@ export class Batches<Op, Reply> {
   }
 
   /**
-   * Resolves to the result of `read`. A locked row is retried for `lockedMs` at most. The method is not async, which
-   * saves a promise for each operation.
+   * Sends the operation, and resolves to `read(reply)`. While the row is locked, the operation is sent again, for at
+   * most `lockedMs`. The method is not async, which saves a promise for each operation.
    */
   run<Answer>(
     op: Op,

@@ -2,7 +2,7 @@
 // So each call gets a unique last parameter. The text stays the same, so the prepared statement can be reused.
 import { systemRandom } from '../../../core/random.js'
 
-/** Generating a random string is slow. So this many calls reuse one random string, and each appends a counter. */
+/** How many calls share one random string, because generating a string is slow. Each call appends a counter. */
 const CALLS_PER_DRAW = 64
 
 let drawn = ''

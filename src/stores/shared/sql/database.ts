@@ -32,8 +32,8 @@ export class Database<Answer extends Result = Result> {
   readonly #schema: Schema
   readonly #options: DatabaseOptions
   /**
-   * Whether this process has seen the tables exist. After all tables are dropped, the database looks as if they had
-   * never been installed. This flag lets the process recognize that case as lost data.
+   * Whether this process has seen the tables exist. If all tables are dropped later, the database looks like a new one.
+   * Only this flag then shows that data was lost.
    */
   #hasSeenTables = false
 
@@ -99,7 +99,7 @@ export class Database<Answer extends Result = Result> {
     )
   }
 
-  /** Creates, repairs and migrates the tables, also with `migrate: false`. Concurrent calls share one run. */
+  /** Creates, repairs and migrates the tables, even if `migrate` is false. Concurrent calls share one run. */
   readonly install: () => Promise<void> = singleFlight(async () => {
     const endMonoMs = this.#options.clock.monoMs() + INSTALL_TIMEOUT_MS
     for (let attempt = 1; ; attempt++) {
@@ -112,8 +112,8 @@ export class Database<Answer extends Result = Result> {
   })
 
   /**
-   * A caller that found the tables missing calls this to install them. With `migrate: false`, it throws instead. If the
-   * engine can create tables inside a transaction, the caller may pass the application's transaction as `tx`.
+   * Installs the tables after a statement has found them missing. Throws if `migrate` is false. If the engine can
+   * create tables inside a transaction, the caller may pass the application's transaction as `tx`.
    */
   async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)

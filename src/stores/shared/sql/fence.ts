@@ -41,8 +41,8 @@ export function fenceColumnOf(grant: Grant, options: { readonly column?: string 
 }
 
 /**
- * Explains a fenced UPDATE that changed no row. `seen` is the row's fence column, or undefined without a row. Throws
- * StaleTokenError if the row has a bigger token.
+ * Returns the reason why a fenced UPDATE changed no row. `seen` is the token in the row's fence column, or undefined if
+ * the row does not exist. Throws StaleTokenError if `seen` is higher than the grant's token.
  */
 export function whyUnchanged(
   { key, token }: Grant,

@@ -5,11 +5,14 @@ import type { Random } from '../../../core/random.js'
 import type { StoreCapabilities } from '../../../protocol/contract.js'
 
 export interface SqlStoreOptions {
-  /** After how many ms the row of a free key is deleted. Its tokens go on rising. Default: 24 hours. */
+  /**
+   * How long the row of a free key is kept, in ms. The key's tokens keep rising after the row is deleted. Default: 24
+   * hours.
+   */
   readonly retentionMs?: number
   /**
-   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. Default 60,000; two ttls
-   * at least.
+   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. If twice the ttl is
+   * longer, the store uses that time instead. Default: 60,000.
    */
   readonly endedRetentionMs?: number
   /** For timeouts and background work. Default: the system clock. */

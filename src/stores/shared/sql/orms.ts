@@ -69,7 +69,7 @@ const drizzle: Orm = {
   recognizes: (object) => hasMethods(object, 'selectDistinct', 'transaction'),
   isTransaction: (object) => hasMethods(object, 'rollback'),
   send(object, { engine, text, values, returnsRows }) {
-    // Drizzle takes any object with `getSQL`, and asks the result for its text and parameters.
+    // Drizzle accepts any object with `getSQL` as a query. It calls `getSQL().toQuery()` for the text and parameters.
     const query = { getSQL: () => ({ toQuery: () => ({ sql: text, params: [...values] }) }) }
     if (engine === 'sqlite') return returnsRows ? object.all(query) : object.run(query)
     return object.execute(query).then((answer: unknown) => fromDriver(engine, answer))
@@ -85,7 +85,7 @@ const typeorm: Orm = {
   isTransaction: (object) => (object.queryRunner ?? object).isTransactionActive === true,
   async send(object, { text, values }) {
     const answer = await object.query(text, [...values])
-    // An UPDATE on Postgres gives the rows and their number.
+    // For an UPDATE on Postgres, TypeORM returns the pair `[rows, count]`.
     return Array.isArray(answer?.[0]) ? answer[0] : answer
   },
 }

@@ -47,7 +47,7 @@ export function decodeRow(
 export const rounded = (begun: Begun): Begun =>
   begun.is === 'running' ? { ...begun, remainingMs: Math.ceil(begun.remainingMs) } : begun
 
-/** How often an operation is repeated when other clients change the record at the same time. */
+/** The limit on attempts at one operation, while other clients keep changing the record. */
 export const ATTEMPTS_MAX = 20
 
 export const keptChangingError = (): StoreError =>

@@ -52,7 +52,7 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
     this.#options = options
   }
 
-  /** Like `run`, in the version in use. */
+  /** Like `run`, but builds the statement for the version that this store uses. */
   runVersioned(statement: Versioned, call: Call): Promise<Answer> {
     return this.attempt(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
   }
@@ -84,8 +84,8 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
     }
     this.#pin()
     const spentMs = clock.monoMs() - startMonoMs
-    // The version check and the upgrade took time. After a timeout, the client waits another `lateMs` for a late
-    // answer. If that extra wait covers the time spent, the request keeps its whole timeout.
+    // The version check and any upgrade have used `spentMs` of the call's time. The client still accepts an answer up
+    // to `lateMs` after the timeout. So `spentMs` is subtracted from the timeout only if it has reached `lateMs`.
     if (call?.timeoutMs === undefined || spentMs < (call.lateMs ?? 0)) return send(call)
     return send({ ...call, timeoutMs: call.timeoutMs - spentMs })
   }

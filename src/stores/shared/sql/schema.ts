@@ -40,7 +40,10 @@ export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, mis
   nextStep: `${loss}. Exclude Holdfast's tables from migrations and cleanup scripts`,
 })
 
-/** Warns that data was lost if an installation had to restore tables. `before` was read before that installation. */
+/**
+ * Call this after an installation, with the condition of the tables `before` it. If the installation was a repair,
+ * warns that data was lost.
+ */
 export function reportRepair(clock: Clock, schema: Schema, before: Condition): void {
   if (before.missing.length > 0 && before.wasInstalled) warn(clock, repairTrouble(schema, before.missing))
 }

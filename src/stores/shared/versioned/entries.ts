@@ -87,9 +87,9 @@ export interface VersionedRecords<Read extends Versioned = Versioned> {
   /** Reads the latest record, or null if there is none. */
   read(key: string, call?: CallOptions): Promise<Read | null>
   /**
-   * Writes `record`, provided that the stored record still has the version of `over`. If `over` is null, creates the
-   * record. Returns the new record, or undefined if another client wrote first. For a grant, the backend chooses a
-   * token above all earlier tokens of the key. Only a grant may return NotYet.
+   * Replaces the stored record with `record`. `over` is the record that the caller last read, or null to create the
+   * record. Returns the new record, or undefined if another client has written since that read. For a grant, the
+   * backend chooses a token above all earlier tokens of the key. Only a grant may return NotYet.
    */
   write(
     key: string,

@@ -35,9 +35,10 @@ export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbe
 }
 
 /**
- * Returns the record to store for a state. Waiters count the record's ttl from the latest grant or renewal. So these
- * two writes store the lease's remaining time as the ttl. For example, a lease with 20 s left is renewed with a ttl of
- * 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored ttl.
+ * Returns the record to store for a state. Waiters restart their countdown of the record's ttl at each grant or
+ * renewal. So a grant or renewal stores the lease's remaining time as the ttl. For example, a lease with 20 s left is
+ * renewed with a ttl of 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored
+ * ttl.
  */
 export function recordOf(
   state: KeyState,

@@ -142,9 +142,9 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
         cache.delete(key)
         continue
       }
-      // The caller may have stopped waiting during the read, for instance because a repeated request was answered
-      // first. The holder may since have sent its last renewal, which sets the expiry to the end of `minHoldMs`. A
-      // write from this old call could move that expiry, so the call writes nothing.
+      // An aborted call must not write. For example, the read above is slow, so the client repeats its request and
+      // aborts this call. The holder then finishes early, and shortens its lease to end with `minHoldMs`. A late write
+      // from this call could extend the lease again.
       if (!isCached && call?.signal?.aborted === true)
         return failed(new StoreError(`"${key}" was not written: the caller has stopped waiting`, { outcome: 'none' }))
       const kind = kindOf(answer, before, state)
@@ -189,9 +189,9 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     answer.is === 'held' ? 'other' : after.changes > before.changes ? 'grant' : 'renewal'
 
   /**
-   * Guesses from wall clocks whether the holder has stopped renewing. A record looks abandoned if it was written more
-   * than a ttl ago. It also looks abandoned if its write time is more than a ttl in the future. This machine's clock is
-   * checked first. If the record looks abandoned by that clock, the check is repeated with the server's clock.
+   * Guesses from wall clocks whether the holder has stopped renewing. A record looks abandoned if its write time is
+   * more than a ttl away from the current time, in either direction. This machine's clock is checked first. If the
+   * record looks abandoned by that clock, the check is repeated with the server's clock.
    */
   async function looksAbandoned(key: string, { record, writtenAtMs }: Versioned): Promise<boolean> {
     const { ttlMs, keptUntilMs } = record

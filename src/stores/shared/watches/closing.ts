@@ -15,7 +15,10 @@ export class Closing {
     this.#ends.clear()
   }
 
-  /** Yields the values of `begin` until the store closes or the signal aborts, and then removes its listener. */
+  /**
+   * Runs one watch, and yields its values. `begin` starts the watch. The signal that `begin` receives aborts when the
+   * store closes or when the caller's `signal` aborts.
+   */
   async *until<Value>(
     signal: AbortSignal,
     begin: (signal: AbortSignal) => AsyncIterable<Value>,

@@ -13,8 +13,8 @@ export interface PolledWatchesOptions {
   /** The most watchers in one poll. The remaining watchers go first in the next poll. Default: no limit. */
   readonly batchMax?: number
   /**
-   * A cheap read whose result changes when another process writes. As long as the result stays the same, each watcher
-   * is polled only once.
+   * A cheap read whose result changes when another process writes. A watcher that has been polled is not polled again
+   * until the result changes.
    */
   version?(): unknown
   /** Returns one boolean for each entry of `watched`, in the same order: whether that claim might get its key. */

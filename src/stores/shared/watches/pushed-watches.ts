@@ -27,7 +27,10 @@ export interface PushConnection {
   /** Resolves when the subscription is in place. Omit it if the connection has one fixed channel. */
   subscribe?(channel: string): Promise<unknown>
   unsubscribe?(channel: string): Promise<unknown>
-  /** `halfOpen` means that the connection has stopped receiving. Other stores that share it must then reconnect too. */
+  /**
+   * Pass `halfOpen` if the connection has stopped receiving. Other stores that share the connection must then reconnect
+   * too.
+   */
   close(halfOpen?: boolean): void
 }
 
@@ -77,8 +80,9 @@ export class PushedWatches {
   readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
   readonly #channels = new Map<string, Channel>()
   /**
-   * The claims that are queued on the server. Each claim maps to the number of the latest subscription at the time when
-   * its acquire was sent. If the claim's channel was subscribed later than that, a wake-up may have been missed.
+   * The claims that are queued on the server. Each claim maps to the value that `generation` had when its acquire was
+   * sent. If the claim's channel has a higher generation, the channel was subscribed after the acquire was sent. A
+   * wake-up may have been missed in between.
    */
   readonly #queued = new Map<string, number>()
   /**
@@ -262,7 +266,7 @@ export class PushedWatches {
     this.#probe = probe
     this.#probedMonoMs = this.#options.clock.monoMs()
     this.#options.probe(probe, name).catch(() => {
-      if (this.#probe === probe) this.#probe = undefined // A probe that was not sent must not time out.
+      if (this.#probe === probe) this.#probe = undefined // Sending failed, so stop waiting for this probe.
     })
   }
 

@@ -34,7 +34,7 @@ export class Watcher implements AsyncIterableIterator<undefined> {
     this.#take()?.resolve({ done: true, value: undefined })
   }
 
-  /** Ends the watch with an error, once. */
+  /** Ends the watch. One call of `next` rejects with the error, and later calls report the end. */
   fail(error: unknown): void {
     if (this.#ended) return
     const next = this.#take()

@@ -10,8 +10,9 @@ import { LOG_BYTES } from '../leases/schema.js'
 import { closeQuietly, rollbackQuietly, type SqliteDatabase, type SqliteDatabaseClass } from './client.js'
 
 /**
- * The size of the log at which a checkpoint is due. Other processes may use the file with an SQLite version that has
- * the bug fix. Those processes checkpoint automatically at LOG_BYTES. The doubled size lets them go first.
+ * The size of the log at which a checkpoint is due. Another process may use the file with an SQLite version that has
+ * the bug fix. That process checkpoints automatically at LOG_BYTES. This threshold is higher, so that the automatic
+ * checkpoint comes first.
  */
 const DUE_BYTES = 2 * LOG_BYTES
 

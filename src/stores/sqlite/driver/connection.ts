@@ -196,8 +196,9 @@ export class Connection {
   }
 
   /**
-   * The time for the fast path, which runs an operation as a single statement: the machine's clock plus the cached
-   * offset. Another process may have raised the offset, so each such statement compares it with the offset in the file.
+   * Returns the time for the fast path, which runs an operation as a single statement. The time is the machine's clock
+   * plus the cached offset. Another process may have raised the offset in the file. So each fast-path statement checks
+   * that the file's offset still equals `offsetMs`.
    */
   fastPathTime(): FastPathTime {
     return { nowMs: this.#wallMs() + this.#offsetMs, offsetMs: this.#offsetMs }

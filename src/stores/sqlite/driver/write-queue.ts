@@ -17,23 +17,23 @@ import { failure, isBusy, isRetryable, outcomeOf } from './failure.js'
 /** How long a call without a timeout waits for the lock. */
 export const LOCK_WAIT_MS = 5_000
 
-/** A transaction that has been open for this time is committed, even if more jobs are queued. */
+/** How long a transaction may stay open. It is then committed, even if more jobs are queued. */
 const TRANSACTION_MS = 2
 
-/** After writing for this time, the process yields to the event loop and to other processes. */
+/** How long the process may keep writing before it yields to the event loop and to other processes. */
 const BURST_MS = 5
 
-/** The pause in which another process can take the lock. A waiting process retries at least once in this time. */
+/** The pause in which another process can take the lock. A waiting process retries at least once per pause. */
 const GAP_MS = 2
 
 /** The range of the delay before a retry, when another process has the lock. */
 const RETRY_MS_MIN = 1
 const RETRY_MS_MAX = 2
 
-/** The lock counts as contended for this time after another process was last seen writing. */
+/** How long the lock counts as contended after another process was last seen writing. */
 const CONTENDED_MS = 100
 
-/** A burst is a series of writes in quick succession. It ends after this time without a write. */
+/** A burst is a series of writes in quick succession. A pause of this length between writes ends the burst. */
 const PAUSE_MS = 1
 
 /** One write operation. */
@@ -192,8 +192,8 @@ export class WriteQueue {
 
   /**
    * Whether the call was aborted. In calls from Holdfast's client, `signal` is an inherited getter that creates the
-   * signal on first use. That costs more than a write on the fast path. Such a call is never aborted when it is queued.
-   * So the getter is read only while the queue is waiting to retry.
+   * signal on first use. Creating a signal costs more than a write on the fast path. The client never submits a call
+   * that is already aborted. So the getter is read only after the queue has had to wait for a retry.
    */
   #isAborted({ call }: Job): boolean {
     if (call === undefined || (this.#busyError === undefined && !Object.hasOwn(call, 'signal'))) return false
@@ -313,7 +313,10 @@ export class WriteQueue {
     return next < jobs.length ? jobs.slice(next) : EMPTY
   }
 
-  /** Returns the jobs to repeat after a rollback. They run separately, so that a bad job cannot fail the others. */
+  /**
+   * Returns the jobs to repeat after a rollback. If a retry cannot fix the error, one of the jobs may have caused it.
+   * Each job is then repeated in its own transaction, so that a bad job cannot fail the others.
+   */
   #rolledBack(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
     this.#connections.discard()
     if (isRetryable(error)) {
