@@ -3,8 +3,9 @@
 // A writer first reads the lease's current claim. It then sends an acquire request that `replaces` that claim. If
 // another process has written in between, a different claim holds the lease, and the store refuses the request.
 //
-// A free lease would be granted to any writer, so the lease must stay held. When a reply is lost, the lock client
-// withdraws its claim, which would free the lease. The register therefore bypasses the client and calls the store.
+// This check works only while the lease is held. If the lease were free, the store would accept any writer, even one
+// that had read an outdated value. The lock client can free a lease: when the reply to an acquire is lost, the client
+// withdraws the claim. The register therefore bypasses the client and calls the store directly.
 
 import { awaitRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'
@@ -60,8 +61,8 @@ export class CasRegister {
         const repeats = new Repeats<Granted | Refused>(context, 'an acquire', this.#times)
         const { answer } = await askPatiently(repeats, (call) => context.store.acquire(request, call))
         if (answer.is === 'granted') return { value, claim: request.claim }
-        // The refusal `new` is no conflict: the Kubernetes store has just created the key's record, and can grant the
-        // key after `remainingMs`.
+        // A refusal with the reason `new` does not come from a competing write. It means that the Kubernetes store has
+        // just created the key's record, and must wait `remainingMs` before it can grant the key.
         if (answer.because !== 'new' || !mayRetry()) return undefined
         await sleep(context.alarms, answer.remainingMs)
       } catch (error) {

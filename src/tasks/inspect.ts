@@ -15,8 +15,9 @@ export function progressKeyOf(key: string, keyBytesMax: number): string | undefi
 }
 
 /**
- * `register` holds the job's last run, and `lease` is the record of the job's own key. If the last run has no recorded
- * end, then either it is still going or its process has died. It is still going if it still holds the lease.
+ * Describes a scheduled job. `register` stores the job's last run, and `lease` is the record of the job's own key. The
+ * last run may have no recorded end. If that run still holds the lease, it is in progress. If not, it was interrupted,
+ * for example because its process died.
  */
 export function scheduleOf(register: LeaseRecord | null, lease: LeaseRecord | null): ScheduleInfo | undefined {
   const progress = storedNumber(register, 'last') === undefined ? undefined : parseProgress(register?.meta ?? null)

@@ -68,7 +68,8 @@ export async function campaign(
     } catch (cause) {
       if (!task.stopped) failure = { cause }
     }
-    // Even after a success, a short pause lets another candidate acquire the lease on a store without a queue.
+    // Pause even if `work` succeeded. On a store that does not queue its waiters, this process would otherwise acquire
+    // the lease again at once, and other candidates would have no chance.
     let pauseMs = PAUSE_MS_MIN
     if (failure === undefined) backoff.reset()
     else {

@@ -17,8 +17,8 @@ export class Member {
   readonly #planner: Planner
   readonly #backoff = new Backoff()
   /**
-   * When this process leaves, the next owners need time to notice the new plan. This process keeps serving its
-   * partitions for up to this long.
+   * The longest time for which this process keeps serving its partitions after it has left the member list. The next
+   * owners need that time to notice the new plan.
    */
   readonly #handoverMs: number
   #membership: Lease | undefined
@@ -64,8 +64,9 @@ export class Member {
       const next = this.#planner.holders.get(plan[partition.number] ?? Number.NaN)
       if (plan[partition.number] === token) partition.assign()
       else if (plan.length === 0) void partition.leave(this.#handoverMs)
-      // A new member may die soon after joining. It then stays listed for a ttl, and the plan keeps assigning
-      // partitions to it. To keep those partitions served, the oldest member watches them and takes any that stay free.
+      // A new member may die soon after joining. The dead member stays listed until its membership expires, and the
+      // plan keeps assigning partitions to it. So the oldest member watches the partitions of every new member, and
+      // takes a partition that stays free.
       else if (next !== undefined) void partition.yieldTo(next, isOldest && next.heldMs < 2 * ttlMs)
     }
 

@@ -15,8 +15,9 @@ import { Term } from './term.js'
 
 export class Ownership {
   /**
-   * The keys are the running calls of `partitions.run` and the running writes of a cache. Calls for the same id run one
-   * at a time. The value of a call is a function that abandons the call, so that the next call for that id can start.
+   * Has one entry for each running call of `partitions.run` and each running cache write, keyed by its promise. Calls
+   * for the same id run one at a time, so a hung call blocks the next call. The function in an entry abandons the
+   * running call, which lets the next call start.
    */
   readonly #calls = new Map<Promise<unknown>, (() => void) | undefined>()
   readonly #group: Group
@@ -26,7 +27,7 @@ export class Ownership {
   #isPrepared = false
   /** When this process began to move the partition to another process. */
   #movingSinceMs: number | undefined
-  /** Set when running calls have made this process cancel a move. Cleared when those calls have ended. */
+  /** Set when a move is cancelled because calls are still running. Cleared when those calls have ended. */
   #blocked: { readonly sinceMs: number; reportedMs: number } | undefined
 
   constructor(group: Group, election: BackgroundTask, lease: Lease, partition: number) {
@@ -82,9 +83,10 @@ export class Ownership {
       return
     }
     this.#movingSinceMs ??= this.#now()
-    // Running calls delay a move by `drainMs` at most. If the move takes longer, the application's `work` function is
-    // ignoring its signal. The election (the background task that holds the lease) reports such work, but only after an
-    // abort. So the election is aborted in this case too.
+    // While calls are running, a move normally ends only the term. It does not abort the election, the background task
+    // that holds the lease. Calls can delay a move by `drainMs` at most. If the move takes longer, the application's
+    // `work` function must be ignoring its signal. The election reports a hung `work` function only after the election
+    // has been aborted. So this method aborts the election in that case, even if calls are running.
     const hasHungWork = this.#now() - this.#movingSinceMs > host.drainMs + pollMs
     if (this.#calls.size === 0 || forceMoves || hasHungWork) this.#election.abort()
     else this.#term.end()

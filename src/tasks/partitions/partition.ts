@@ -19,7 +19,10 @@ import type { PartitionLease } from './types.js'
  * acquired it within one interval.
  */
 const FREE_POLLS = 1.5
-/** While this process watches a partition that is held elsewhere, it inspects it at least once in this many polls. */
+/**
+ * This process may watch a partition that another process holds. At most this many poll intervals pass between two
+ * checks of that partition.
+ */
 const HELD_POLLS = 5
 
 export class Partition {
@@ -60,16 +63,21 @@ export class Partition {
     return this.#now() < this.#failingUntilMs
   }
 
-  /** Starts an election for the lease. If an earlier election is still ending, the call at the next poll starts it. */
+  /**
+   * Called at each poll while the plan assigns the partition to this process. Starts an election unless one exists. If
+   * an aborted election is still ending, a later poll starts the new election.
+   */
   assign(): void {
     this.#role = 'assigned'
     this.#campaign()
   }
 
   /**
-   * Called at each poll while the plan assigns the partition to another member, `next`. If this process owns the
-   * partition, it hands the partition over once `next` waits for the lease. If the partition stays free, this process
-   * takes it in two cases: it owned the partition recently, or `standsIn` is true. Never rejects.
+   * Called at each poll while the plan assigns the partition to another member, `next`. Never rejects.
+   *
+   * If this process owns the partition, it hands the partition over once `next` waits for the lease. If the partition
+   * stays free, `next` may have died. This process then takes the partition, provided that it was a recent owner or
+   * that the caller has chosen it as the substitute for `next` (`standsIn`).
    */
   async yieldTo(next: Holder, standsIn: boolean): Promise<void> {
     this.#role = 'yielding'
@@ -79,8 +87,8 @@ export class Partition {
     try {
       if (election === undefined) await this.#takeIfFree(standsIn)
       else if (election.lease === undefined) election.abort()
-      // A process in a crash loop waits for the lease briefly after each start, and should not get the partition. So
-      // the partition moves only after `next` has been a member for `settleMs`.
+      // `next` may be in a crash loop. It would then wait for the lease after each start, and die soon after getting
+      // the partition. So the partition moves only after `next` has been a member for `settleMs`.
       else if (next.heldMs >= this.#group.settleMs) await this.#moveIfAwaited(election, next)
     } catch {
       // The store failed. The loop in member.ts polls the same store and reports failures.

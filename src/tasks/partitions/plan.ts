@@ -29,8 +29,8 @@ export function nextPlan(previous: Plan, count: number, members: readonly number
     const list = partitionsOf.get(previous[partition]) ?? unowned
     list.push(partition)
   }
-  // If several members tie for the fewest partitions, `fewest` picks the youngest. In a rolling restart, the older
-  // members are about to leave.
+  // If several members tie for the fewest partitions, `fewest` picks the youngest. During a rolling restart, an older
+  // member would leave soon, and the partition would have to move again.
   const fewest = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
   const most = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
   for (const partition of unowned) fewest().push(partition)
@@ -66,5 +66,5 @@ export function decodePlan(value: Json): Plan {
   return (owners.match(/../g) ?? []).map((index) => tokens[Number(index)] ?? Number.NaN)
 }
 
-/** Applications store the result: never change it. */
+/** Never change this mapping: applications store the partition numbers of their ids. */
 export const partitionOf = (id: string, count: number): number => mixedHash(id) % count

@@ -6,7 +6,10 @@ import { InvalidArgumentError } from '../../core/errors.js'
 import type { Group } from './group.js'
 import { decodePlan, encodePlan, isSamePlan, nextPlan, type Plan } from './plan.js'
 
-/** Rebalancing waits for a stable member list. If the list keeps changing, the wait ends after this many `settleMs`. */
+/**
+ * Rebalancing waits until the member list has been stable for `settleMs`. If the list keeps changing, the wait ends
+ * after `SETTLE_TIMES_MAX * settleMs`.
+ */
 const SETTLE_TIMES_MAX = 6
 
 const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count

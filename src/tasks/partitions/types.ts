@@ -59,9 +59,12 @@ export interface Partitions {
 /** The methods that a cache with `owners` needs, in addition to the public methods. */
 export interface KeyOwners extends Partitions {
   /**
-   * Returns the lease for a cache write. While a partition is moving to another process, `leaseOf` returns undefined.
-   * This method still returns the lease then, if a call of `run` for this id is in progress. Whenever it returns a
-   * lease, the partition does not move until `ended` resolves, with the same limits as for a call of `run`.
+   * Returns the lease for a cache write. This is normally the result of `leaseOf`. But when a partition starts to move
+   * to another process, `leaseOf` returns undefined, although a call of `run` may still need to write. So this method
+   * returns the lease as long as a call of `run` for this id is in progress.
+   *
+   * If this method returns a lease, the write delays a move until `ended` resolves. The limits on that delay are the
+   * same as for a call of `run`.
    */
   leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined
 }

@@ -6,7 +6,8 @@ import type { Context } from '../../client/context.js'
 import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
 
 /**
- * If the two clocks differ by no more than this, schedules use the machine's clock, which the application reads too.
+ * Up to this difference between the two clocks, schedules use the machine's clock. A run then starts at the time that
+ * the application sees in `Date.now()`.
  */
 const TOLERANCE_MS = 10_000
 /** A reading of the store's clock is reused by all schedules for this long. */
@@ -17,7 +18,7 @@ export class Calendar {
   /** The store's clock showed `storeMs` when the client's `timeline.now()` was `atMs`, give or take `errorMs`. */
   #measured: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
   #measuring: Promise<void> | undefined
-  /** When the store last answered, with a time or without one. */
+  /** When the store last answered a request for its time. An answer that contains no time counts too. */
   #answeredMs = Number.NEGATIVE_INFINITY
 
   constructor(context: Context) {

@@ -46,8 +46,8 @@ export interface SqliteFencePredicate {
   readonly value: number
   /**
    * Interprets the result of the UPDATE. `changes` is its number of changed rows. `read` returns the row's fence
-   * column, or undefined if the row is missing. Throws StaleTokenError if the row has a higher token (G7). `not
-   * matched` means that another condition of the WHERE clause was false.
+   * column, or undefined if the row is missing. Throws StaleTokenError if the row has a higher token (G7). The result
+   * `not matched` means that another condition of the WHERE clause was false.
    */
   verify(
     changes: number | bigint,
@@ -134,18 +134,19 @@ export function sqliteFence(options: SqliteFenceOptions = {}): SqliteOrmFence {
   claim TEXT NOT NULL
 ) WITHOUT ROWID, STRICT`
 
-  // (resource, token, claim): changes a row if the grant is admitted.
+  // Takes (resource, token, claim). The statement changes a row only if the grant is admitted.
   const admitText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?)
 ON CONFLICT (resource) DO UPDATE SET token = excluded.token, claim = excluded.claim
 WHERE excluded.token > token OR (excluded.token = token AND excluded.claim = claim)`
 
-  // (resource, token, claim, token, token, claim) → resource, admitted, asked, ok. Always returns one row.
+  // Takes (resource, token, claim, token, token, claim), and always returns one row. In that row, `admitted` is the
+  // fence's highest token, `asked` is the grant's token, and `ok` says whether the grant was admitted.
   const statementText = `INSERT INTO ${name} (resource, token, claim) VALUES (?, ?, ?)
 ON CONFLICT (resource) DO UPDATE SET token = max(token, excluded.token),
   claim = CASE WHEN excluded.token > token THEN excluded.claim ELSE claim END
 RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok`
 
-  // (resource) → token, claim
+  // Takes (resource). Returns the fence's highest token and the claim of that token.
   const readText = `SELECT CAST(token AS TEXT) AS admitted, claim FROM ${name} WHERE resource = ?`
 
   const prepared = memoize((db: SqliteFenceDatabase) => db.prepare(admitText), new WeakMap())

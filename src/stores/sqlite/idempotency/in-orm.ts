@@ -34,9 +34,9 @@ export function ormStepOn({ name, sql, loss, clock, prunedMax }: RecordsTable): 
   }
 
   /**
-   * Must run before the record is read. The DELETE takes the database's write lock, so a concurrent request with the
-   * same key waits here until the first request has committed. If the second request began with a read instead, it
-   * would get a snapshot that lacks the first request's record.
+   * Must run before the record is read, because the DELETE takes the database's write lock. If two requests with the
+   * same key run at once, the second request waits here until the first has committed. The second request then finds
+   * the stored record. If it began with a read instead, it would get an older snapshot and miss that record.
    */
   function* deleteExpired(): Steps<void> {
     try {

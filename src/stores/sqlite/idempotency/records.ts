@@ -77,7 +77,10 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
 
   const load = (connection: Connection, key: string) => decodeRecord(connection.read(SQL.load, key)[0])
 
-  /** Returns a token above the key's last token, even if its row was pruned and the clock was set back. */
+  /**
+   * Returns a token above the key's last token. If the key's row was pruned, that token is unknown, and the clock may
+   * have been set back since. In that case the new token must exceed the highest token of all pruned rows.
+   */
   const nextToken = (connection: Connection, nowMs: number) => (previous: number) => {
     const floor = previous > 0 ? previous : Number(connection.read(PRUNED_TOKEN)[0]?.[0])
     return Math.max(floor + 1, microseconds(nowMs))
@@ -178,8 +181,8 @@ export function sqliteRecords(options: SqliteRecordsOptions): Records {
 }
 
 /**
- * Each pruning pass finds the expired records through an index, so it needs no position to continue from. A pass that
- * reaches its limit returns `true` in place of a position, which makes `pruneAll` run another pass.
+ * `pruneAll` runs another pass whenever a pass returns a cursor in `last`. Expired records are found through an index,
+ * so no real cursor is needed. A pass that reaches its limit returns `true` as a dummy cursor.
  */
 const pruningOf = (writes: WriteQueue, call?: CallOptions): Prunable<true> => ({
   start: true,

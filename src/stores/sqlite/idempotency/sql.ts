@@ -5,9 +5,10 @@ import { identifier } from '../driver/application.js'
 import type { Cells, SqliteValue } from '../driver/client.js'
 
 /**
- * `state` is 0 for free, 1 for running and 2 for done. `end_is` says how the user's function ended: 0 if there is no
- * result, 1 if it returned and 2 if it threw. `term_ms` is when the run expires, and `keep_ms` is when the record
- * expires. Both are Unix times in ms.
+ * A row describes the latest run of the user's function for one idempotency key.
+ * - `state` is 0 if the key is free for a new run, 1 if the function is running, and 2 if the run is done.
+ * - `end_is` is 0 if there is no result, 1 if the function returned, and 2 if it threw.
+ * - `term_ms` is when the run expires, and `keep_ms` is when the record expires. Both are Unix times in ms.
  */
 const recordsTable = (name: string): string => `CREATE TABLE IF NOT EXISTS ${name} (
   key TEXT NOT NULL COLLATE BINARY PRIMARY KEY,

@@ -41,8 +41,9 @@ function pruneNextPage(connection: Connection, limit: number, olderThanMs: numbe
 /**
  * Deletes the unused keys among the next `limit` keys.
  *
- * A token is normally the time of its grant in µs, but a key can have a far higher token. Deleting that key's row would
- * force every new key to start above this token. So a row is kept until the clock has reached its token.
+ * A token is normally the time of its grant in µs. But a request with `tokenFloor` can raise a key's token far above
+ * the current time. If that key's row were deleted, every new key would have to start above that high token. So a row
+ * is kept while its token, read as a time, lies in the future.
  */
 function prunePage(connection: Connection, limit: number, after: string, olderThanMs: number): Pass<string> {
   const nowMs = connection.nowMs()

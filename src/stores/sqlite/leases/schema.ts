@@ -1,5 +1,5 @@
-// The file's format, version 1: one row per key, and one row about the file. The samples in test/stores/sqlite/golden
-// guard this format.
+// Creates, checks and repairs the tables in the store's SQLite file. This is version 1 of the file format. Tests
+// compare the format with the samples in test/stores/sqlite/golden.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { prepareReader, rollbackQuietly, type SqliteDatabase } from '../driver/client.js'
 
@@ -58,10 +58,11 @@ PRAGMA user_version = ${FORMAT_VERSION};
 `
 
 /**
- * `holdfast_meta` is created when it is first needed, so files from earlier versions of Holdfast need no migration. The
- * row `pruned_up_to` holds the key after which the next pruning pass starts. The row `has_records` is added when
- * `holdfast_record`, the table of idempotency records, is created. If that table is missing later, the row shows that
- * the table was dropped.
+ * `holdfast_meta` is created when it is first needed, so files from earlier versions of Holdfast need no migration. It
+ * has up to two rows:
+ * - `pruned_up_to` holds the key after which the next pruning pass starts.
+ * - `has_records` says that `holdfast_record`, the table of idempotency records, has been created. If `has_records`
+ *   exists but `holdfast_record` is missing, then `holdfast_record` was dropped.
  */
 export const META_TABLE = 'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
 export const MARK_HAS_RECORDS = `${META_TABLE}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`

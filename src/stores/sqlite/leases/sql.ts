@@ -25,11 +25,17 @@ export const RAISE_OFFSET = 'UPDATE holdfast_file SET offset_ms = ?'
 export const PAGE = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key FROM holdfast_file, holdfast_lease
   WHERE key > ? AND key >= ? AND (claim <> '' OR queue IS NOT NULL OR ?) ORDER BY key LIMIT ?`
 
-/** (after, limit, cutoff) → those of the next `limit` rows that were last written at or before the time `cutoff`. */
+/**
+ * (after, limit, cutoff) → old rows. The query examines the next `limit` rows after the key `after`. It returns a row
+ * if the row was last written at or before the time `cutoff`.
+ */
 export const PRUNE_CANDIDATES = `SELECT offset_ms, pruned_token, ${STATE_COLUMNS}, key
   FROM holdfast_file, (SELECT * FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT ?) WHERE at_ms <= ?`
 
-/** (after, offset) → the last key of a page. No row if the page reaches the end of the table. */
+/**
+ * (after, page size - 1) → the last key of the page that follows the key `after`. Returns no row if less than a full
+ * page remains.
+ */
 export const PAGE_END = 'SELECT key FROM holdfast_lease WHERE key > ? ORDER BY key LIMIT 1 OFFSET ?'
 
 /** Background pruning saves the last key that it examined. The next pass, in any process, continues after that key. */

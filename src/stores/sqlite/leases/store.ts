@@ -53,8 +53,8 @@ export interface SqliteStoreOptions {
   /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
   retentionMs?: number
   /**
-   * How long a withdrawn claim is remembered, in ms. Default 60,000. If twice the key's ttl is longer, that time
-   * applies instead.
+   * How long a withdrawn claim is remembered, in ms. Default 60,000. A claim is always remembered for at least twice
+   * the key's ttl.
    */
   endedRetentionMs?: number
 }
