@@ -29,7 +29,8 @@ export interface TaskHost extends ClientInternals {
   /** The tasks that `close` has to stop. */
   readonly tasks: Set<BackgroundTask>
   /**
-   * Like the client's `inspect`, but it also accepts an answer after the call timeout, and does not look up schedules.
+   * Reads the state of a key. Unlike the client's `inspect`, this method does not look up the key's schedule, and it
+   * still uses an answer that arrives after the call timeout.
    */
   inspect(key: string): Promise<LeaseInfo>
 }
@@ -55,7 +56,7 @@ export class BackgroundTask implements Task {
   readonly key: string
   /** Resolves when the loop has ended. Never rejects. */
   readonly done: Promise<void>
-  /** After `stop` or `close` has aborted this task, that call waits this long for the task to end. */
+  /** How long `stop` or `close` waits for this task to end after aborting it. */
   drainMs: number
   readonly #host: TaskHost
   readonly #controller = new AbortController()
@@ -140,8 +141,8 @@ export class BackgroundTask implements Task {
         alarm = setAlarm(abortedMs + drainMs, onOverdue)
       }
     })
-    // If `work` hangs on a promise, the event loop may become empty, and the process would exit before the alarm fires.
-    // So the alarm keeps the process alive for as long as the task has not been stopped.
+    // If `work` awaits a promise that never settles, the event loop may become empty. The process would then exit
+    // before the alarm fires. To prevent that, the alarm keeps the process alive, but only until the task is stopped.
     const setAlarm = (atMs: number, fire: () => void): Alarm => alarms.set(atMs, fire, !this.stopped)
     const onStop = (): void => {
       if (alarm === undefined || alarm.atMs <= timeline.now()) return

@@ -216,8 +216,9 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
       const onAbort = () => giveUp('aborted while it was under way')
       const onTimeout = () => giveUp(`no answer within ${timeoutMs} ms`)
       const timer = timeoutMs === undefined ? undefined : clock.setTimer(timeoutMs, onTimeout)
-      // With `lateMs`, this timer can outlast the wait of the caller, and must not keep the process alive. While the
-      // caller is waiting, the client has a timer of its own for that purpose.
+      // `lateMs` is a grace period for an answer that arrives after the call's timeout. The caller may stop waiting
+      // before that period ends, so this timer must not keep the process alive. As long as the caller does wait, a
+      // timer of the client keeps the process alive.
       if (call?.lateMs) timer?.keepAlive(false)
       signal?.addEventListener('abort', onAbort)
       const tidy = () => {

@@ -263,8 +263,9 @@ class Link {
   }
 
   /**
-   * Handles an error on one socket, normally by resetting both sockets. If the direction from the failed socket hangs,
-   * or the link is already broken, the other side must not notice the error. The reset is then left to `heal`.
+   * Handles an error on one socket. `faults` applies to the data that comes from that socket. Normally both sockets are
+   * reset. But if that data is held back by `hang`, or if the link is already broken, the other side must not notice
+   * the error. In those cases `heal` resets the sockets later.
    */
   #failed(faults: Faults): void {
     if (faults.hung) this.broken = true

@@ -38,7 +38,10 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   return { pattern: pattern.trim(), timezone }
 }
 
-/** As in crontab, each fixed time of day runs exactly once, even when daylight saving skips or repeats its hour. */
+/**
+ * Imports croner and builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
+ * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
+ */
 export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timetable> {
   const { Cron } = await import('croner')
   const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })

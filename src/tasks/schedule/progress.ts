@@ -5,7 +5,7 @@ import { latestTime, type NextTime } from './times.js'
 
 export const PROGRESS_SUFFIX = '#last'
 
-/** A run: its scheduled time, and how many of its starts count towards `STARTS_MAX`. */
+/** A run's scheduled time, and how often the run was started. A start that a shutdown interrupted is not counted. */
 export type Run = { readonly time: number; readonly starts: number }
 
 /**
@@ -30,9 +30,8 @@ export type Progress = {
   /** With `restartInterrupted`: the run that was started and has not ended. */
   readonly unfinished?: Run
   /**
-   * The first scheduled time after `last`, as computed by the process that wrote this record. The schedule may be
-   * changed later, and the new schedule may have times between `last` and `next`. Those that passed before the change
-   * do not count as missed runs.
+   * The first scheduled time after `last`, as computed by the process that wrote this record. If another process
+   * computes a different time, that process knows that the schedule has changed. See `dueAfter`.
    */
   readonly next?: number
   readonly run?: RunRecord
@@ -54,12 +53,12 @@ export type Decision =
   | { readonly is: 'start' | 'restart'; readonly run: Run }
 
 export const STARTS_MAX = 3
-/** If a process was up at the scheduled time, it may start the run this late, even if `maxLateMs` is smaller. */
+/** A process that was up at the scheduled time may start the run up to 5 s late, even if `maxLateMs` is smaller. */
 export const ON_TIME_MS = 5_000
 /**
- * An interrupted run is restarted only if it is recent. After a crash, its age is counted from its start, because the
- * time of the crash is unknown. A long run could then exceed `maxLateMs` before it even crashed. So the age limit for a
- * restart is at least this value.
+ * An interrupted run is restarted only if its age is at most `maxLateMs` or one day, whichever is longer. `maxLateMs`
+ * alone would be too strict. The time of a crash is unknown, so the age of a crashed run is measured from its start. A
+ * run that crashes after two hours of work is thus already two hours old.
  */
 const RESTART_LATE_MS_MIN = 86_400_000
 /**
@@ -80,16 +79,15 @@ export function parseProgress(value: Json): Progress | undefined {
   }
 }
 
-/**
- * Whether the stored `next` comes from a different schedule, that is, this process's schedule has no run at that time.
- */
+/** True if the stored `next` is not a time of this process's schedule. A different schedule must have produced it. */
 export function isForeign({ last, next }: Progress, rules: Rules): boolean {
   return next !== undefined && rules.next(last) !== next && rules.next(next - 1) !== next
 }
 
 /**
- * Returns the time after which runs can be due. Normally that is `last`. After a change of the schedule it can be
- * later. For example, if a daily job becomes hourly at noon, the hours of that morning are not missed runs.
+ * Only scheduled times after the returned time can be due. Normally this function returns `last`. If the schedule has
+ * changed, the result can be later than `last`. For example, a daily job last ran at midnight and becomes hourly at
+ * noon. The hours of that morning must not count as missed runs.
  */
 export function dueAfter(progress: Progress, rules: Rules): number {
   const { last, next } = progress

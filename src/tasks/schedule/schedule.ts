@@ -17,7 +17,7 @@ const SAME_NAME = 'this client has another schedule of that name, and each time 
 export class Schedules {
   readonly #host: TaskHost
   readonly #calendar: Calendar
-  /** The latest task of each name, until it ends. */
+  /** For each schedule name, the task that was added last. A task is removed when it ends. */
   readonly #tasks = new Map<string, BackgroundTask>()
 
   constructor(host: TaskHost) {

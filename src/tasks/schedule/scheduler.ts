@@ -54,7 +54,8 @@ interface Stored {
 /** The pause between checks while a run is due or running, and another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 /**
- * Timers pause while the machine is suspended, and ignore clock changes. So a long sleep rereads the clock this often.
+ * Timers pause while the machine is suspended, and they ignore changes of the clock. A single long timer could thus
+ * fire at the wrong time of day. So the scheduler wakes up at this interval and reads the clock again.
  */
 const CLOCK_CHECK_MS = 30_000
 /** Stored progress that lies more than this far in the future is reported. */
@@ -72,21 +73,24 @@ export class Scheduler {
    */
   readonly #shutdown = new AbortController()
   /**
-   * Rebuilt before each check. `upSinceMs` is the wall-clock time of the `schedule` call, so it shifts whenever the
-   * clock is corrected.
+   * Rebuilt before each check, because the wall clock may have been corrected. `upSinceMs` must follow such a
+   * correction, so it is recomputed as the current time minus the time that has elapsed since the `schedule` call.
    */
   #rules!: Rules
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number | undefined
   /**
-   * True once this process has seen or written its own schedule's next time in the register. Another process with a
-   * different schedule may overwrite that time. The flag then stays true, so that the two processes do not keep
-   * overwriting each other.
+   * True once the register has held the next time of this process's schedule. While the flag is false, this process
+   * tries to write that time. The flag is never reset. If it were, two processes with different schedules would
+   * overwrite each other's next time again and again.
    */
   #isAnnounced = false
   /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
-  /** Counts the calls of the job's function. `minHoldMs` applies only to a lease under which the function ran. */
+  /**
+   * Counts the calls of the job's function. `#check` uses the count to tell whether the function ran under a lease. If
+   * the function did not run, the lease is released at once, regardless of `minHoldMs`.
+   */
   #runs = 0
   #failuresInARow = 0
   /** True from the write that records a start until the lease is released. */
@@ -154,8 +158,9 @@ export class Scheduler {
   /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
   async #check(): Promise<boolean> {
     const { reports, next, leaseOptions } = this.#job
-    // Read the register first, and acquire the lease only if there is something to do. A process with a slow clock
-    // checks late. If it always acquired the lease, it could block another process from starting the next run.
+    // Read the register first, and acquire the lease only if there is something to do. Suppose that a job runs every
+    // second, and this process's clock is a second slow. This process then wakes up for a run that is already done,
+    // just when the other processes want to start the next run. If it acquired the lease, it would block them.
     const { stored, exists } = await this.#read()
     const { progress } = stored
     const afterMs = dueAfter(progress, this.#rules)
@@ -171,7 +176,8 @@ export class Scheduler {
       ...leaseOptions,
       signal,
     })) as LeaseHandle | null
-    if (lease === null) return false // The holder may die before it starts the run, or before it ends it.
+    // If another process holds the lease, check again soon. That process may die before the run is complete.
+    if (lease === null) return false
     const runsBefore = this.#runs
     try {
       return !lease.signal.aborted && (await this.#advance(lease, stored, !exists || !this.#isAnnounced))
@@ -225,8 +231,9 @@ export class Scheduler {
   }
 
   /**
-   * Writes the next time of this process's schedule to the register. After a change of the schedule, this overwrites
-   * the old schedule's next time. If that time passed before this process came up, its run is reported as skipped.
+   * Writes the next time of this process's schedule to the register. After a change of the schedule, the register still
+   * holds the time of the old schedule's next run. If that old run was already due before this process came up, the run
+   * is reported as skipped.
    */
   async #announce(lease: Lease, stored: Stored): Promise<boolean> {
     const { progress } = stored
@@ -326,7 +333,10 @@ export class Scheduler {
     return { outcome, durationMs: Math.round(timeline.now() - startedMs), passed }
   }
 
-  /** Writes the register. Failed requests are repeated for one ttl at most, and only until the signal aborts. */
+  /**
+   * Writes the register. A failed request is retried for one ttl at most. The retries end earlier if the lease's signal
+   * aborts or the task is stopped.
+   */
   async #write(lease: Lease, progress: Progress, previous: Stored): Promise<Stored | undefined> {
     const { timeline } = this.#host.context
     const untilMs = timeline.now() + this.#job.ttlMs

@@ -22,8 +22,8 @@ export type Schedule = string | CronSchedule | number | Timetable
 export type NextTime = (afterMs: number) => number
 
 /**
- * When daylight saving ends, a cron library that is asked for the next time after T can return a time before T. It is
- * then asked again with T plus each of these offsets, until it returns a time after T.
+ * When daylight saving ends, an hour repeats, and a cron library's `nextRun(T)` can return a time before T. In that
+ * case `nextTimeOf` adds these offsets to T, one at a time, until `nextRun` returns a time after T.
  */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
@@ -47,7 +47,10 @@ export function nextTimeOf(when: number | Timetable): NextTime {
   }
 }
 
-/** Returns the latest scheduled time in (afterMs, untilMs]. It bisects, because the span can hold millions of times. */
+/**
+ * Returns the latest scheduled time in (afterMs, untilMs]. Uses a binary search, because the range can contain millions
+ * of scheduled times.
+ */
 export function latestTime(next: NextTime, afterMs: number, untilMs: number): number | undefined {
   let latest: number | undefined
   let upperMs = untilMs

@@ -4,7 +4,8 @@ import type { LeaseOptions } from '../../client/options.js'
 
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
-  // Two minimums apply: see `ON_TIME_MS` and `RESTART_LATE_MS_MIN` in progress.ts.
+  // In two cases a run may start later than a small `maxLateMs` allows. See `ON_TIME_MS` and `RESTART_LATE_MS_MIN` in
+  // progress.ts.
   /**
    * How late a run may start. With 0, a run is skipped if all processes were down at its scheduled time. Default
    * 3,600,000 (an hour).

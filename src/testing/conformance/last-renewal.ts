@@ -5,7 +5,7 @@ import { check, equal } from './check.js'
 import { grantAndExpire, outlast } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
-/** Sends a last renewal. Returns how long the store keeps the key taken. */
+/** Sends a last renewal, and returns the ttl that the store granted. */
 async function renewedLast(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
   const outcome = await w.renew(claim, { ttlMs, last: true })
   check(outcome.is === 'renewed', `the last renewal should be renewed, but is ${outcome.is}`)

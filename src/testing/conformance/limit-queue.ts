@@ -1,7 +1,6 @@
-// Cases for the queue of a key that several claims may hold at once (option `limit`). The store must not grant a
-// request if that would leave no room for an earlier waiter. When there is room for several waiters, the store must
-// wake them all. In this file, a "reader" is a request with a high limit, and a "writer" is a request with a limit of
-// 1.
+// Cases for the queue of a key that several claims may hold at once (option `limit`). A new request must not take a
+// place that an earlier waiter needs. When there is room for several waiters, the store must wake them all. In this
+// file, a "reader" is a request with a high limit, and a "writer" is a request with `limit: 1`.
 import type { CaseDefinition } from './case.js'
 import { equal } from './check.js'
 import { outlast, patient, polling } from './steps.js'

@@ -54,8 +54,9 @@ export const records: readonly CaseDefinition[] = [
       const grant = await w.granted(a)
       await w.passMs(w.ttlMs / 2)
       const held = await w.refused(b, 'held')
-      // Half of `w.ttlMs` has passed, but the bound subtracts only 0.4 of it. A quorum store needs this slack: it
-      // grants as soon as a majority has answered, and its other nodes may start the lease a little later.
+      // The case has waited for `0.5 * w.ttlMs`, but requires `remainingMs` to drop by only `0.4 * w.ttlMs`. A quorum
+      // store needs this slack: it grants as soon as a majority has answered, and its other nodes may start the lease a
+      // little later.
       const most = grant.ttlMs - 0.4 * w.ttlMs + w.store.capabilities.ttlMsGrain
       check(held.remainingMs <= most, `remainingMs should be at most ${most}, but is ${held.remainingMs}`)
       await w.withdraw(a)

@@ -1,5 +1,5 @@
-// The requests, set-ups and checks that several files of cases share. As methods of `ConformanceWorld`, these helpers
-// would become part of the public API.
+// Requests, set-ups and checks that are shared by several files of cases. They are plain functions, because every
+// method of `ConformanceWorld` is part of the public API.
 import type { Granted } from '../../protocol/contract.js'
 import { check } from './check.js'
 import type { AcquireOverrides, ConformanceWorld } from './world.js'

@@ -161,7 +161,7 @@ export class ConformanceWorld {
     return holders
   }
 
-  /** Runs a function for each item, 25 at a time, since the first grant of a key is slow in some stores. */
+  /** Calls `run` for each item. Up to 25 calls run concurrently, because some stores are slow to grant a new key. */
   async forAll<One>(all: readonly One[], run: (one: One) => Promise<unknown>): Promise<void> {
     for (const part of chunks(all, AT_ONCE)) await Promise.all(part.map(run))
   }
@@ -217,8 +217,8 @@ export class ConformanceWorld {
   }
 
   /**
-   * Waits until the watches are ready. A store that needs time to subscribe signals that it is ready with a first
-   * wake-up. Other stores never send that wake-up, so this method returns after about 1.5 ttls even without it.
+   * Waits until the watches are ready. Some stores need time to subscribe, and send a first wake-up when they are
+   * ready. Other stores send no such wake-up, so this method waits for about 1.5 ttls at most.
    */
   async subscribed(...watching: readonly Watching[]): Promise<void> {
     const stepMs = Math.max(1, Math.floor(this.ttlMs / 10))

@@ -7,7 +7,7 @@ import { firstOf } from './store-view.js'
 
 export function deadlines({ facts, allows }: History): Violation | undefined {
   if (allows.twoBelieve === true) return undefined
-  /** The claims whose `held` has been false. */
+  /** The claims for which a process has read `lease.held` as false. Such a lease must never be held again. */
   const over = new Map<string, Fact>()
   return firstOf(facts, (fact, view) => {
     if (fact.is === 'looked' && !fact.held) over.set(fact.claim, fact)
