@@ -1,4 +1,5 @@
-// `createUi`: the page as a request handler, for Node's own requests and for web-standard ones.
+// `createUi` makes the HTTP request handler that serves the dashboard page. The handler accepts both Node's requests
+// and web-standard requests.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import { checkBoolean } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'

@@ -101,7 +101,7 @@ export class Dashboard {
     }
   }
 
-  /** Revokes the lease with this token. Returns false, and does nothing, if the key has another holder or none. */
+  /** Revokes the lease with this token. If the key is free or has a different holder, it only returns false. */
   async revoke(key: string, token: number, force: boolean): Promise<boolean> {
     const { poller, options } = this
     options.internals.checkKey(key)

@@ -9,8 +9,8 @@ const KEPT_MS = 86_400_000
 const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
 /**
- * A holder renews when half of its ttl is left. If less than this fraction of the ttl is left, the renewal is overdue.
- * If the lease then disappears around its expiry, the history assumes that it expired.
+ * A holder normally renews when 50 % of its ttl is left. Below 40 %, the renewal counts as overdue. If an overdue lease
+ * disappears around its expiry time, the history assumes that the lease expired and was not released.
  */
 const OVERDUE_SHARE = 0.4
 /**
@@ -19,8 +19,9 @@ const OVERDUE_SHARE = 0.4
  */
 const LATE_SHARE = 0.25
 /**
- * A store's `remainingMs` can be wrong by this much. etcd reports whole seconds. NATS and Kubernetes report no expiry,
- * so the client counts the ttl from the poll at which it first saw the latest renewal.
+ * The largest error that is expected in `remainingMs`. etcd reports only whole seconds. NATS and Kubernetes report no
+ * expiry at all. With these two, the client counts the ttl from the poll that first saw a renewal, and that poll comes
+ * some time after the renewal.
  */
 const EXPIRY_ERROR_MS = 1_000
 /** If a caller gives up and tries again within this time, the two attempts count as one wait. */
@@ -37,7 +38,10 @@ export interface SeenTerm extends Term {
    */
   isRenewed: boolean
   isRevoked: boolean
-  /** The last poll at which a renewal was late, and how long the lease had then gone without a renewal. */
+  /**
+   * `atMs` is the most recent poll that found a renewal late. `unrenewedMs` is how long the lease had gone without a
+   * renewal at that poll.
+   */
   late?: { readonly atMs: number; readonly unrenewedMs: number }
 }
 
@@ -81,10 +85,11 @@ export class KeyHistory {
         const facts = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
         const term = open.get(token) ?? this.#begin({ holder, token, startMs, unseen, end: undefined, ...facts })
         if (!open.has(token)) unseen = 0
-        // When a holder with `minHoldMs` releases early, its client extends the lease one last time and lets it expire.
-        // That extension must not count as a renewal. Usually the extension has a different ttl, which gives it away.
-        // After very short work the ttl can be the same. But then the extension comes in the first quarter of the ttl,
-        // which is too early for a regular renewal.
+        // Suppose that a holder releases before its `minHoldMs` has passed. Its client then extends the lease one last
+        // time, and lets the lease expire. That extension must not count as a renewal. Usually the extension changes
+        // the ttl, and the first condition excludes it. After very short work, the ttl can stay the same. But then the
+        // extension comes in the first quarter of the ttl, too early for a regular renewal, and the second condition
+        // excludes it.
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
@@ -117,7 +122,8 @@ export class KeyHistory {
       return { how, atMs: Math.min(seenMs + term.remainingMs, goneMs) }
     if (how === 'unknown') return { how, atMs: seenMs }
     // A queued caller gets the key at the moment of the release. So if callers were queued, this term ended when the
-    // next term began. Otherwise the time of the release is unknown, and the midpoint serves as an estimate.
+    // next term began. If no caller was queued, the release came at an unknown time between `seenMs` and `goneMs`. The
+    // estimate is halfway between the two.
     const wasHandedOver = goneMs < atMs && (this.record?.waiters.length ?? 0) > 0
     return { how, atMs: wasHandedOver ? goneMs : (seenMs + goneMs) / 2 }
   }

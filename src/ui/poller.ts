@@ -23,7 +23,10 @@ const LIST_TIMEOUT_MS = 120_000
 const CALL_TIMEOUT_MS = 5_000
 /** A browser's request waits at most this long for the store. After that, it is answered with the data read so far. */
 const WAIT_MS = 2_000
-/** With a large store, the first request is answered once this many keys are read. The listing goes on. */
+/**
+ * The first listing of a large store is slow. Once it has read this many keys, the waiting browsers get their answer.
+ * The listing continues in the background.
+ */
 const FIRST_KEYS = 1_000
 
 export class Poller {
@@ -42,7 +45,8 @@ export class Poller {
   #dueMs = Number.NEGATIVE_INFINITY
   #alarm: Alarm | undefined
   /**
-   * The `inspect` calls that are running or ended within the last second, by key. Requests for one key share a call.
+   * The latest `inspect` call of each key. Browser requests for the same key share that call while it runs, and for one
+   * second afterwards.
    */
   readonly #inspections = new Map<string, Promise<LeaseRecord | undefined>>()
   /** Resolves when the first poll has ended, or has read enough keys to show. */

@@ -8,7 +8,7 @@ export interface Thresholds {
   /** A key counts as stuck when callers have waited this long without a new holder. */
   readonly stuckMs: number
   readonly noLeaderMs: number
-  /** A run counts as missed if it has not started this long after its scheduled time. */
+  /** How late a scheduled run must be to count as missed. */
   readonly missedMs: number
 }
 

@@ -16,8 +16,8 @@ import type { Kind, Partitions, Row, Schedule, Term } from './views.js'
 const REGISTER_TTL_MS_MIN = 365 * 86_400_000
 /**
  * A listing reads a schedule's lease first and its register later. If a run starts between the two reads, the listing
- * shows an unfinished run without a lease, which looks like a crash. So for this long after the register was written,
- * an unfinished run is shown as running.
+ * shows an unfinished run without a lease, which looks like a crash. To avoid a false alarm, the page shows an
+ * unfinished run as running if the register was written less than this long ago.
  */
 const JUST_STARTED_MS = 3_000
 const WAITERS_SHOWN = 10
@@ -38,8 +38,8 @@ export interface Snapshot {
 }
 
 /**
- * `current` has the rows to show, and rows with problems come first. `ended` has the keys of locks that were in use
- * earlier and have neither a holder nor a waiter.
+ * Returns the rows to show in `current`, starting with the rows that have problems. `ended` lists the keys of locks
+ * that were used earlier, but have no holder and no waiter any more.
  */
 export function allRows(snapshot: Snapshot): { readonly current: Row[]; readonly ended: string[] } {
   const { history, tasks } = snapshot

@@ -5,8 +5,9 @@ import type { LeaseKind } from '../core/telemetry.js'
 export type Kind = LeaseKind
 
 /**
- * How a lease ended. `stopped-renewing` and `expired` both mean that the lease ran out. With `stopped-renewing`, the
- * holder had been renewing it before. `unknown` means that the polls were too far apart to tell.
+ * How a lease ended. `stopped-renewing` means that the holder renewed the lease for a while, and then the lease ran
+ * out. `expired` means that the lease ran out without a regular renewal. `unknown` means that the polls were too far
+ * apart to tell.
  */
 export type Ending = 'released' | 'stopped-renewing' | 'expired' | 'revoked' | 'unknown'
 
@@ -15,7 +16,7 @@ export interface Term {
   readonly holder: string
   readonly token: number
   readonly startMs: number
-  /** The number of holders just before this term that no poll saw, because they came and went between two polls. */
+  /** A holder can come and go between two polls. This counts such unseen holders since the previous term. */
   readonly unseen: number
   readonly partition?: number
   /** Absent while the key is held. */

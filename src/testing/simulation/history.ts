@@ -4,7 +4,7 @@ import type { LeaseEvent } from '../../core/events.js'
 import type { Granted, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../protocol/contract.js'
 import type { Program } from './kinds.js'
 
-/** The store has taken one atomic step. */
+/** The store has executed one request atomically. */
 export interface Served {
   readonly is: 'served'
   readonly atMs: number
@@ -24,13 +24,16 @@ export interface Served {
   readonly node?: number
   readonly ttlMs?: number
   readonly limit?: number
-  /** Set if the acquire asks for a place in the queue in case of a refusal: the interval at which the caller polls. */
+  /** The interval at which the caller polls. Set only if the caller wants to join the queue when the key is held. */
   readonly pollMs?: number
   /** Whether this is the claim's final renewal, which sets the expiry to `ttlMs` from now even if that is earlier. */
   readonly last?: boolean
   readonly replaces?: string
   readonly force?: boolean
-  /** True if no acquire was sent. A renewal has reported a local handover, and the history records that as a grant. */
+  /**
+   * A process reports a local handover to the store in a renewal. The history then adds a granted `acquire` for the new
+   * holder, although no acquire was sent. `told` is true for such an entry.
+   */
   readonly told?: boolean
   readonly answer: Granted | Refused | RenewOutcome | ReleaseOutcome | LeaseRecord | null | undefined
 }
@@ -151,8 +154,8 @@ export interface History {
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
   /**
-   * What decides when a lease expires: the store's clock, or a majority of nodes. With `observers`, the store has no
-   * clock, and each waiting client measures the ttl itself.
+   * What decides when a lease expires. `store` means the clock of a single store, and `majority` means the nodes of a
+   * quorum. `observers` means the waiting clients: the store has no clock, so each client measures the ttl itself.
    */
   readonly decides: 'store' | 'majority' | 'observers'
   /** With a quorum: how fast the clock of each node runs, relative to true time. */
@@ -166,11 +169,14 @@ export interface History {
 /** Assumptions that a scenario breaks. The guarantees that depend on them are not checked there. */
 export interface Allowances {
   /**
-   * Two holders at once are possible: clocks drift beyond the margin, the store's clock jumps, or a key is freed by
-   * force.
+   * Allows two holders at once. Set if clocks drift by more than the margin, if the store's clock jumps, if the store
+   * loses its data, or if keys are freed by force.
    */
   readonly twoBelieve?: boolean
-  /** An orphaned lease may stay for a ttl: the store loses its data, or its clock jumps back. */
+  /**
+   * Allows an abandoned lease to stay until it expires. Set if the store loses its data, or if the store's clock jumps
+   * back.
+   */
   readonly ghostsStay?: boolean
   /**
    * Nodes of a quorum lose their data. A holder may then be left with fewer than a majority of the nodes. Two holders

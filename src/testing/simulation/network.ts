@@ -38,8 +38,8 @@ interface Fate {
 export class Network {
   weather: NetworkFaults = CALM
   /**
-   * The processes whose requests arrive but whose replies are dropped, and the time at which that ends. The map key is
-   * the slot: the index of the process, which stays the same after a restart.
+   * Maps a process to the time until which all replies to that process are dropped. Its requests still arrive. The map
+   * key is the slot: the index of the process, which stays the same after a restart.
    */
   readonly mutes = new Map<number, number>()
   /**
@@ -285,8 +285,8 @@ export class Network {
   }
 
   /**
-   * Returns the delay of a message. If its process is cut off from the store, the message waits until the cut ends, or
-   * is lost.
+   * Adjusts the delay of a message while the process is cut off from the store. If the cut drops messages, the result
+   * is undefined. If the cut holds messages back, the rest of the cut's duration is added to the delay.
    */
   #throughCut(process: SimulatedProcess, ms: number | undefined): number | undefined {
     const cut = this.cuts.get(process.slot)

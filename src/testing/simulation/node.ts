@@ -70,8 +70,9 @@ export class Node {
   /** Starts the callers of a task. */
   start(task: Task): void {
     for (let i = 0; i < task.callers; i++) {
-      // In a `tryHold` task, only the first caller uses `tryHold`, and the other callers wait with `hold`. This covers
-      // the case that a waiting caller notices an expired lease before the holder does.
+      // In a `tryHold` task, only the first caller uses `tryHold`. The other callers use `hold`, and queue behind the
+      // first. If the first caller's lease expires, a queued caller may notice that before the holder does. The
+      // simulation must cover this case.
       const program = task.program === 'tryHold' && i > 0 ? 'hold' : task.program
       void this.#call({ ...task, program }, `${task.name}.${this.process.name}.${++this.#calls}`)
     }

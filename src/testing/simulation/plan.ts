@@ -50,8 +50,8 @@ export interface PlannedFault {
   readonly name: string
   readonly atMs: number
   /**
-   * If set, the fault is triggered by a step of a call, and `atMs` is ignored. For example, `{ moment: 'holds', nth: 3
-   * }` injects the fault when the process with the index `slot` gets its third lease.
+   * If set, a step of a call triggers the fault, and `atMs` is ignored. For example, with `{ moment: 'holds', nth: 3 }`
+   * the fault occurs when the process with the index `slot` gets its third lease.
    */
   readonly after: { readonly moment: Moment; readonly nth: number } | undefined
   readonly slot: number
@@ -72,7 +72,7 @@ export interface Plan {
   readonly keys: readonly string[]
   readonly weather: NetworkFaults
   readonly safetyMs: number
-  /** For how long new calls still start after the faults have stopped. */
+  /** After the faults have stopped, new calls keep starting for this long. */
   readonly lateMs: number
   /** How many callers of each process ask for each key once the faults have stopped. */
   readonly lastCallers: number
@@ -149,7 +149,8 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
     key,
     callers: program === 'coalesce' ? draws.whole(1, 4) : draws.chance(scenario.crowds) ? draws.whole(2, 5) : 1,
     ttlMs,
-    // A slow clock makes the holder stop late. The margin must be larger than that delay, which builds up over one ttl.
+    // A holder with a slow clock reaches its deadline late: by about 5 % of the ttl if the clock is 5 % slow. The
+    // margin must cover that delay, so scenarios with drift always use the larger margin.
     marginMs: scenario.drift > 0 || draws.chance(0.5) ? ttlMs / 10 : Math.max(40, ttlMs / 20),
     callTimeoutMs: !renew && draws.chance(scenario.patience) ? draws.between(0.3, 2) * ttlMs : 0,
     waitMs: draws.pick([200, 1_000, 5_000, 20_000]),

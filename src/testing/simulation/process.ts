@@ -62,8 +62,8 @@ export class SimulatedProcess {
   }
 
   /**
-   * Runs the callback of a timer or a message. A paused or sleeping process runs it on resuming, and a crashed process
-   * never does.
+   * Runs the callback of a timer or a message. If the process is paused or asleep, the callback waits until the process
+   * resumes. If the process has crashed, the callback is dropped.
    */
   deliver(kind: Due['kind'], run: () => void): void {
     if (this.state === 'running') run()

@@ -53,7 +53,10 @@ export function describeFact(fact: Fact): string {
   return [atMs.toFixed(3).padStart(12), process.padEnd(3), is.padEnd(8), ...details, ...answered].join(' ')
 }
 
-/** Shortens a claim to its start, which identifies the process, and its end, which identifies the claim. */
+/**
+ * Formats a value briefly. Of a claim, only the first and the last few characters are kept. The first characters
+ * identify the process, and the last ones tell the claims of that process apart.
+ */
 function short(value: unknown): string {
   if (typeof value === 'object' && value !== null)
     return Object.entries(value)

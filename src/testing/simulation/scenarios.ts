@@ -8,22 +8,21 @@ import { CALM, type NetworkFaults } from './network.js'
 /** The parameters from which random simulation runs are generated. */
 export interface Scenario {
   readonly about: string
+  /** The number of planned calls, which are called tasks. */
   readonly tasks: number
   /** How often callers use each method of the client, relative to the other methods. */
   readonly programs: Partial<Record<Program, number>>
-  /**
-   * A task is a planned call. `crowds` is the probability that several callers make the call at once. `aborts` is the
-   * probability that the call is aborted.
-   */
+  /** The probability that several callers of one process make the same call at once. */
   readonly crowds: number
+  /** The probability that a caller aborts its call. */
   readonly aborts: number
   /** The probability that the work lasts about a ttl or longer. */
   readonly longWork: number
   /** Limits the duration of long work, which is at most `3 * Math.min(longMs, ttlMs)`. */
   readonly longMs: number
   /**
-   * Applies to tasks without automatic renewal: the probability that the call timeout is about as long as the ttl. With
-   * such a long timeout, a grant can arrive after the lease's deadline.
+   * The probability that a task gets a call timeout about as long as its ttl. With such a long timeout, a grant can
+   * arrive after the lease's deadline. Tasks with automatic renewal never get such a timeout.
    */
   readonly patience: number
   readonly weather: NetworkFaults
@@ -99,8 +98,8 @@ const basic: Scenario = {
 const LOSSY: NetworkFaults = { lost: 0.05, replyLost: 0.06, twice: 0.06, late: 0.06, replyLate: 0.06, lateMsMax: 8_000 }
 
 /**
- * With a short ttl, an orphaned lease expires before its withdrawal is overdue, and no checker notices the orphan.
- * These ttls are long enough.
+ * A client has several seconds to withdraw an abandoned lease before a checker reports the lease. A lease with a short
+ * ttl expires within that time, which would hide a missing withdrawal. These ttls are long enough to reveal it.
  */
 const LONG_TTLS = [15_000, 30_000, 30_000]
 

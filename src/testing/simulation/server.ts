@@ -49,8 +49,9 @@ export class Server {
   /** The data in the Kubernetes scenario. */
   readonly leases: LeaseObjects
   #bornMs = Number.NEGATIVE_INFINITY
-  /** The last recorded token of each key, and the last sender of each claim. */
+  /** The last recorded token of each key. */
   readonly #tokens = new Map<string, number>()
+  /** The last sender of each claim. */
   readonly #senders = new Map<string, Sender>()
   readonly #registers = { plain: new Map<string, Register>(), fenced: new Map<string, Register>() }
 

@@ -52,9 +52,9 @@ class World implements Surroundings {
   #isHealed = false
   #grants = 0
   /**
-   * For each slot, the time before which no new fault may change its clocks. Suppose that a machine sleeps for 5 s and
-   * its wall clock is then set back by 5 s. If the client does not read the clocks in between, the two faults cancel
-   * out. No client could detect the lost time, so the simulation keeps such faults apart.
+   * Two clock faults can cancel out. Suppose that a machine sleeps for 5 s, and its wall clock is then set back by 5 s.
+   * Unless the client reads its clocks between the two faults, it cannot detect the lost time. So the simulation keeps
+   * clock faults apart. This map has the earliest time for the next clock fault of each slot.
    */
   readonly #clockQuietUntilMs = new Map<number, number>()
 

@@ -1,7 +1,9 @@
 // Checks the fence (G7). A fence must refuse a write whose token is lower than the last admitted token. It must also
-// refuse an equal token that comes from another claim. The simulation sends each write to two registers: one with a
-// fence, and a plain one without. The plain register shows whether the fence had anything to refuse. If no former
-// holder overwrites newer data there in a batch of runs, that batch has not tested the fence.
+// refuse an equal token that comes from another claim.
+//
+// The simulated holders write to two copies of their data, called registers. Only one register has a fence. The
+// register without a fence is a control: former holders are expected to overwrite newer data in it. If that never
+// happens in a series of runs, then the fence had nothing to refuse, and those runs have not tested it.
 import type { Fact, History, Violation } from '../history.js'
 
 type Wrote = Extract<Fact, { is: 'wrote' }>

@@ -52,8 +52,9 @@ export const checkers = {
 } as const
 
 /**
- * Most checkers assume that the clock of a single store decides expiry, and that a key has one holder. The checkers in
- * this list do not. Only they are applied to runs with a quorum, a store without a clock, `limit` or lists of keys.
+ * Most checkers assume that the clock of a single store decides expiry, and that each call locks one key exclusively.
+ * That is not true of runs with a quorum, a store without a clock, `limit` or lists of keys. Such runs use only the
+ * checkers in this list.
  */
 const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'fence',

@@ -80,8 +80,8 @@ class KeyView {
     const holders = [...this.#holders.values()].map(({ since }) => since)
     if (!fitTogether(holders)) return ['G1', `${key} has ${holders.length} holders, more than their limits allow`]
 
-    // A new request must not take a place that a waiter needs. If the granted claim was itself a waiter, this checker
-    // does not know its position in the queue, and skips the check.
+    // A new request must not take a place that a waiter needs. The check is skipped if the grant went to a waiter,
+    // because this checker does not know which other waiters were ahead in the queue.
     if (this.#waiters.delete(claim)) return undefined
     const ahead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
     return fitTogether([...holders, ...ahead]) ? undefined : ['G8', `a new request takes a waiter's place in ${key}`]

@@ -17,9 +17,9 @@ function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean
   )
   const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
   if (end?.is !== 'settled') return endsSoon
-  // The history does not record when the caller left the queue, so there are two estimates, and either is accepted. The
-  // estimate from `waitedMs` is wrong if the clock of the process has jumped. `endsSoon` is wrong if the process was
-  // frozen.
+  // The history does not record when the caller left the queue. There are two ways to estimate that time, and both can
+  // fail: `waitedMs` is wrong after a jump of the process's clock, and `endsSoon` is wrong if the process was frozen.
+  // So the caller has given up if either estimate says so.
   return end.waitedMs !== undefined && (asked.atMs + end.waitedMs <= atMs || endsSoon)
 }
 

@@ -1,8 +1,9 @@
 // Checks that no lease is left behind without a caller that uses it (G6). A claim that has ended is never granted
 // again. After the faults have stopped, an abandoned claim holds its key only until the client has withdrawn the claim.
 //
-// An abandoned lease may stay until it expires if a duplicated request granted or extended it. The same applies to the
-// leases of a process that cannot withdraw them, for example because it crashed or its `close()` timed out.
+// In two cases, an abandoned lease may stay until it expires. The first is that the network duplicated a request, and
+// the duplicate granted or extended the lease. The second is that the process cannot withdraw the claim, for example
+// because the process crashed or its `close()` timed out.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
 import { firstOf, type Hold, isGrant, type StoreView } from './store-view.js'
@@ -19,8 +20,9 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const healedMs = facts.find((fact) => fact.is === 'phase' && fact.phase === 'liveness')?.atMs ?? 0
 
   /**
-   * For each process and key: the calls that have not ended, and the newest claim. While such a call exists, the
-   * process may still be trying to acquire the key with the newest claim, so that claim does not count as abandoned.
+   * `open` has the unfinished calls of each process and key, and `newest` has the claim that the process used last.
+   * While a call is unfinished, the process may still be trying to acquire the key with that claim. The claim then does
+   * not count as abandoned.
    */
   const open = new Map<string, Set<string>>()
   const newest = new Map<string, string>()
@@ -93,7 +95,10 @@ function lastHolds(
   return undefined
 }
 
-/** Until when each claim was in use: to the end of its work, or of its `minHoldMs`. */
+/**
+ * Returns the time at which each claim stopped being used. That is when its call has ended and its `minHoldMs` has
+ * passed.
+ */
 function wantedUntil(facts: readonly Fact[]): Map<string, number> {
   const until = new Map<string, number>()
   const least = new Map<string, number>()
@@ -122,7 +127,7 @@ function excusedProcesses(facts: readonly Fact[]): Set<string> {
   const excused = new Set<string>()
   for (const fact of facts) {
     // The fault `step` changes the wall clock of a process. If the clock jumps forward, the process considers its
-    // leases expired while the store still keeps them.
+    // leases expired, and sees no need to withdraw them. But the store still keeps those leases.
     const isGone = fact.is === 'fault' && (fact.fault === 'crash' || fact.fault === 'step')
     const hasGivenUp = fact.is === 'event' && fact.type === 'withdrawal-failed'
     const ranOut = fact.is === 'closed' && fact.about !== 'drained'

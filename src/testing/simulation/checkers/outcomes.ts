@@ -1,6 +1,7 @@
 // Checks that the outcome of the work reaches the caller (G10). A call ends with the result or error of its work, or
 // with a LeaseLostError that carries that result or error. If the client notices before the release that the lease was
-// lost, the call must report the loss. A caller of `coalesce` must get the result of work that began after its call.
+// lost, the call must report the loss. Callers of `coalesce` share one run of the work. A caller must never get the
+// result of a run that had already begun when the caller called `coalesce`.
 import type { Fact, History, Violation } from '../history.js'
 
 type Worked = Extract<Fact, { is: 'worked' }>

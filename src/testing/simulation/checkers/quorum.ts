@@ -79,8 +79,8 @@ interface Demand {
 }
 
 /**
- * Finds the claim that holds the key on a majority of the nodes. Returns the true time at which expiry ends that
- * majority, or undefined if there is no such claim.
+ * Finds the claim that holds the key on a majority of the nodes. Its lease expires on one node after another. Returns
+ * the true time at which too few nodes are left for a majority. Returns undefined if no claim has a majority.
  */
 function majorityEndMs(views: readonly StoreView[], rates: readonly number[], key: string): number | undefined {
   const endsByClaim = new Map<string, number[]>()

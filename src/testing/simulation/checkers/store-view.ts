@@ -36,7 +36,7 @@ export const ENDED_RETENTION_MS = 60_000
 
 export class StoreView {
   readonly #holds = new Map<string, Hold>()
-  /** Maps the claim that received a lease by a local handover to the claim that handed the lease over. */
+  /** The local handovers. Each entry maps the new holder's claim to the previous holder's claim. */
   readonly #before = new Map<string, string>()
   readonly #biggest = new Map<string, Biggest>()
   readonly #withdrawn = new Map<string, Served>()
@@ -48,9 +48,9 @@ export class StoreView {
   }
 
   /**
-   * The key's latest lease. A local handover happens in the process first, and the store learns of it later. In
-   * between, the store still lists the previous claim. If `claim` has received the lease in this way, the result names
-   * `claim` as the holder.
+   * Like `hold`, but allows for a local handover to `claim`. A process hands a lease over first, and tells the store
+   * afterwards. Until then, the store still lists the previous claim. During that time, this method returns the lease
+   * with `claim` as its holder.
    */
   holdFor(key: string, claim: string): Hold | undefined {
     const hold = this.#holds.get(key)

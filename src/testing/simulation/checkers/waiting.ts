@@ -10,8 +10,8 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   /** The waiting calls of each key. */
   const queues = new Map<string, Map<string, { process: string; sinceMs: number }>>()
   /**
-   * Each process and key for which the process has called `lease.detach()`. The check ignores the callers that wait for
-   * that key in that process.
+   * When a process calls `lease.detach()`, `<process> <key>` is added to this set. From then on, the check ignores the
+   * callers that wait for that key in that process.
    */
   const passed = new Set<string>()
   const leave = (key: string, call: string) => queues.get(key)?.delete(call)
