@@ -65,12 +65,9 @@ export class InFlight {
     return this.#counts.every((count) => count === 0)
   }
 
-  /** Resolves when no acquire is in flight to the node. */
+  /** Resolves when the node has answered its acquires in flight. Call it only if `has(index)` is true. */
   settled(index: number): Promise<void> {
-    return new Promise((resolve) => {
-      if (this.has(index)) this.#waiting[index]?.push(resolve)
-      else resolve()
-    })
+    return new Promise((resolve) => this.#waiting[index]?.push(resolve))
   }
 }
 

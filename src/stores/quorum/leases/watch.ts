@@ -36,7 +36,6 @@ export async function* watch(quorum: Quorum, key: string, { claim, signal }: Wat
   }
 
   signal.addEventListener('abort', end)
-  if (signal.aborted) end()
   try {
     const watched = nodes.filter(({ store }) => store.watch !== undefined)
     running = watched.length
