@@ -69,6 +69,19 @@ describe.each(['eventual', 'read-after-write', 'strong'] as const)('with %s', (c
     expect([await versionOf(rows.get(1)), table.loads]).toEqual([2, 2])
   })
 
+  it('a reload that fails is reported, and invalidate resolves', async () => {
+    const { cache, table, rows } = setUp({ consistency })
+    await rows.get(1)
+    table.error = new Error('no connection')
+    await rows.invalidate(1, { reload: true })
+    expect(cache.events).toEqual([{ type: 'load-failed', namespace: 'rows', key: 1, cause: table.error }])
+  })
+
+  it('a missing row is cached even if tags throws without a row', async () => {
+    const { table, rows } = setUp({ consistency, tags: (row) => [row.org.toUpperCase()] })
+    expect([await rows.get(-1), await rows.get(-1), table.loads]).toEqual([undefined, undefined, 1])
+  })
+
   it('maxMemoryBytes evicts entries, and spares one that is read often', async () => {
     const { table, rows } = setUp({ consistency }, { maxMemoryBytes: 20_000 })
     for (const id of range(200)) await rows.getMany([0, id])
@@ -317,4 +330,20 @@ describe('arguments', () => {
     const refusal = { code: 'INVALID_ARGUMENT', message: expect.stringContaining(message) }
     await expect(Promise.resolve().then(call)).rejects.toMatchObject(refusal)
   })
+})
+
+it('hits call ttlMs once for each entry, and again after 10,000 other entries', async () => {
+  let calls = 0
+  const ttlMs = (_: unknown, id: number) => {
+    if (id === 0) calls++
+    return 60_000
+  }
+  const { rows } = setUp({ ttlMs })
+  await rows.getMany(range(10_001))
+  calls = 0
+  for (const _ of range(3)) await rows.get(0)
+  expect(calls).toBe(1)
+  await rows.getMany(range(10_001))
+  await rows.get(0)
+  expect(calls).toBe(2)
 })

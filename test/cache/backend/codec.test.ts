@@ -61,6 +61,7 @@ it.each([
   ['.list', 'holes', { list: new Array(2) }],
   ['', 'named properties', Object.assign([1], { count: 1 })],
   ['', 'symbol', { [Symbol('id')]: 1 }],
+  ['[0]'.repeat(200), 'deeper than 200 levels', JSON.parse('['.repeat(201) + ']'.repeat(201))],
   ['', '16 MiB', 'é'.repeat(2 ** 23)],
 ])('get returns a value uncached, and names the part at "%s": %s', async (path, reason, value) => {
   const cache = openCache()
@@ -143,4 +144,27 @@ it('a value for which the codec returns no text is returned uncached', async () 
   const codec = { encode: () => Buffer.alloc(1) as never, decode: String }
   expect(await cache.namespace('a', { codec }).get(1, () => 1)).toBe(1)
   expect(cache.events).toMatchObject([{ cause: { message: expect.stringContaining('must return a well-formed') } }])
+})
+
+it.each(['codec', 'types.Url'])('a value for which %s.encode throws is returned uncached', async (option) => {
+  const encode = () => {
+    throw new Error('broken')
+  }
+  const cache = openCache({ types: { Url: { ...types.Url, encode } } })
+  const links = cache.namespace('links', option === 'codec' ? { codec: { encode, decode: String } } : {})
+  const link = new URL('app:/a')
+  expect(await links.get(1, () => link)).toBe(link)
+  const message = expect.stringContaining(`${option}.encode threw Error: broken`)
+  expect(cache.events).toMatchObject([{ type: 'not-cacheable', cause: { message } }])
+})
+
+it('callers do not share the changeable parts of a value that the codec has frozen only at the top', async () => {
+  const codec = { encode: JSON.stringify, decode: (text: string) => Object.freeze(JSON.parse(text)) }
+  const lists = openCache({ clock: new VirtualClock() }).namespace('lists', {
+    consistency: 'eventual',
+    codec,
+    load: () => ({ items: [1] }),
+  })
+  for (const item of [2, 3, 4]) (await lists.get(1)).items.push(item)
+  expect([await lists.get(1), lists.stats.loads]).toEqual([{ items: [1] }, 1])
 })

@@ -266,3 +266,41 @@ it.each(['block', 'sleep'] as const)('after a %s of 10 s, the first eventual rea
   clock[pause](10_000)
   expect(await versionOf(rows.get(1))).toBe(2)
 })
+
+it('a write that ends after close reports the invalidation that the store refuses as lost', async () => {
+  const { clock, network, cache, rows } = setUp()
+  const gate = new Gate()
+  const writing = rows.update(1, gate.pass)
+  await gate.reached
+  await clock.advanceUntil(cache.close())
+  network.before = refuse
+  gate.open()
+  await clock.advanceUntil(writing)
+  expect(cache.events.at(-2)).toMatchObject({ type: 'invalidations-lost', count: 1 })
+})
+
+it('a lock that could not be released during an outage is released when the store is back', async () => {
+  const { clock, network, cache, heal } = setUp()
+  const strong = cache.namespace('strong', { consistency: 'strong', writeTimeoutMs: 600_000 })
+  await strong.update(1, async () => {
+    network.before = refuse
+  })
+  await heal()
+  expect(
+    await clock.advanceUntil(
+      strong.update(1, async () => 'written'),
+      1,
+    ),
+  ).toBe('written')
+})
+
+it('invalidate with reload loads nothing during an outage, and its invalidation is delivered later', async () => {
+  const { table, network, rows, direct, heal } = setUp()
+  await rows.get(1)
+  table.write(1)
+  network.before = refuse
+  await rows.invalidate(1, { reload: true })
+  expect(table.loads).toBe(1)
+  await heal()
+  expect(await versionOf(direct.get(1))).toBe(2)
+})

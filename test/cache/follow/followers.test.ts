@@ -6,7 +6,7 @@ import { type ChangedRow, type ChangeMessage, createCache } from '../../../src/c
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { printedWarnings } from '../../core/printed.js'
-import { openCache, range, Table, versionOf } from '../helpers.js'
+import { Gate, openCache, range, Table, versionOf } from '../helpers.js'
 
 async function* streamOf(...messages: ChangeMessage[]) {
   yield* messages
@@ -181,6 +181,18 @@ describe('following an iterable', () => {
     expect(advance.mock.calls.length).toBe(0)
   })
 
+  it('lets timers run while its iterable always has a message ready, so that it can be closed', async () => {
+    const { clock, cache, handlers } = await setup()
+    let count = 0
+    async function* messages() {
+      while (++count < 5_000) yield null
+    }
+    const follower = await cache.follow(messages(), handlers)
+    clock.setTimer(0, () => void follower.close())
+    await clock.advanceUntil(follower.done)
+    expect(count).toBeLessThan(2_000)
+  })
+
   it('reports an iterable that throws, and closes while another one is silent', async () => {
     const { cache, handlers } = await setup()
     const silent = await cache.follow(new Readable({ read() {} }), handlers)
@@ -315,6 +327,19 @@ describe('following a log', () => {
       expect(await versionOf(users.get(1))).toBe(2)
     },
   )
+
+  it('names the tables of the follower that is behind, if there are several followers', async () => {
+    const [printed, clock, stuck] = [printedWarnings(), new VirtualClock(), sourceOf([])]
+    await using cache = createCache({ clock })
+    await cache.follow(sourceOf([]), { users() {} })
+    await cache.follow(stuck, { orders() {} })
+    const gate = new Gate()
+    stuck.read.mockReturnValueOnce(gate.pass().then(() => ({ changes: [], position: '0', ageMs: 0 })))
+    await clock.advance(5_500)
+    await cache.namespace('users').get(1, () => 1)
+    gate.open()
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_FOLLOW_FAILING: .*changes of orders do not/)])
+  })
 
   it('reloads the cached keys of a large batch within 200 ms, and no others', async () => {
     const { clock, cache, table, users } = await setup()

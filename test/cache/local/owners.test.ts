@@ -219,3 +219,27 @@ it('owners refuses keys of several parts and options that contradict it', async 
   expect(() => cache.namespace('a', { owners: {} as never })).toThrow('leases.partition')
   await expect(cache.namespace('a', { owners }).get({ id: 1 }, () => 1)).rejects.toThrow('string or a number')
 })
+
+it('an owner reads the database while the store is down', async () => {
+  const { store, rows, table } = await setup()
+  vi.spyOn(store, 'status').mockRejectedValue(new Error('refused'))
+  await rows.get(1)
+  table.write(1)
+  expect(await versionOf(rows.get(1))).toBe(2)
+})
+
+it("during an outage an owner's loader can read another key, even one that waits for its turn", async () => {
+  const { store, owners, cluster, table } = await setup()
+  vi.spyOn(store, 'status').mockRejectedValue(new Error('refused'))
+  const cache = openCache({ store, clock: cluster.clock, maxFallbackLoads: 1 })
+  const rows = cache.namespace('rows', { owners, load: table.load })
+  const reads = [rows.get(1, () => cluster.advance(1).then(() => rows.get(2))), rows.get(2)]
+  expect(await Promise.all(reads)).toMatchObject([{ id: 2 }, { id: 2 }])
+})
+
+it('an owner returns a value that cannot be cached, and loads it again for the next read', async () => {
+  const { cache, owners } = await setup()
+  const value = { method() {} }
+  const things = cache.namespace('things', { owners, load: () => value })
+  expect([await things.get(1), await things.get(1), things.stats.loads]).toEqual([value, value, 2])
+})

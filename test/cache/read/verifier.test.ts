@@ -89,6 +89,19 @@ it('an invalidation during the second load prevents the report', async () => {
   expect(cache.events).toEqual([])
 })
 
+it('a check whose load fails is reported, and later hits are checked again', async () => {
+  const { clock, cache, table, users, forget } = world()
+  await users.get(1)
+  table.error = new Error('no connection')
+  await users.get(1)
+  await clock.advance(1)
+  expect(cache.events).toEqual([{ type: 'load-failed', namespace: 'users', key: 1, cause: table.error }])
+  table.error = undefined
+  await forget()
+  await clock.advance(10_100)
+  expect(cache.types()).toEqual(['load-failed', 'stale-entry'])
+})
+
 it('a check delays no read, runs alone, and has neither the loader nor the async context of the caller', async () => {
   const transaction = new AsyncLocalStorage<string>()
   const seen: unknown[] = []

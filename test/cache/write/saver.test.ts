@@ -5,6 +5,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import { type PostgresJournalOptions, postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../src/testing/clock.js'
 import { printedWarnings } from '../../core/printed.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { pgPool } from '../../stores/postgres/clients.js'
@@ -218,6 +219,24 @@ it('a delete behind a row lock lets other keys be saved, and a failed delete kee
   await lock.query('commit')
   await deleting
   expect(await items.get(1)).toBeUndefined()
+})
+
+it('a delete of no keys does not call the delete function', async () => {
+  const world = await newWorld()
+  const items = itemsOf(world.newCache(), world.pool, { delete: () => Promise.reject(new Error('called')) })
+  await expect(items.delete([])).resolves.toBeUndefined()
+})
+
+it('a delete that hangs rejects after saveTimeoutMs', async () => {
+  const [world, clock, gate] = [await newWorld(), new VirtualClock(), new Gate()]
+  const options = { everyMs: AT_CLOSE, saveTimeoutMs: 60_000, delete: gate.pass }
+  const deleting = itemsOf(openCache({ clock }), world.pool, options)
+    .delete(1)
+    .catch((error) => error)
+  await gate.reached
+  await clock.advance(60_000)
+  gate.open()
+  expect(await deleting).toMatchObject({ code: 'STORE_ERROR', message: expect.stringContaining('60000 ms') })
 })
 
 it('delete names what it needs', async () => {

@@ -113,6 +113,15 @@ describe('the token', () => {
     rotating.remove()
   })
 
+  it('stays in use if the files of the mount are gone when they are read again', async () => {
+    const clock = new VirtualClock()
+    const emptied = mount(server, jobs, { clock })
+    for (const file of ['token', 'ca.crt']) rmSync(join(emptied.folder, file))
+    await clock.advance(60_000)
+    expect(await acquire(emptied)).toMatchObject({ is: 'granted' })
+    emptied.remove()
+  })
+
   it('a write that is refused for its token is made once, with the new one', async () => {
     const rotating = mount(server, { name: namespace, token: 'old' })
     rotating.write('token', jobs.token)
@@ -200,6 +209,21 @@ describe('the server', () => {
       next = page.metadata?._continue
     } while (next !== undefined)
     expect(found).toEqual(expect.arrayContaining(keys))
+  })
+
+  it('a watch reports its end: without an error if the server ends it, and with the status if it is refused', async () => {
+    const endOfWatch = ({ api }: Mounted) =>
+      new Promise((done) =>
+        api.watch(`/apis/coordination.k8s.io/v1/namespaces/${namespace}/leases`, {}, () => {}, done),
+      )
+    const ending = endOfWatch(pod)
+    await waitUntil('the watch', () => proxy.watches === 1)
+    proxy.endWatches()
+    expect(await ending).toBeNull()
+    await waitUntil('no watch', () => proxy.watches === 0)
+    const stranger = mount(server, { name: namespace, token: 'unknown' })
+    expect(await endOfWatch(stranger)).toMatchObject({ code: 401 })
+    stranger.remove()
   })
 
   it('wakes a waiter by its watch', async () => {

@@ -182,3 +182,14 @@ describe('a slow statement', () => {
     expect(batches().slice(6)).toEqual([['c']]) // the slow one that ended frees no second place
   })
 })
+
+it('a send that throws at once rejects its operations, and later operations are still sent', async () => {
+  const { batcher } = setUp({
+    send(ops) {
+      if (ops.includes('a')) throw none('no connection')
+      return Promise.resolve([...ops])
+    },
+  })
+  await expect(batcher.run('a', {})).rejects.toThrow('no connection')
+  expect(await batcher.run('b', {})).toBe('b')
+})

@@ -17,3 +17,13 @@ it.each([
   for (const error of [byNode(syscall, code), byClientNode(syscall, code)])
     expect(toStoreError(error, { verb: 'update', namespace: 'jobs', name: 'k' })).toMatchObject({ outcome })
 })
+
+it.each([
+  [409, '{"reason":"Conflict","message":"modified"}', 'others write it at the same moment (409 Conflict: modified)'],
+  [502, 'Bad Gateway'.padEnd(600, '.'), `the API server failed (502: ${'Bad Gateway'.padEnd(500, '.')})`],
+])(
+  'the error for status %i gives the reason, and at most 500 characters of a body that is not JSON',
+  (code, body, text) => {
+    expect(toStoreError({ code, body }, { verb: 'update', namespace: 'jobs', name: 'k' }).message).toContain(text)
+  },
+)

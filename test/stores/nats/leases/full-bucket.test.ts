@@ -1,9 +1,9 @@
 // A bucket with a limit of bytes or messages that is full: the error says what to do, and that helps.
 import { jetstreamManager } from '@nats-io/jetstream'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
-import { type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
-import { NatsBench } from '../harness.js'
+import { type NatsKv, type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
+import { counted, NatsBench } from '../harness.js'
 
 let bench: NatsBench
 beforeAll(async () => {
@@ -115,4 +115,29 @@ it('prune() through a bucket that has only the documented methods deletes the na
   await store.release({ ...request, token: 0 })
   expect(await store.prune()).toBe(1)
   expect(await store.inspect('k')).toBeNull()
+})
+
+it('prune() deletes a name if the purge fails, and rejects if the delete fails too', async () => {
+  const bucket = await bench.bucket('unpurged')
+  const store = natsStore(bucket)
+  const request = ask('k')
+  await store.acquire(request)
+  await store.release({ ...request, token: 0 })
+  vi.spyOn((bucket as NatsKv).jsm?.streams ?? expect.unreachable(), 'purge').mockRejectedValue(new Error('no purge'))
+  vi.spyOn(bucket, 'delete').mockRejectedValueOnce(new Error('no delete'))
+  await expect(store.prune()).rejects.toMatchObject({
+    code: 'STORE_ERROR',
+    message: expect.stringMatching(/no delete/),
+  })
+  expect([await store.prune(), await store.inspect('k')]).toEqual([1, null])
+})
+
+it('a reading of the clock writes nothing if the server tells its time, and rejects after a timeout', async () => {
+  const { kv, asked } = counted(await bench.bucket('clock_told'))
+  const status = await kv.status()
+  const streamInfo = { ...status.streamInfo, ts: '2026-01-01T00:00:00.123456789Z' }
+  const told = natsStore({ ...kv, status: async () => Object.create(status, { streamInfo: { value: streamInfo } }) })
+  expect([await told.timeMs?.('k'), asked.writes]).toEqual([Date.UTC(2026, 0, 1) + 123, 0])
+  const silent = natsStore({ ...kv, status: () => Promise.reject(new Error('timeout')) })
+  await expect(silent.timeMs?.('k')).rejects.toMatchObject({ code: 'STORE_ERROR', permanent: false })
 })

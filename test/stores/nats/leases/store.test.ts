@@ -63,6 +63,21 @@ describe('on a server', () => {
     }
   })
 
+  it('a key is missing if the client throws "no message found" instead of returning null', async () => {
+    const { kv } = counted(await bench.bucket('missing'))
+    const get = () => Promise.reject(Object.assign(new Error('no message found'), { code: 10_037 }))
+    expect(await natsStore({ ...kv, get }).inspect('k')).toBeNull()
+  })
+
+  it('a token beyond 2^53 - 1 is refused', async () => {
+    const { kv } = counted(await bench.bucket('huge'))
+    const store = natsStore(kv)
+    await store.acquire(ask('k'))
+    const stored = JSON.parse(new TextDecoder().decode((await kv.get('k'))?.value))
+    await kv.put('k', new TextEncoder().encode(JSON.stringify({ ...stored, token: 2 ** 53 })))
+    await expect(store.inspect('k')).rejects.toThrow('beyond 2^53 - 1')
+  })
+
   it('a value that Holdfast did not write is left alone and reported', async () => {
     const bucket = await bench.bucket('foreign')
     await bucket.put('k', 'something else')

@@ -3,12 +3,13 @@ import { mkdtempSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import Database from 'libsql'
-import { describe, expect, it } from 'vitest'
-import { InvalidArgumentError, type LeaseStore } from '../../../../src/index.js'
+import { describe, expect, it, vi } from 'vitest'
+import { InvalidArgumentError, type LeaseStore, StoreError } from '../../../../src/index.js'
 import { memoryCapabilities, memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { faultyStore, VirtualClock } from '../../../../src/testing/index.js'
+import { Gate } from '../../../cache/gate.js'
 import { isGranted, show, world } from '../world.js'
 
 const stores = (n: number) => Array.from({ length: n }, () => memoryStore())
@@ -270,7 +271,50 @@ describe('records', () => {
   })
 })
 
+it('a node whose method throws at once counts as one failed node', async () => {
+  const clock = new VirtualClock()
+  const acquire = () => {
+    throw new Error('broken')
+  }
+  const nodes = [{ ...memoryStore({ clock }), acquire }, memoryStore({ clock }), memoryStore({ clock })]
+  const store = quorumStore(nodes, { clock })
+  await clock.advanceUntil(store.inspect('k'))
+  const acquiring = store.acquire({ key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 })
+  expect(await clock.advanceUntil(acquiring)).toMatchObject({ is: 'granted' })
+})
+
+it('an attempt that fails late leaves the lease alone that a repeat of its claim has won', async () => {
+  const [clock, gate] = [new VirtualClock(), new Gate()]
+  const nodes = [0, 1, 2].map(() => memoryStore({ clock }))
+  const refuse = () => gate.pass().then(() => Promise.reject(new StoreError('refused', { outcome: 'none' })))
+  const failingOnce = nodes.map((node) => ({ ...node, acquire: vi.fn(node.acquire).mockImplementationOnce(refuse) }))
+  const store = quorumStore(failingOnce, { clock })
+  const request = { key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 }
+  const first = store.acquire(request).catch((error) => error)
+  await clock.settle()
+  expect(await store.acquire(request)).toMatchObject({ is: 'granted' })
+  gate.open()
+  await clock.advanceUntil(first)
+  await clock.advance(1_000)
+  for (const node of nodes) expect(await node.inspect('k')).toMatchObject({ state: 'held', claim: 'a' })
+})
+
 describe('close', () => {
+  it('close rejects with the error of a node, and still closes the other nodes', async () => {
+    const others = stores(2)
+    const broken = { ...memoryStore(), close: () => Promise.reject(new Error('broken')) }
+    await expect(quorumStore([broken, ...others]).close()).rejects.toThrow('broken')
+    await expect(others[1]?.inspect('k')).rejects.toMatchObject({ code: 'STORE_ERROR' })
+  })
+
+  it('a watch ends when all nodes are closed', async () => {
+    const nodes = stores(3)
+    const wakeUps = quorumStore(nodes).watch?.('k', { claim: 'a', signal: new AbortController().signal }) ?? []
+    let count = 0
+    for await (const _ of wakeUps) if (++count === 1) await Promise.all(nodes.map((node) => node.close()))
+    expect(count).toBe(1)
+  })
+
   it('close closes the nodes unless closeStores is false', async () => {
     const kept = stores(3)
     await quorumStore(kept, { closeStores: false }).close()

@@ -116,6 +116,19 @@ describe('leases of ten years that replace each other', () => {
     expect([await holders(), clock.pending]).toEqual([['new', 'new', 'new'], 0])
   })
 
+  it('healing does not replace a short lease on a node, but waits for its end', async () => {
+    const { client, clock, servers, holders } = world(3)
+    const one = client()
+    await servers[0]?.connect().acquire(one.request('short'))
+    one.to[0]?.next('acquire', { dropBefore: 'error' })
+    await clock.advance(1_000)
+    await one.granted('long', { ttlMs })
+    await clock.advance(1_000)
+    expect(await holders()).toEqual(['short', 'long', 'long'])
+    await clock.advance(3 * TTL_MS)
+    expect(await holders()).toEqual(['long', 'long', 'long'])
+  })
+
   it('healing does not replace its own claim on a node that has it with a smaller token', async () => {
     const { client, clock, servers, holders } = world(3)
     const one = client()

@@ -1,6 +1,6 @@
 // The cache on a real Redis that is killed, frozen, full or failed over; and what it sends to Redis and keeps there.
-import { Cluster } from 'ioredis'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { Cluster, type Redis } from 'ioredis'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../../../src/cache/backend/contract.js'
 import type { CacheOptions } from '../../../../src/cache/index.js'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
@@ -301,4 +301,17 @@ describe('in Redis', () => {
       'redisCacheStore(client',
     )
   })
+})
+
+it('a client that throws at once makes reads fall back to the database', async () => {
+  const server = await started(RedisServer.start())
+  const connected = await clientKind('ioredis 6').standalone(server.port)
+  const { cache, rows, table, cachedVersion } = await open(Promise.resolve(connected))
+  await cachedVersion(1)
+  table.write(1)
+  vi.spyOn(connected.client as Redis, 'call').mockImplementation(() => {
+    throw new Error('broken')
+  })
+  expect(await versionOf(rows.get(1))).toBe(2)
+  expect(cache.events[0]).toMatchObject({ type: 'store-down', cause: { code: 'STORE_ERROR' } })
 })

@@ -2,11 +2,19 @@
 // keys of several slots is refused there, so the store and the fence have to find out by themselves that keys have
 // slots.
 import { Cluster, type Redis } from 'ioredis'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import type { Backend } from '../../../../src/cache/backend/contract.js'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { type RedisClient, redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import {
+  type RedisClient,
+  redisCacheStore,
+  redisFence,
+  redisRecords,
+  redisStore,
+} from '../../../../src/stores/redis/index.js'
+import { openCache, range, Table, versionOf } from '../../../cache/helpers.js'
 import { asks, ran } from '../../../idempotency/record-cases.js'
-import { RedisServer } from '../../../servers/redis.js'
+import { cli, type RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
 import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
 
@@ -68,6 +76,17 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
     expect(begun.map(({ attempt }) => attempt)).toEqual(new Array(40).fill(1))
   })
 
+  it('40 cache entries are invalidated and read together', async () => {
+    const [cache, table] = [
+      openCache({ store: redisCacheStore(client, { prefix: `${fresh('cache')}:` }) }),
+      new Table(),
+    ]
+    const rows = cache.namespace('rows', { load: table.load, ttlMs: HOUR_MS })
+    await rows.getMany(range(40))
+    await rows.update(range(40), async () => table.write(7))
+    expect([await versionOf(rows.get(7)), cache.events]).toEqual([2, []])
+  })
+
   it('a fence keeps an older token out, and a client for Clusters finds the same fence', async () => {
     const prefix = `${fresh('fence')}:`
     const fence = redisFence(client, { prefix })
@@ -88,4 +107,54 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
     await fence.set(grantOf(key, 'b', token), key, 'b')
     await expect(fence.set(grantOf(key, 'a', token - 1), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
   })
+})
+
+describe('a user who may not run some commands', () => {
+  async function userWithout(...commands: string[]) {
+    const user = { username: fresh('user'), password: 'secret' }
+    const rules = ['on', '>secret', '~*', '&*', '+@all', ...commands.map((command) => `-${command}`)]
+    expect(await cli(server.port, 'acl', 'setuser', user.username, ...rules)).toBe('OK')
+    return user
+  }
+
+  it.each([
+    [['cluster|myid'], ['job']],
+    [['scan'], 'STORE_ERROR'],
+    [['eval', 'evalsha'], 'STORE_ERROR'],
+  ])('without %j, a listing through a client for Clusters gives %j', async (commands, expected) => {
+    const prefix = `${fresh('listed')}:`
+    const open = (redisOptions = {}) => {
+      const cluster = new Cluster([{ host: '127.0.0.1', port: server.port }], { redisOptions })
+      onTestFinished(() => cluster.disconnect())
+      return redisStore(cluster, { prefix })
+    }
+    await granted(open(), 'job', 'a')
+    const store = open(await userWithout(...commands))
+    const listing = async () => {
+      const keys: string[] = []
+      for await (const { key } of store.list()) keys.push(key)
+      return keys
+    }
+    expect(await listing().catch(({ code }) => code)).toEqual(expected)
+  })
+
+  it("without CLUSTER INFO, the cache's store reports no epoch instead of failing", async () => {
+    const { client, close } = await clientKind('ioredis 6').standalone(server.port, await userWithout('cluster|info'))
+    onTestFinished(close)
+    const store = redisCacheStore(client) as Backend
+    await store.read(['a'])
+    expect(await store.clusterEpoch()).toBe('')
+  })
+})
+
+it('a grant that waits for replicas is written although the Cluster has forgotten its scripts', async () => {
+  const { client, close } = await clientKind('node-redis 6').cluster({ ports: [server.port] } as RedisCluster)
+  onTestFinished(close)
+  const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 1 })
+  const key = fresh()
+  await store.inspect(key)
+  await cli(server.port, 'script', 'flush')
+  await expect(granted(store, key, 'a')).rejects.toThrow('1 replicas were to confirm it')
+  expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
+  await store.close()
 })

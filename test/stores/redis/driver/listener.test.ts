@@ -1,7 +1,11 @@
 // The connection for wake-ups, with every client, on one server, in a Cluster and through Sentinel. It goes through
 // proxies, which cut it or leave it half-open.
+import type { EventEmitter } from 'node:events'
 import { Redis } from 'ioredis'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import type { SubscriberEvents } from '../../../../src/stores/redis/driver/driver.js'
+import { joinListener } from '../../../../src/stores/redis/driver/listener.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
@@ -340,4 +344,36 @@ describe('a wake-up', () => {
     await woken('c')
     ending.abort()
   })
+})
+
+it('a replaced connection that comes up late, and a second close of one store, do not disturb the other stores', () => {
+  const opened: SubscriberEvents[] = []
+  const open = (events: SubscriberEvents) => {
+    opened.push(events)
+    return { subscribe: async () => {}, unsubscribe: async () => {}, close() {} }
+  }
+  const [client, onUp] = [{}, vi.fn()]
+  const leaving = joinListener(client, open, { onUp() {}, onMessage() {} })
+  joinListener(client, open, { onUp, onMessage() {} })
+  leaving.close(true)
+  leaving.close(true)
+  for (const events of opened) events.onUp()
+  expect([opened.length, onUp.mock.calls.length]).toEqual([2, 1])
+})
+
+it('node-redis through Sentinel subscribes again after a refusal, and not when only a replica changes', async () => {
+  const replication = await RedisReplication.start()
+  onTestFinished(() => replication.stop())
+  const { client, close } = await clientKind('node-redis 6').sentinel(replication)
+  onTestFinished(close)
+  const [port, events] = [await replication.primary(), { onUp: vi.fn(), onMessage: vi.fn() }]
+  const subscriber = driverOf(client).subscriber(false, events)
+  onTestFinished(() => subscriber.close())
+  await cli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
+  await expect(subscriber.subscribe('news')).rejects.toThrow('NOPERM')
+  await cli(port, 'acl', 'setuser', 'default', 'allchannels')
+  await subscriber.subscribe('news')
+  ;(client as unknown as EventEmitter).emit('topology-change', { type: 'REPLICA_ADD' })
+  await cli(port, 'publish', 'news', 'hello')
+  await waitUntil('the message', () => events.onMessage.mock.calls.length > 0)
 })

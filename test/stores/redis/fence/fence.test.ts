@@ -194,7 +194,15 @@ describe('bad input', () => {
       await expect(call(), option).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
     expect(await on('exists', `holdfast-fence:of:${grant.key}`)).toBe('0')
     expect(() => redisFence(client, { birthMark: 'no' as never })).toThrow('birthMark must be true or false')
+    expect(() => redisFence(client, { prefix: '{app}:' })).toThrow('prefix must have no braces')
   })
+})
+
+it('a fence runs more different scripts than the 500 that it remembers', async () => {
+  const fence = redisFence(await bench.client(), { birthMark: false })
+  const grant = grantOf(fresh(), 'a', base)
+  const numbers = [...Array(501).keys(), 0]
+  expect(await Promise.all(numbers.map((n) => fence.run(grant, { script: `return ${n}` })))).toEqual(numbers)
 })
 
 describe('in a Cluster', () => {

@@ -184,6 +184,12 @@ describe('redis records', () => {
     await expect(records.begin(asks({ key: 'unconfirmed' }))).rejects.toMatchObject({ outcome: 'unknown' })
   })
 
+  it('refuse calls after close', async () => {
+    const records = redisRecords(connected.client)
+    await records.close()
+    await expect(records.begin(asks())).rejects.toMatchObject({ outcome: 'none', message: 'these records are closed' })
+  })
+
   it('refuse options that are invalid', () => {
     for (const options of [{ prefix: '' }, { replicas: -1 }, { replicasTimeoutMs: Number.NaN }]) {
       expect(() => redisRecords(connected.client, options)).toThrow(/must/)

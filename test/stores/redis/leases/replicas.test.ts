@@ -1,10 +1,11 @@
 // Grants that wait for replicas (the option `replicas`), and what goes on beside them on the application's client.
+import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { asks } from '../../../idempotency/record-cases.js'
 import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
-import { type ClientKind, type Connected, clientKinds } from '../clients.js'
+import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
 
 interface Topology {
@@ -95,6 +96,39 @@ describe('one server without a replica', () => {
     expect(waits).toBe(true)
     await timeOutWait(bench.port)
     await refused
+  })
+
+  it('a store that is closed while a grant waits closes its own connection after the answer', async () => {
+    const client = await bench.client()
+    await granted(redisStore(client), fresh(), 'a') // an unknown script would take a second WAIT
+    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
+    const refused = expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject(unconfirmed)
+    const id = await blockedInWait(bench.port)
+    const closing = store.close()
+    await timeOutWait(bench.port)
+    await Promise.all([refused, closing])
+    await waitUntil('the end of the connection', async () => (await cli(bench.port, 'client', 'list', 'id', id)) === '')
+  })
+
+  it('a grant is written if the user may not run CLIENT INFO', async () => {
+    await cli(bench.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client|info')
+    const user = { username: 'limited', password: 'secret' }
+    const { client } = bench.closing(await clientKind('ioredis 6').standalone(bench.port, user))
+    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const key = fresh()
+    await expect(store.acquire(request(key, 'a'))).rejects.toMatchObject(unconfirmed)
+    expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
+  })
+
+  it('a grant is not written if the question for the selected database gets no answer', async () => {
+    const client = (await bench.client()) as Redis
+    const call = client.call.bind(client) as (...command: unknown[]) => Promise<unknown>
+    client.call = (...command: unknown[]) =>
+      command[0] === 'client' ? Promise.reject(new Error('Connection is closed.')) : call(...command)
+    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const key = fresh()
+    await expect(store.acquire(request(key, 'a'))).rejects.toThrow('Connection is closed')
+    expect(await store.inspect(key)).toBeNull()
   })
 
   it.each(clientKinds)('grants are written to the database that the client has selected: $name', async (kind) => {

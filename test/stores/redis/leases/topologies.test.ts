@@ -51,6 +51,17 @@ describe('in a Cluster', () => {
       await waiter.close()
     })
 
+    it('a listing shows a lease while its slot moves to another node', async () => {
+      const prefix = `${fresh()}:`
+      const own = redisStore(connected.client, { prefix })
+      await granted(own, 'moving', 'a')
+      const listed: string[] = []
+      await cluster.moveSlot(slotOf(`${prefix}moving`), async () => {
+        for await (const { key } of own.list()) listed.push(key)
+      })
+      expect(listed).toEqual(['moving'])
+    })
+
     it('a listing transfers neither the names of free keys nor those of cache entries', async () => {
       const prefix = `${fresh()}:`
       const own = redisStore(connected.client, { prefix })

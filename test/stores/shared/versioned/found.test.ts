@@ -84,3 +84,21 @@ it('a record that goes back to an older state, as after a power failure, begins 
   lost.set('k', before)
   expect(await ask()).toMatchObject({ is: 'held', remainingMs: TTL_MS })
 })
+
+it("if the server does not tell its time, the machine's clock decides that a holder looks dead", async () => {
+  const clock = new VirtualClock()
+  const register = new VersionedRegister()
+  const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
+  const holder = observedStore({ name: 'holder', capabilities, records: register.connect(), clock })
+  await holder.acquire({ key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS })
+  const found = { ...(register.read('k') as Versioned), writtenAtMs: clock.wallMs() }
+  await clock.advance(10 * TTL_MS)
+  const askWith = (serverTimeMs: () => Promise<number>) => {
+    const records = { ...register.connect(), read: async () => found, serverTimeMs }
+    const store = observedStore({ name: 'other', capabilities, records, clock })
+    return store.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
+  }
+  const answer = await askWith(() => Promise.reject(new Error('refused')))
+  expect(answer).toEqual(await askWith(async () => clock.wallMs()))
+  expect(answer).not.toEqual(await askWith(async () => found.writtenAtMs))
+})

@@ -300,3 +300,14 @@ describe('the connection', () => {
     expect(last().subscribed).toEqual(['k'])
   })
 })
+
+it('of more than 20,000 queued claims the oldest is forgotten, and listens on the channel of its key', async () => {
+  const { clock, watch, queue, last } = setUp()
+  for (let i = 0; i <= 20_000; i++) queue('k', `${i}`)
+  watch('k', '1')
+  await clock.settle()
+  expect(last().subscribed).toEqual(['inbox'])
+  watch('k', '0')
+  await clock.settle()
+  expect(last().subscribed).toEqual(['inbox', 'k'])
+})

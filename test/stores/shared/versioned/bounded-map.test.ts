@@ -1,0 +1,8 @@
+import { expect, it } from 'vitest'
+import { BoundedMap } from '../../../../src/stores/shared/versioned/bounded-map.js'
+
+it('a full map evicts the entry that was set longest ago', () => {
+  const map = new BoundedMap<number>(2)
+  for (const key of ['a', 'b', 'a', 'c']) map.set(key, 0)
+  expect([...map.keys()]).toEqual(['a', 'c'])
+})

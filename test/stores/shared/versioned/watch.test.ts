@@ -1,0 +1,21 @@
+import { expect, it, vi } from 'vitest'
+import { wakeUps } from '../../../../src/stores/shared/versioned/watch.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
+
+const parts = {
+  clock: new VirtualClock(),
+  claim: 'a',
+  read: async () => null,
+  availabilityOf: () => ({ mayBeFree: true, leftMs: 0 }),
+}
+
+it('a watch whose signal has aborted ends without asking the backend', async () => {
+  const records = vi.fn(() => [])
+  expect(await wakeUps({ ...parts, signal: AbortSignal.abort(), records }).next()).toMatchObject({ done: true })
+  expect(records).not.toHaveBeenCalled()
+})
+
+it("a watch fails if the backend's watch ends, so that the waiter watches again", async () => {
+  const watch = wakeUps({ ...parts, signal: new AbortController().signal, records: () => [] })
+  await expect(watch.next()).rejects.toThrow('ended by itself')
+})

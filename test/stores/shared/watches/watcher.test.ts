@@ -1,0 +1,10 @@
+import { expect, it } from 'vitest'
+import { Watcher } from '../../../../src/stores/shared/watches/watcher.js'
+
+it('a watch that fails while its consumer is busy throws the first error at the next read, and then ends', async () => {
+  const watcher = new Watcher('a', new AbortController().signal, () => {})
+  watcher.fail(new Error('first'))
+  watcher.fail(new Error('second'))
+  await expect(watcher.next()).rejects.toThrow('first')
+  expect(await watcher.next()).toMatchObject({ done: true })
+})
