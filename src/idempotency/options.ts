@@ -43,7 +43,7 @@ export interface RecordOptions<T> {
   key: string
   /** Distinguishes a repeat from another request with the same key: `fingerprintOf(payload)`. */
   fingerprint: string
-  /** How long the outcome is kept, in ms, by the clock of the records. Default 24 hours. */
+  /** How long the outcome is kept, in ms, by the clock of the database that stores it. Default 24 hours. */
   retentionMs?: number | undefined
   /** Serializes the result. Default: `plainCodec`, which refuses anything but plain data. */
   codec?: Codec<T> | undefined
@@ -210,7 +210,7 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
   }
 }
 
-/** Refuses anything but a store of records, such as a lease store. */
+/** Throws unless the argument is a store of records. For example, it throws if it is given a lease store. */
 export function checkRecords(records: unknown): asserts records is Records {
   checkMethods(
     'records',

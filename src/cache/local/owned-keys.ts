@@ -18,9 +18,9 @@ import type { CacheKey } from '../types.js'
 import { bytesFor, type Item } from './memory-budget.js'
 
 /**
- * A write that has failed in this process may still commit in the database. So the write's entries are not cached for
- * this long after the failure. The commit is possible until the database ends the transaction. `fence.transaction` sets
- * an idle timeout, which makes the database end an abandoned transaction.
+ * How long a write's entries are not cached after the write has failed in this process. The write may still commit
+ * until the database ends its transaction. `fence.transaction` tells the database to end a transaction that has been
+ * idle for 30 seconds. This constant matches that timeout.
  */
 const FAILED_WRITE_MS = 30_000
 
@@ -90,8 +90,8 @@ export class OwnedKeys<Key extends CacheKey, Value> {
 
   /**
    * Rejects with NotOwnerError if this process does not own every key. If the process owns them all, this method delays
-   * any handover of the keys' partitions until the caller calls `end`. After a handover during the write, the next
-   * owner could cache the old row just before the write commits.
+   * any handover of the keys' partitions until the caller calls `end`. Without this delay, another process could become
+   * the owner during the write, and cache the old row just before the write commits.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
     const { promise: ended, resolve: end } = deferred()
@@ -139,9 +139,13 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   /**
-   * Returns the values of the missed keys, and shares loads with other reads. A load that is already running began
-   * before this read, so its value may be outdated. This read waits for that load, and uses the value only if the value
-   * was kept as a valid copy. Otherwise this read joins a load that began during the wait, or starts a new load.
+   * Returns the values of the missed keys, and shares loads with other reads.
+   *
+   * If a key is already being loaded, this read first waits for that load to end. The load usually leaves a valid copy
+   * in memory, and this read returns the copy.
+   *
+   * If there is no valid copy, the row may have changed since the load began. So the key must be loaded again. All
+   * reads that have waited share this second load.
    */
   async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
     if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)

@@ -13,7 +13,8 @@ const HELP = `
 Only this computer can open the page. For a store that only a server can reach:
   ssh -t -L 4680:localhost:4680 SERVER holdfast ui
 To share the page with your team, add it to your application with createUi of holdfast/ui.
-The page remembers 24 hours while this command runs. The demo has the buttons of --actions.`
+The page shows up to 24 hours of history. The history is lost when this command ends.
+With --demo, the page has buttons to stop holders and to free keys, even without --actions.`
 
 interface UiOptions extends StoreOptions {
   port: string

@@ -46,7 +46,10 @@ export interface Connection {
    * supports a fence in its database.
    */
   registers?(place: RegisterPlace): Promise<Registers>
-  /** Checks the server's configuration. Call `ready` first. If `doctorWhenDown` is set, skip `ready`. */
+  /**
+   * Checks the server's configuration. Unless `doctorWhenDown` is true, the caller must first wait for the connection
+   * by calling `ready`.
+   */
   doctor(): Promise<Finding[]>
   /** Compares the server's clock with this machine's. Returns undefined if the server forbids that. */
   clock?(): Promise<ClockReading | undefined>

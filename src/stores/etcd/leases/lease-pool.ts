@@ -158,7 +158,9 @@ export class LeasePool {
     }
     const answeredMs = this.#timeline.now()
     // One leader may create the etcd lease, and a new leader may be elected just before the response. The response
-    // would then carry the new leader's raft term. So the term that was known before the request is preferred.
+    // would then carry the new leader's raft term. If that term were recorded, `isConfirmed` would miss the change of
+    // leader, and would trust keep-alives that may have been lost. So this method records the term from before the
+    // request. It uses the response's term only if no term was known.
     return {
       id: answer.ID,
       seconds: granted,

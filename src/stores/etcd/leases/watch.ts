@@ -1,6 +1,6 @@
-// Wakes a waiting claim when the key may be free. The first waiter in the queue watches the holder. Every other waiter
-// watches the waiter directly ahead, so a release wakes only one client. Each waiter also watches its own queue entry,
-// to learn when the key is reserved for this waiter or when the entry expires.
+// Wakes a waiting claim when the key may be free. The first waiter in the queue watches the holder. Each of the
+// remaining waiters watches the waiter directly ahead, so a release wakes only one client. Each waiter also watches its
+// own queue entry, to learn when the key is reserved for this waiter or when the entry expires.
 //
 // Events can be missed between two watch streams, so the key is read again whenever a stream ends (guarantee G8).
 // Behind a proxy that cannot stream, every stream ends immediately. Streams are therefore reopened with backoff.

@@ -19,9 +19,11 @@ export function tokenBeforeFirst(clock: Clock): number {
 }
 
 /**
- * The lowest token that a grant may have at this moment: the time in µs. `redisFence` reads a token as a time, and
- * refuses a token from before the fence was set up in Redis. Suppose that tokens only counted up from the time at which
- * this process started. A fence that was set up later would then refuse even new tokens.
+ * The lowest token that a grant may have at this moment: the time in µs.
+ *
+ * Tokens must keep up with the clock because `redisFence` reads a token as a time. It refuses a token that is earlier
+ * than the moment at which the fence was set up in Redis. If each grant only added 1 to the previous token, all tokens
+ * would stay close to the time at which the store was created. A fence that was set up later would refuse them all.
  */
 export function leastToken(clock: Clock): number {
   if (clock !== systemClock) return 0

@@ -103,8 +103,10 @@ export class MysqlDriver implements Driver<Answer> {
    * reason, the connection is destroyed and `use` is called with another connection. Eventually the pool has to open a
    * new connection. If `use` fails on that new connection too, this method rejects.
    *
-   * The pool may also return a connection on which the application has left a transaction open. If `use` has written in
-   * that transaction, destroying the connection rolls the write back. `use` is then retried in the same way.
+   * The pool may also return a connection on which the application has left a transaction open. `use` then fails. If
+   * its statement has written, the connection is destroyed, which rolls the write back. `use` is then called with
+   * another connection, as after a failover. If the statement has only read, the connection goes back to the pool, and
+   * this method rejects.
    */
   #lend<T>(
     { label, timeoutMs = DEFAULT_TIMEOUT_MS, spareMs = 0 }: Call,

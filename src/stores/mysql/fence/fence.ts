@@ -60,9 +60,11 @@ export interface MysqlFencePredicate {
    * column. That function returns undefined if the row does not exist. Rejects with StaleTokenError if the row has a
    * bigger token than the grant.
    *
-   * - `not matched`: the token was acceptable, but another condition of the WHERE was false.
-   * - `unchanged`: the row already has the grant's token. Either the UPDATE set the values that the row already had, or
+   * If no row was affected, the result depends on the row's fence column:
+   * - `not matched`: the column is NULL or has a smaller token than the grant. So the fence allowed the write, but
    *   another condition of the WHERE was false.
+   * - `unchanged`: the column already has the grant's token. The UPDATE may have matched the row and set the same
+   *   values again, or it may not have matched. `verify` cannot tell which happened.
    */
   verify(
     affectedRows: number | bigint,
@@ -122,8 +124,8 @@ export interface MysqlFence {
    */
   trigger(options: { readonly table: string; readonly column?: string }): string
   /**
-   * Keeps other clients from being granted the lease until the transaction `tx` ends. The leases must be stored on the
-   * server on which `tx` runs. The holder can still renew and release the lease without waiting.
+   * Until the transaction `tx` ends, no other client can acquire the lease. The leases must be stored on the server on
+   * which `tx` runs. The holder can still renew and release the lease without waiting.
    *
    * Rejects with LeaseLostError if another client has already been granted the lease, and with InvalidArgumentError
    * outside a transaction. If the lease has expired but no other client has acquired it, the call succeeds.

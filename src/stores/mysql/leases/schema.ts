@@ -19,8 +19,10 @@ import { OPERATION_PROCEDURES } from './operations-sql.js'
 const OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
 
 /**
- * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces. The meta table
- * has one row. Its `name` is a UUID for this installation, and a replica has the same UUID.
+ * Keys, claims and holders are binary, since a collation would ignore case, accents or trailing spaces.
+ *
+ * The meta table has one row. Its `name` is a UUID that is generated at the installation, and `serverId` reports it.
+ * Replication copies the UUID. A quorum can therefore detect that one of its nodes is a replica of another.
  */
 const TABLES: readonly string[] = [
   `CREATE TABLE IF NOT EXISTS {leases} (

@@ -103,8 +103,11 @@ export class Installation {
     const { structure, partitions, isRecorded } = await this.#describe(await this.#findTables())
     // A trigger that cannot record a write takes the advisory lock 'missed', and then increments the sequence
     // `_missed`. The new value makes caches clear themselves. But until the write commits, a cache could load the old
-    // row again. So `isBlind` is true while any transaction holds that lock. The lock must be checked after `#describe`
-    // has read the sequence. Otherwise a trigger could run between the two reads, and only its increment would be seen.
+    // row again. So `isBlind` is true while any transaction holds that lock.
+    //
+    // `#describe` has just read the sequence, whose value is part of `structure`. The lock must be checked second. If
+    // it were checked first, it could be found free, and a trigger could run just before the sequence is read. The
+    // cache would then clear itself with `isBlind` false, and could store the old row before the write commits.
     const [open] = await this.#own.catalog(
       `select 1 from pg_locks join pg_database d on d.oid = database where datname = current_database()
       and locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = ${this.#own.lockKey('missed')} limit 1`,

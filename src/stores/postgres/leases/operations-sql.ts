@@ -32,9 +32,9 @@ const keyIs = (key: string) => `l.key = any(array[${key}])`
  * Whether the row's header shows no lock. This check is cheaper than locking the row, but another transaction may lock
  * the row just afterwards. The update then waits for the lock, and its reading of the clock becomes out of date.
  *
- * Only a release can use this check. With an outdated time, a renewal could revive a lease that expired during the
- * wait. An acquire has to wait for transactions that called `fence.whileHeld` for the old lease, and therefore must
- * lock the row FOR UPDATE.
+ * So only a release uses this check. A renewal cannot use it: with an outdated time, the renewal could revive a lease
+ * that has expired. An acquire cannot use it for another reason. The acquire must not grant the key while a transaction
+ * that called `fence.whileHeld` for the old lease is open. Locking the row FOR UPDATE ensures that.
  */
 const UNLOCKED = '(l.xmax = 0 or l.xmax = l.xmin)'
 

@@ -8,7 +8,7 @@ export class Undo {
   readonly #quorum: Quorum
   readonly #request: AcquireRequest
   readonly #state: ClaimState
-  /** The attempt's votes, which it keeps updating. */
+  /** Each node's vote on the acquire. acquire.ts updates this array as the nodes answer. */
   readonly #votes: readonly Vote[]
   readonly #hasLaterAttempt: () => boolean
 
@@ -27,8 +27,10 @@ export class Undo {
   }
 
   /**
-   * Undoes one node's vote. If a later attempt with the same claim is running, that attempt may need the vote. The node
-   * is then only noted in `stray`, and the later attempt decides.
+   * Undoes one node's vote. But the caller may already have started another attempt to acquire with the same claim, and
+   * that attempt may need the vote. In that case, this method only adds the node to `stray`, the set of nodes whose
+   * votes may still have to be undone. The later attempt keeps those votes if it wins the lease, and undoes them if it
+   * is refused.
    */
   vote(index: number): void {
     if (this.#hasLaterAttempt()) {
@@ -41,7 +43,10 @@ export class Undo {
     this.#endOn(index)
   }
 
-  /** Ends the claim on every node that has not refused it. Returns false if another attempt has won the lease. */
+  /**
+   * Ends the claim on every node that has not refused it. If this same claim already holds the lease through another
+   * attempt, this method does nothing and returns false.
+   */
   allVotes(): boolean {
     if (this.#isHeld()) return false
     this.#state.isSpent = true

@@ -11,8 +11,8 @@ import { closeQuietly, rollbackQuietly, type SqliteDatabase, type SqliteDatabase
 
 /**
  * The size of the log at which a checkpoint is due. Another process may use the file with an SQLite version that has
- * the bug fix. That process checkpoints automatically at LOG_BYTES. This threshold is higher, so that the automatic
- * checkpoint comes first.
+ * the bug fix. That process checkpoints automatically at LOG_BYTES. DUE_BYTES is higher than LOG_BYTES, so that the
+ * other process makes its checkpoint first.
  */
 const DUE_BYTES = 2 * LOG_BYTES
 

@@ -10,8 +10,9 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   /** The waiting calls of each key. */
   const queues = new Map<string, Map<string, { process: string; sinceMs: number }>>()
   /**
-   * When a process calls `lease.detach()`, `<process> <key>` is added to this set. From then on, the check ignores the
-   * callers that wait for that key in that process.
+   * Records which process has passed which key to another process with `lease.detach()`. Each entry is the name of the
+   * process, a space, and the key. Once a process has passed a key on, the check ignores that process's waits for the
+   * key.
    */
   const passed = new Set<string>()
   const leave = (key: string, call: string) => queues.get(key)?.delete(call)
