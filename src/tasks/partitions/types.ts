@@ -48,8 +48,8 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. This process serves each partition until its next owner is ready, but
-   * for at most two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. First waits up to two seconds for the next owners to be ready, and
+   * keeps serving during that wait. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */
