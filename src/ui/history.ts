@@ -33,8 +33,9 @@ export interface SeenTerm extends Term {
   remainingMs: number
   ttlMs: number
   /**
-   * True if the holder has made a regular renewal. A lease without one may be meant to expire, so its expiry does not
-   * suggest that the holder has failed.
+   * True if the holder has made a regular renewal. Only then does an expiry suggest that the holder has failed. Other
+   * leases can expire on purpose. For example, if a holder releases before its `minHoldMs` has passed, its client lets
+   * the lease expire.
    */
   isRenewed: boolean
   isRevoked: boolean
@@ -87,9 +88,9 @@ export class KeyHistory {
         if (!open.has(token)) unseen = 0
         // Suppose that a holder releases before its `minHoldMs` has passed. Its client then extends the lease one last
         // time, and lets the lease expire. That extension must not count as a renewal. Usually the extension changes
-        // the ttl, and the first condition excludes it. After very short work, the ttl can stay the same. But then the
-        // extension comes in the first quarter of the ttl, too early for a regular renewal, and the second condition
-        // excludes it.
+        // the ttl, and the first condition excludes it. After very short work, the ttl can stay the same. The second
+        // condition covers that case. `heldMs + remainingMs - ttlMs` is the time from the grant to the latest
+        // extension. If that time is at most a quarter of the ttl, the extension came too early to be a renewal.
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked

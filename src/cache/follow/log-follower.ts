@@ -153,9 +153,11 @@ export class LogFollower {
     const changes = await this.#handlers.invalidationsFor(() => batch.changes)
     const parts = chunks(changes, BATCH_MAX)
     const last = parts.pop() ?? []
-    // A large batch takes several writes. Each write updates the checkpoint only if the store still has the checkpoint
-    // from the previous write. If the store loses one write, all later updates of the checkpoint therefore fail. The
-    // position stays where it was, and the follower reads the batch again.
+    // A large batch takes several writes, and only the last one advances the position. But each write changes the
+    // checkpoint's text, because the text includes a write counter. The store replaces the text only if it still has
+    // the text from the previous write. Suppose that the store loses one write. It then ignores the checkpoints in the
+    // remaining writes of this batch, and reports no error. So the old position stays in the store, and the follower's
+    // next step reads the batch again.
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
     this.#completeAt(askedMs - batch.ageMs)

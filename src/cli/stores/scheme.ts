@@ -42,8 +42,8 @@ export interface Connection {
    */
   ready?(): Promise<void>
   /**
-   * Creates the two values (registers) that `holdfast demo` writes to. A store has this method only if the demo
-   * supports a fence in its database.
+   * Creates the two values (registers) that `holdfast demo` writes to. A fence protects one of them. If this method
+   * is missing, the demo writes only to an unprotected register in memory.
    */
   registers?(place: RegisterPlace): Promise<Registers>
   /**

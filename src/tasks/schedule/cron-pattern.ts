@@ -53,9 +53,9 @@ export function syntaxProblem(pattern: string): string | undefined {
   if (months === undefined) return invalid(MONTH)
   if (isWeekday === undefined) return invalid(WEEKDAY)
   // Reject a pattern that matches no date, such as February 30. Normally a date matches if either its day or its
-  // weekday matches. Such a pattern is always fine, because every weekday rule matches some date: even February has a
-  // fifth Friday (`5#5`) in some years. But if the weekday is a wildcard or starts with `+`, both fields must match.
-  // Only that case needs a search for a date.
+  // weekday matches. The weekday field alone then guarantees that some date matches: even February has a fifth Friday
+  // (`5#5`) in some years. But if the weekday is a wildcard or starts with `+`, both fields must match. Only that case
+  // needs a search for a date.
   const mustBothMatch = /^(\+|[*?](,|$))/.test(weekday)
   const hasDate = !mustBothMatch || hasDay(months, (date) => isDay(date) && isWeekday(date))
   return hasDate ? undefined : 'is invalid: no date matches it'

@@ -1,5 +1,5 @@
-// Requests, set-ups and checks that are shared by several files of cases. They are plain functions, because every
-// method of `ConformanceWorld` is part of the public API.
+// Requests, set-ups and checks that are shared by several files of cases. These helpers are meant to stay internal.
+// As methods of `ConformanceWorld` they would become part of the public API, so they are plain functions instead.
 import type { Granted } from '../../protocol/contract.js'
 import { check } from './check.js'
 import type { AcquireOverrides, ConformanceWorld } from './world.js'

@@ -64,7 +64,8 @@ export class Replication implements Feed {
   #pollAtMs = 0
   /**
    * How long polling pauses after the slot has advanced (see `LOGGED_PAUSE_MS`). This process also pauses when another
-   * process has advanced the slot, so that more processes do not cause more lines in the server's log file.
+   * process has advanced the slot. Otherwise the processes would poll during each other's pauses, and the server's log
+   * file would grow faster with each additional process.
    */
   #afterMoveMs = 0
   #lastConfirmed = 0n

@@ -3,7 +3,8 @@
 // An entry has up to three keys, all in one Cluster slot. The first key holds the entry's text, which is the cached
 // value with a header. The key `:load` holds the ticket. The key `:writes` is a hash for strong writes, which are
 // writes in a namespace with the consistency 'strong'. The hash has these fields:
-// - One marker for each running write. The field's name is the write's token, and its value is an expiry time.
+// - One marker for each running write. The field's name is the id of the write. The scripts call this id `token`, but
+//   it is not a fencing token. The field's value is the time at which the marker expires.
 // - `lock` names the write that has locked the entry.
 // - `next` names the first write that is waiting for the lock.
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
@@ -132,8 +133,8 @@ return answers
 /**
  * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each entry.
  *
- * A full server should refuse the new entry, but Redis checks maxmemory only at a script's first write. So the SET
- * comes before the DEL.
+ * The SET comes before the DEL, so that Redis refuses the new entry when it has reached maxmemory. Redis checks that
+ * limit only at a script's first write. If the DEL came first, Redis would allow the DEL, and then the SET too.
  */
 const FILL = `
 local now, answers = clock(), {}
@@ -231,6 +232,10 @@ return 1
  *
  * Invalidations must also work at maxmemory, where Redis checks only a script's first write. So every step begins with
  * a write that Redis allows on a full server.
+ *
+ * The step 'publish' increments `counter`, and then publishes a message. If the Redis user that runs the script lacks
+ * the right to publish, the script ignores the error. Other processes get no message, but they still notice the
+ * invalidation when they next read `counter`.
  */
 const INVALIDATE = `${PRUNE}
 local keysTaken, argsTaken = 0, 0

@@ -31,9 +31,11 @@ async function namesOf(server: Server, prefix: string, selection: Selection): Pr
   await server.ready()
   if (!server.clustered) {
     // The address may be a proxy in front of a Cluster. To find out, the script is given two dummy keys that hash to
-    // different slots. A Cluster refuses the call with CROSSSLOT, and this function then scans each master instead. If
-    // the prefix contains a hash tag, both dummy keys are in one slot, and a Cluster accepts the call. The listing is
-    // still complete, because every key with that prefix is in the same slot.
+    // different slots. A Cluster refuses the call with CROSSSLOT, and this function then scans each master instead.
+    //
+    // There is one exception. Both dummy keys begin with the prefix. So if the prefix contains a hash tag, they hash to
+    // the same slot, and a Cluster accepts the call. The listing is still complete, because every key with that prefix
+    // is in that slot too.
     const keys = [`${prefix}\0a`, `${prefix}\0b`]
     try {
       return await scanAll([(args) => server.run('a listing', 'scan', keys, [selection, ...args])], prefix)
