@@ -26,9 +26,9 @@ export interface LeaseOptions {
   /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a request is repeated. If you set this option, answers after the timeout are
-   * ignored. If you leave it unset, the client accepts an answer for half of the ttl (at most 15 s) after sending the
-   * request. Default: an eighth of the ttl, at most 2,000.
+   * How long to wait for the store before a request is repeated. By default, the first request stays open meanwhile,
+   * for up to half of the ttl (at most 15 s). If you set this option, the first request is abandoned. Default: an
+   * eighth of the ttl, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** How long a lease may be held. After that it is lost, with reason `maxHold`. Default none. */
