@@ -37,7 +37,9 @@ export interface CacheOptions {
   readonly random?: Random
 }
 
-/** How the instances of one class are cached. `encode` returns any value that can be cached, and `decode` gets it back. */
+/**
+ * How the instances of one class are cached. `encode` returns any value that can be cached, and `decode` gets it back.
+ */
 // biome-ignore lint/suspicious/noExplicitAny: one option lists many classes, each with its own data
 export interface CacheType<Instance = any, Data = any> {
   readonly class: { readonly prototype: unknown }
@@ -64,7 +66,10 @@ export interface Cache {
   transaction<Result>(run: () => PromiseLike<Result>): Promise<Result>
   /** Invalidates the rows that change in the database, whichever program changes them. Resolves when it has started. */
   follow(changes: ChangeSource | AsyncIterable<ChangeMessage>, handlers: ChangeHandlers): Promise<Follower>
-  /** Delivers pending invalidations, or rejects after 10 seconds. Ends the work in the background. Your clients stay open. */
+  /**
+   * Delivers pending invalidations, or rejects after 10 seconds. Ends the work in the background. Your clients stay
+   * open.
+   */
   close(): Promise<void>
   [Symbol.asyncDispose](): Promise<void>
 }

@@ -1,4 +1,5 @@
-// `holdfast show KEY`: prints the holders and waiters of a key, the last run of a schedule, or the owners of partitions.
+// `holdfast show KEY`: prints the holders and waiters of a key, the last run of a schedule, or the owners of
+// partitions.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'

@@ -17,7 +17,8 @@ export interface KubernetesStoreOptions {
   /** The namespace of the Leases. */
   readonly namespace: string
   /**
-   * The source of wake-ups: `new Watch(kubeConfig)`. Default: the watch of `inClusterLeases`, or none for other clients.
+   * The source of wake-ups: `new Watch(kubeConfig)`. Default: the watch of `inClusterLeases`, or none for other
+   * clients.
    * Without a watch, or with `false`, waiters poll and need no permission to watch.
    */
   readonly watch?: KubernetesWatch | false

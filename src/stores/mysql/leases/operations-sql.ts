@@ -51,7 +51,8 @@ const reading = (query: string): string =>
   transaction('DECLARE v_us BIGINT;', `SET v_us = ${NOW};\n    ${query}\n    ${END}`)
 
 /**
- * The operations as rows. Each is a JSON array: key, claim, ttl, poll interval, index of the holder, and optional fields.
+ * The operations as rows. Each is a JSON array: key, claim, ttl, poll interval, index of the holder, and optional
+ * fields.
  */
 const ops = (...columns: string[]) => `JSON_TABLE(p_ops, '$[*]' COLUMNS (${columns.join(', ')})) o`
 const POSITION = 'i FOR ORDINALITY'

@@ -18,7 +18,9 @@ export interface Objects {
 export const INSTALL_CALL = { label: 'the creation of the tables', timeoutMs: INSTALL_TIMEOUT_MS }
 const MIGRATION_CALL = { label: 'the migration of the tables', timeoutMs: 2_000 }
 
-/** The first statement of an installation. It waits for other installations with this `lock`, and creates the schema. */
+/**
+ * The first statement of an installation. It waits for other installations with this `lock`, and creates the schema.
+ */
 export const beginInstallSql = (schema: string, lock: string): string =>
   `do ${literal(`begin
   perform set_config('client_min_messages', 'warning', true), pg_advisory_xact_lock(hashtextextended(${literal(lock)}, 0));

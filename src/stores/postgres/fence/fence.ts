@@ -71,7 +71,9 @@ export interface PostgresFencePredicate {
 export interface PostgresFence {
   /** The SQL that creates the fence's table, and the function for its triggers. It can run again. */
   readonly schema: string
-  /** Runs `schema` through a pool or an ORM. Call it once, before the first `admit`. `transaction` needs no such call. */
+  /**
+   * Runs `schema` through a pool or an ORM. Call it once, before the first `admit`. `transaction` needs no such call.
+   */
   install(db: PostgresTransaction | OrmObject): Promise<void>
   /**
    * Opens a transaction, checks the grant against the fence, runs `work`, and commits. Rolls back and rejects with
