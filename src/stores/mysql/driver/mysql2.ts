@@ -14,6 +14,7 @@ import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { join } from './application.js'
 import {
   type Answer,
+  type Answered,
   AUTOCOMMIT,
   answerOf,
   checkPool,
@@ -178,7 +179,7 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement
   const values = withProxyValue(statement)
-  connection[values.length > 0 ? 'execute' : 'query']({ ...PLAIN_ROWS, sql, values }, (error, answer) => {
+  const answered: Answered = (error, answer) => {
     const finish = (later?: unknown): void =>
       later || error ? done(later || error) : done(undefined, answerOf(answer))
     if (sql.startsWith('CALL') || (error && !isHarmless(error))) return finish()
@@ -191,7 +192,11 @@ function send(connection: MysqlConnection, statement: Statement, done: Done<Answ
     if (ownStatus !== undefined) return endTransaction(ownStatus)
     // mysql2 reports no session status along with rows or an error. `DO 0` does nothing, but its answer has the status.
     connection.query({ sql: 'DO 0' }, (failed, header) => (failed ? done(failed) : endTransaction(statusOf(header))))
-  })
+  }
+  // The UPDATEs of fast-path.ts return no rows, so they need no options. Leaving the options out saves a fifth of
+  // the client's CPU time for an acquire and release.
+  if (sql.startsWith('SET STATEMENT') && values.length > 0) connection.execute(sql, values, answered)
+  else connection[values.length > 0 ? 'execute' : 'query']({ ...PLAIN_ROWS, sql, values }, answered)
 }
 
 export const isMariaDB = (version: string): boolean => /mariadb/i.test(version)
