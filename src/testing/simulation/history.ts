@@ -64,6 +64,8 @@ export type Fact =
       readonly about: string
       /** When the fault ends, for example a pause of a process or an outage of the store. */
       readonly untilMs?: number
+      /** For the fault `step`: how far the wall clock of the process has jumped. */
+      readonly steppedMs?: number
       /** The index of the affected node, in a quorum. */
       readonly node?: number
     }

@@ -247,6 +247,7 @@ class World implements Surroundings {
       process: node.process.name,
       about,
       ...lasts,
+      ...(fault.is === 'step' && { steppedMs: fault.ms }),
       ...where,
     })
   }

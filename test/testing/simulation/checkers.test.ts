@@ -51,6 +51,23 @@ it.each<[keyof typeof checkers, string, string, Fact[]]>([
   expect(violation).toMatchObject({ guarantee, what, second: facts.at(-1) })
 })
 
+it.each<[string, number, { process?: string; atMs?: number; steppedMs?: number }, string | undefined]>([
+  ['gave up before the grant, by a clock that jumped 333 ms', 5_229, {}, undefined],
+  ['waited on after the grant, by a clock that jumped 333 ms', 5_240, {}, 'G8'],
+  ['waited on while the clock of another process jumped', 5_229, { process: 'B' }, 'G8'],
+  ['waited on, and asked after the jump', 5_229, { atMs: -1 }, 'G8'],
+  ['gave up before the grant, by a clock that jumped back', 4_896, { steppedMs: -333 }, undefined],
+])('the checker of the order judges an overtaken caller that %s', (_, waitedMs, jump, guarantee) => {
+  const facts: Fact[] = [
+    asked,
+    { ...asked, call: 'two' },
+    { is: 'fault', fault: 'step', about: '', process: 'A', atMs: 3_500, steppedMs: 333, ...jump },
+    { is: 'holds', ...lease, atMs: 4_900, call: 'two', minHoldMs: 0, marginMs: 0, listens: false },
+    { is: 'settled', ...at, atMs: 5_158, call: 'one', ending: 'held', outcome: '', waitedMs },
+  ]
+  expect(checkers.order({ facts, allows: {}, gapMsMax: 0, decides: 'store' })?.guarantee).toBe(guarantee)
+})
+
 it('a loop without a delay ends the run with an error', async () => {
   const schedule = new Schedule()
   const again = (): void => void schedule.after(0, again, true)

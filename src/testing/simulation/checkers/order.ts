@@ -17,10 +17,21 @@ function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean
   )
   const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
   if (end?.is !== 'settled') return endsSoon
+  if (end.waitedMs === undefined) return false
   // The history does not record when the caller left the queue. There are two ways to estimate that time, and both can
-  // fail: `waitedMs` is wrong after a jump of the process's clock, and `endsSoon` is wrong if the process was frozen.
-  // So the caller has given up if either estimate says so.
-  return end.waitedMs !== undefined && (asked.atMs + end.waitedMs <= atMs || endsSoon)
+  // fail: `waitedMs` is too long if the process's clock runs fast, and `endsSoon` is wrong if the process was frozen.
+  // The caller has given up if either estimate says so.
+  return endsSoon || asked.atMs + end.waitedMs - jumpedForwardMs(asked, facts, atMs) <= atMs
+}
+
+/** A client counts a forward jump of its wall clock as time that it has waited, although no time has passed. */
+function jumpedForwardMs(asked: Asked, facts: readonly Fact[], untilMs: number): number {
+  let sumMs = 0
+  for (const fact of facts) {
+    if (fact.is !== 'fault' || fact.process !== asked.process) continue
+    if (fact.atMs >= asked.atMs && fact.atMs <= untilMs) sumMs += Math.max(0, fact.steppedMs ?? 0)
+  }
+  return sumMs
 }
 
 export function order({ facts }: History): Violation | undefined {
