@@ -24,17 +24,34 @@ const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', ()
 const { store, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
+/** Runs of these tasks take locks of their own, which a closing client rejects. */
+const stoppedFirst = []
+function stopFirst(task) {
+  stoppedFirst.push(task)
+  return task
+}
+
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
 async function runFeature(feature, index) {
   const { run, runOnce } = modules[index]
   const log = (type, fields) => console.log(JSON.stringify({ feature, type, at: now(), ...fields }))
-  await (shortLife ? runOnce : run)({ settings, leases, store, pool, redis, log, now, stopping: stopping.signal })
+  await (shortLife ? runOnce : run)({
+    settings,
+    leases,
+    store,
+    pool,
+    redis,
+    log,
+    now,
+    stopFirst,
+    stopping: stopping.signal,
+  })
 }
 
 let closed
 const close = () => {
   stopping.abort()
-  closed ??= leases.close()
+  closed ??= Promise.all(stoppedFirst.map((task) => task.stop())).then(() => leases.close())
   return closed
 }
 process.once('SIGTERM', close)

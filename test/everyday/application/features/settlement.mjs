@@ -1,0 +1,65 @@
+// A scheduled job that nests other features: it locks two accounts, reads a fee from the cache, and writes in a
+// transaction of Drizzle with `admit`.
+import { drizzle } from 'drizzle-orm/node-postgres'
+import { bigint, pgTable, text } from 'drizzle-orm/pg-core'
+import { createCache } from 'holdfast/cache'
+import { postgresFence } from 'holdfast/postgres'
+import { redisCacheStore } from 'holdfast/redis'
+import pg from 'pg'
+import { hang } from '../repeat.mjs'
+import { untilDone, untilStopping } from '../turns.mjs'
+
+const number = () => bigint({ mode: 'number' })
+const settlements = pgTable('settlements', { tenant: text(), time: number(), token: number(), fee: text() })
+
+function open({ settings, leases, redis, log, stopFirst }) {
+  const { tenant, ttlMs, hangs } = settings
+  // Drizzle sets no error listener on the connection of a transaction.
+  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1 })
+    .on('error', () => {})
+    .on('connect', (client) => client.on('error', () => {}))
+  const db = drizzle(pool)
+  const fence = postgresFence()
+  const inRedis = { store: redisCacheStore(redis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
+  const cache = createCache(settings.store === 'redis' ? inRedis : {})
+  const fees = cache.namespace('fees', { ttlMs: 5_000, load: async (id) => `${id} of ${tenant}` })
+  let isInstalled = false
+
+  async function settle(time) {
+    if (!isInstalled) await fence.install(db)
+    isInstalled = true
+    await leases.hold(['account-a', 'account-b'], { waitMs: 60_000 }, async ({ grants: [grant] }) => {
+      const fee = await fees.get('fee')
+      await db.transaction(async (tx) => {
+        await fence.admit(tx, grant)
+        await tx.insert(settlements).values({ tenant, time, token: grant.token, fee })
+      })
+      log('done', { job: 'settlement', time, token: grant.token })
+    })
+  }
+
+  function start(onRun) {
+    const options = { ttlMs: 3 * ttlMs, finishOnShutdown: true, maxHoldMs: hangs ? ttlMs : undefined }
+    const task = leases.schedule('settlement', 1_000, options, async (run) => {
+      if (hangs) await hang(log('hung', { job: 'settlement' }))
+      await settle(run.scheduledFor.getTime())
+      onRun?.()
+    })
+    return stopFirst(task)
+  }
+  return { start, close: () => Promise.all([cache.close().catch(() => {}), pool.end()]) }
+}
+
+export async function run(app) {
+  const { start, close } = open(app)
+  const task = start()
+  await untilStopping(app)
+  await task.stop()
+  await close()
+}
+
+export async function runOnce(app) {
+  const { start, close } = open(app)
+  await untilDone(start)
+  await close()
+}
