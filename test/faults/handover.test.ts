@@ -29,19 +29,18 @@ describe('a process that ends', () => {
     expect(next.token).toBeGreaterThan(Number(holding.token))
   })
 
-  it('by SIGKILL: the next one is let in when the ttl is over, not before and not much later, with a bigger token', async () => {
+  it('by SIGKILL: the next one gets the key only after the TTL has expired, with a higher token', async () => {
     const { first, second } = await two()
     const ttlMs = 2_000
     const held = await first.ask('acquire', { key: KEY, ttlMs })
     const died = await first.ask('check', { key: KEY })
     await first.kill()
-    const taken = await second.ask('acquire', { key: KEY, ttlMs, waitMs: 60_000 }, 60_000)
+    // The wait ends before the default TTL of 30 s would, so a lease that ignored `ttlMs` is not granted in time.
+    const taken = await second.ask('acquire', { key: KEY, ttlMs, waitMs: ttlMs + 15_000 }, 60_000)
     expect(taken.is).toBe('granted')
     expect(taken.token).toBeGreaterThan(Number(held.token))
     const [grant] = grantsOf(second.said)
     const afterMs = (Number(grant?.answeredUs) - Number(died.atUs)) / 1000
-    // The lower bound is the time that the holder had left. The upper bound allows for a slow machine.
     expect(afterMs).toBeGreaterThan(Number(died.remainingMs))
-    expect(afterMs).toBeLessThan(ttlMs + 15_000)
   })
 })

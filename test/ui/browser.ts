@@ -1,10 +1,8 @@
 // Drives Chromium, and fails a test whose page writes anything to the console.
 import axe from 'axe-core'
-import { type Browser, type BrowserContextOptions, chromium, type Page } from 'playwright-core'
+import type { Browser, BrowserContextOptions, Page } from 'playwright-core'
 import { afterAll, afterEach, expect } from 'vitest'
-import { programPath } from '../servers/programs.js'
-
-const FLAGS = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking']
+import { launchChromium } from '../servers/chromium.js'
 
 let browser: Promise<Browser> | undefined
 const pages: Page[] = []
@@ -20,8 +18,7 @@ afterEach(closePages)
 afterAll(async () => (await browser)?.close())
 
 export async function newPage(options: BrowserContextOptions = {}): Promise<Page> {
-  const args = [...FLAGS, '--disable-component-update', '--disable-sync']
-  browser ??= chromium.launch({ executablePath: programPath('chromium'), args })
+  browser ??= launchChromium()
   const page = await (await browser).newPage({ viewport: { width: 1280, height: 800 }, ...options })
   page.setDefaultTimeout(45_000)
   page.on('console', (message) => messages.push(message.text()))

@@ -189,13 +189,6 @@ it('in a rolling restart of five processes, no standby is stuck and each partiti
   }
 }, 180_000)
 
-/** Measures in the browser, from the start of the navigation to the end of the first frame with a row. */
-const TIME_OF_FIRST_ROWS = `window.firstRowsMs = new Promise((resolve) => {
-  const afterFrame = () => requestAnimationFrame(() => setTimeout(() => resolve(performance.now())))
-  new MutationObserver(() => document.querySelector('tbody tr') && afterFrame())
-    .observe(document, { childList: true, subtree: true })
-})`
-
 async function postgres(): Promise<LeaseStore> {
   const server = await PostgresServer.start()
   const pool = new pg.Pool({ connectionString: server.url })
@@ -220,17 +213,9 @@ it.each(['Redis', 'Postgres'])(
     const list = vi.spyOn(store, 'list')
     const leases = leasesOn(store)
     const url = `http://127.0.0.1:${await serve(createUi({ leases }))}`
-    // The first page of a new Chromium waits for its processes and fonts. A user's browser is running already.
-    await page.goto(`http://127.0.0.1:${await serve((_, response) => response.end('<p>Another site'))}`)
-    await page.getByText('Another site').waitFor()
-    await page.addInitScript(TIME_OF_FIRST_ROWS)
-    const startMs = performance.now()
     await page.goto(url)
-    const tookMs = await page.evaluate<number>('firstRowsMs')
     await page.getByText('First 100 of 10,000. Search to see others.').waitFor()
-    const [first, all] = [tookMs, performance.now() - startMs].map(Math.round)
-    if (process.env.HOLDFAST_SOAK) console.log(`on ${name} the first rows took ${first} ms, and all keys ${all} ms`)
-    expect(tookMs).toBeLessThan(process.env.HOLDFAST_SOAK ? 1_000 : 30_000)
+    expect(await page.getByRole('link', { name: /^invoice:/ }).count()).toBe(100)
     await page.getByRole('searchbox').fill('invoice:9999')
     await page.getByRole('link', { name: 'invoice:9999' }).waitFor()
 

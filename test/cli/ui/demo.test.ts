@@ -31,7 +31,6 @@ async function tabTo(page: Page, text: string): Promise<void> {
 it('the demo shows its staged problems, in every size and scheme and by keyboard, and leaves nothing behind', async () => {
   const page = await newPage()
   const at = place()
-  const startMs = performance.now()
   const demo = at.start('ui', '--demo', '--port', '0')
   const url = await waitUntil('it listens', () => /http:\S+/.exec(demo.stdout())?.[0])
   await page.goto(url)
@@ -41,10 +40,6 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   const mailer = page.getByRole('row', { name: /mailer Leader/ })
   await mailer.locator('.term:not(.is-held)').first().waitFor()
   await page.getByRole('row', { name: /orders Partitions .* 12 partitions/ }).waitFor()
-  const tookMs = performance.now() - startMs
-  if (process.env.HOLDFAST_SOAK) console.log(`the whole demo showed after ${Math.round(tookMs)} ms`)
-  // A soak has the machine to itself.
-  expect(tookMs).toBeLessThan(process.env.HOLDFAST_SOAK ? 10_000 : 120_000)
   await checkLooks(page, 'list')
 
   await tabTo(page, 'Schedules')

@@ -1,10 +1,9 @@
 // The connection that listens for wake-ups: terminated by the server, without an answer, and shared by several stores.
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { describe, expect, it, vi } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/postgres.js'
-import { Bench, fresh, granted, grantOf } from '../harness.js'
+import { Bench, fresh, granted, grantOf, request } from '../harness.js'
 
 /** A proxy that can stop answering: it still accepts connections then. */
 async function mutableProxy(port: number) {
@@ -47,24 +46,24 @@ describe('the connection that listens', () => {
       `select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and ${where}`,
     )
 
-  it('when it is terminated while a client waits, the client is still woken by the release', async () => {
+  it('when it is terminated while a client waits, a release still wakes the client', async () => {
     const [near, far] = [bench.store({}, bench.pool({ application_name: 'near' })), bench.store()]
-    const [a, b] = [far, near].map((store) => createLeases({ store, closeStore: false }))
     const key = fresh()
-    const first = await a?.acquire(key, { ttlMs: 60_000 })
-    const second = b?.acquire(key, { ttlMs: 60_000, waitMs: 30_000 })
-    const listening = "application_name = 'near' and query ilike 'listen%'"
-    await waitUntil('the LISTEN', async () => (await endAll(listening)).length > 0)
-    await waitUntil('the next LISTEN', async () => {
-      const rows = await bench.server.sql(`select pid from pg_stat_activity where ${listening}`)
-      return rows.length > 0
-    })
-    const releasedMs = performance.now()
-    await first?.release()
-    const lease = await second
-    expect(performance.now() - releasedMs).toBeLessThan(5_000)
-    await lease?.release()
-    await Promise.all([a?.close(), b?.close()])
+    const token = await granted(far, key, 'a')
+    // No client is involved, so nothing polls: only a notification can end the wait.
+    const left = new AbortController()
+    const watch = near.watch?.(key, { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+    await watch?.next() // it is listening
+    const listensAgain = watch?.next()
+    await endAll("application_name = 'near' and query ilike 'listen%'")
+    await listensAgain
+    let isWoken = false
+    void watch?.next().then(({ done }) => (isWoken = !done))
+    expect(await near.acquire(request(key, 'b', { queue: { pollMs: 600_000 } }))).toMatchObject({ is: 'held' })
+    expect(isWoken).toBe(false)
+    await far.release(grantOf(key, 'a', token))
+    await waitUntil('the wake-up', () => isWoken)
+    left.abort()
   })
 
   it('stores on one pool share one connection, and keep it until the last store is closed', async () => {

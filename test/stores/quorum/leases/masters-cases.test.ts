@@ -173,7 +173,7 @@ describe('of five masters', () => {
     const [renewal] = await one.store.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
     expect(renewal).toMatchObject({ is: 'lost', reason: expect.stringMatching(/^(taken|released|expired)$/) })
     expect(await two.store.inspect(key)).toMatchObject({ claim: before?.claim, token: second, state: 'held' })
-    expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS)
+    expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS) // not the two hours of the renewal
     const { key: expired, token } = await grantedBriefly(one.store, 'a', 1_000)
     await pass(1_500)
     expect(await one.store.release(grantOf(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
