@@ -3,7 +3,7 @@ import { availableParallelism } from 'node:os'
 import { fileURLToPath } from 'node:url'
 import { defineConfig, type TestProjectInlineConfiguration } from 'vitest/config'
 import { LongestFirst } from './test/runner/longest-first.js'
-import { filesByProject, type Project } from './test/runner/projects.js'
+import { filesByProject, isMysqlSuite, type Project, testFiles } from './test/runner/projects.js'
 import { findProgram } from './test/servers/programs.js'
 
 const source = (path: string) => fileURLToPath(new URL(`src/${path}`, import.meta.url))
@@ -32,17 +32,20 @@ function project(name: Project, settings: TestProjectInlineConfiguration['test']
   }
 }
 
-/** The MySQL suites run on MariaDB in `stores`, and again on MySQL. If mysqld is missing, they are skipped. */
+/** The MySQL suites run on MariaDB in their own project, and again on MySQL. If mysqld is missing, they are skipped. */
 const mysql = project('stores', {
   name: 'stores-mysql',
-  include: files.stores.filter((file) => /^test\/(cli\/)?stores\/mysql\b/.test(file)),
+  include: testFiles().filter(isMysqlSuite),
   env: { HOLDFAST_MYSQLD: findProgram('mysqld') ?? 'mysqld' },
 })
 
 export default defineConfig({
   test: {
     projects: [
-      project('unit'),
+      // Importing the library anew for each file takes longer than most unit tests.
+      project('unit', { isolate: false }),
+      project('unit-isolated'),
+      project('essentials'),
       project('simulations'),
       project('spec'),
       project('processes'),
@@ -52,7 +55,7 @@ export default defineConfig({
       mysql,
     ],
     // Most tests wait for servers, processes and ttls. With more workers, their bursts make leases run out.
-    maxWorkers: Math.min(availableParallelism() + 1, 12),
+    maxWorkers: Math.min(availableParallelism() + 2, 12),
     sequence: { sequencer: LongestFirst },
     coverage: { include: ['src/**/*.ts'], reporter: ['text', 'html'], reportOnFailure: true, skipFull: true },
   },

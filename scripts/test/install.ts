@@ -15,23 +15,30 @@ import type { Job } from './job.js'
 const MICROMAMBA = 'https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'
 
 /** A failed installation fails no test: the tests that need the program are skipped, or fail with CI set. */
-export async function installPrograms(job: Job): Promise<void> {
-  if (process.getuid?.() === 0 && runs('apt-get') && missingPackages('apt').length > 0) {
+export async function installPrograms(
+  job: Job,
+  wanted = Object.keys(PROGRAMS) as readonly ProgramName[],
+): Promise<void> {
+  const fromApt = missingPackages(wanted, 'apt')
+  if (process.getuid?.() === 0 && runs('apt-get') && fromApt.length > 0) {
     const env = { DEBIAN_FRONTEND: 'noninteractive' }
+    job.print(`installing with apt: ${fromApt.join(' ')}\n`)
     await job.run(['apt-get', 'update', '-qq'], { env })
-    await install(job, 'with apt', missingPackages('apt'), (names) =>
+    await install(fromApt, (names) =>
       job.run(['apt-get', 'install', '-y', '-qq', '--no-install-recommends', ...names], { env }),
     )
   }
-  if (runs('micromamba')) {
+  const fromConda = missingPackages(wanted, 'conda')
+  if (runs('micromamba') && fromConda.length > 0) {
     const channel = ['--override-channels', '-c', 'conda-forge']
     const folders = ['-p', CONDA_FOLDER, '-r', join(dirname(CONDA_FOLDER), 'micromamba')]
-    await install(job, `from conda-forge into ${CONDA_FOLDER}`, missingPackages('conda'), (names) => {
+    job.print(`installing from conda-forge into ${CONDA_FOLDER}: ${fromConda.join(' ')}\n`)
+    await install(fromConda, (names) => {
       const action = existsSync(join(CONDA_FOLDER, 'conda-meta')) ? 'install' : 'create'
       return job.run(['micromamba', action, '-y', '-q', ...folders, ...channel, ...names])
     })
   }
-  const missing = missingPrograms()
+  const missing = missingPrograms(wanted)
   job.print(missing.length === 0 ? 'all programs are there\n' : `still missing: ${missing.join(', ')}\n`)
 }
 
@@ -48,21 +55,18 @@ export function howToGet(name: Requirement): string {
   return ways.filter(Boolean).join(', or: ') || `put ${name} on the PATH`
 }
 
-async function install(job: Job, how: string, names: string[], run: (names: string[]) => Promise<boolean>) {
-  if (names.length === 0) return
-  job.print(`installing ${how}: ${names.join(' ')}\n`)
+async function install(names: string[], run: (names: string[]) => Promise<boolean>): Promise<void> {
   if ((await run(names)) || names.length === 1) return
   // One package that this system lacks makes the whole command fail.
-  for (const name of names) await install(job, how, [name], run)
+  for (const name of names) await run([name])
 }
 
-function missingPrograms(): ProgramName[] {
-  const names = Object.keys(PROGRAMS) as ProgramName[]
-  return names.filter((name) => isForThisSystem(name) && !isHidden(name) && findProgram(name) === undefined)
+function missingPrograms(wanted: readonly ProgramName[]): ProgramName[] {
+  return wanted.filter((name) => isForThisSystem(name) && !isHidden(name) && findProgram(name) === undefined)
 }
 
-function missingPackages(source: 'apt' | 'conda'): string[] {
-  return [...new Set(missingPrograms().flatMap((name) => PROGRAMS[name][source] ?? []))]
+function missingPackages(wanted: readonly ProgramName[], source: 'apt' | 'conda'): string[] {
+  return [...new Set(missingPrograms(wanted).flatMap((name) => PROGRAMS[name][source] ?? []))]
 }
 
 const isForThisSystem = (name: ProgramName) => process.platform === 'linux' || !PROGRAMS[name].linuxOnly

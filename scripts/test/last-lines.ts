@@ -1,12 +1,22 @@
-// Writes the last lines of `npm test`: slow files, tests that could not run, failures and the counts.
+// Writes the last lines of `npm test`: slow files, tests that could not run, failures, times and the counts.
 import type { Summary } from '../../test/runner/summary.js'
 import { howToGet } from './install.js'
 
 const ERRORS_MAX = 8
 const ERROR_LENGTH_MAX = 800
 
+interface Ending {
+  readonly stepSeconds?: ReadonlyMap<string, number>
+  /** A line about what the run has left out. */
+  readonly advice?: string | undefined
+}
+
 /** With CI set, a test that could not run counts as failed. */
-export function lastLines(summary: Summary, isCi: boolean): { text: string; ok: boolean } {
+export function lastLines(
+  summary: Summary,
+  isCi: boolean,
+  { stepSeconds, advice }: Ending = {},
+): { text: string; ok: boolean } {
   const { passed, failed, errors, unmet, seconds } = summary
   const lines: string[] = []
   const slowest = Object.entries(seconds).sort(([, a], [, b]) => b - a)
@@ -23,6 +33,10 @@ export function lastLines(summary: Summary, isCi: boolean): { text: string; ok: 
   // CI services often keep only the end of a long log.
   for (const error of errors.slice(0, ERRORS_MAX)) lines.push('', error.slice(0, ERROR_LENGTH_MAX).trimEnd())
   if (failed.length > 0) lines.push('', 'Failed:', ...[...new Set(failed)].map((file) => `  ${file}`))
+
+  if (stepSeconds !== undefined) lines.push('', 'The steps, in seconds. Some run side by side:')
+  for (const [name, time] of stepSeconds ?? []) lines.push(`${time.toFixed(0).padStart(7)}  ${name}`)
+  if (advice !== undefined) lines.push('', advice)
 
   const failures = failed.length + (isCi ? unmet.length : 0)
   const skips = !isCi && unmet.length > 0 ? `, ${unmet.length} skipped` : ''

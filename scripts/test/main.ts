@@ -1,62 +1,63 @@
-// Runs the steps of `npm test`. A failed step stops only the steps that need it.
-//
-//   npm test                     everything
-//   npm test -- quick            the steps that need no server
-//   npm test -- lint types       the named steps, and the steps that they need
-//   npm test -- --list           the names of the steps
-//   npm test -- --soak           also mutants and the cache's model, and fault tests for minutes instead of seconds
-//   npm test -- --record         also writes the times by which test files are ordered
+// Runs the steps of `npm test`. A failed step stops only the steps that need it. plan.ts has the usage.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
 import { Job } from './job.js'
 import { lastLines } from './last-lines.js'
-import { QUICK, STAGES, type Step } from './steps.js'
+import { listing, type Plan, planOf, USAGE, UsageError } from './plan.js'
+import { STAGES, type Step } from './steps.js'
 
-const FLAGS = ['--list', '--soak', '--record']
-const LONG_FILE_SECONDS = 45
+const LONG_FILE_SECONDS = 15
+const EXIT_USAGE = 64
 
-const steps = STAGES.flat()
-const words = process.argv.slice(2)
-const named = words.filter((word) => !FLAGS.includes(word)).flatMap((word) => (word === 'quick' ? QUICK : [word]))
-const kind = { ci: Boolean(process.env.CI), soak: words.includes('--soak') }
-if (kind.soak) process.env.HOLDFAST_SOAK = '1'
-
-if (words.includes('--list')) {
-  for (const { name, about, onlyIn } of steps) {
-    const when = onlyIn === undefined ? '' : ` (when named, or with ${onlyIn === 'ci' ? 'CI set' : '--soak'})`
-    console.log(`${name.padEnd(12)} ${about}${when}`)
-  }
-  console.log(`${'quick'.padEnd(12)} ${QUICK.join(' and ')}`)
+const args = process.argv.slice(2)
+if (args.includes('--list') || args.includes('--help')) {
+  console.log(listing())
   process.exit(0)
 }
-const unknown = named.filter((name) => !steps.some((step) => step.name === name))
-if (unknown.length > 0) {
-  console.error(`no such step: ${unknown.join(', ')} (--list names them)`)
-  process.exit(64)
-}
-
-const usual = steps.filter(({ onlyIn }) => onlyIn === undefined || kind[onlyIn]).map(({ name }) => name)
-const chosen = new Set(named.length > 0 ? named : usual)
-for (const name of chosen) for (const need of steps.find((step) => step.name === name)?.needs ?? []) chosen.add(need)
+const plan = readPlan()
+if (args.includes('--soak')) process.env.HOLDFAST_SOAK = '1'
 
 const total: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
 const unsuccessful = new Set<string>()
+const stepSeconds = new Map<string, number>()
 for (const stage of STAGES) {
-  const ready = stage.filter((step) => chosen.has(step.name) && canRun(step))
-  const jobs = await Promise.all(ready.map((step, index) => runStep(step, index === 0)))
-  for (const { output } of jobs.slice(1)) process.stdout.write(output)
+  const lanes = stage.map((lane) => lane.filter(({ name }) => plan.has(name))).filter((lane) => lane.length > 0)
+  const outputs = await Promise.all(lanes.map((lane, index) => runLane(lane, index === 0)))
+  for (const output of outputs.slice(1)) process.stdout.write(output)
 }
-if (words.includes('--record')) recordSeconds()
-const { text, ok } = lastLines(total, kind.ci)
+stepSeconds.set('in all', process.uptime())
+if (args.includes('--record')) recordSeconds()
+const advice =
+  args.length === 0
+    ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests: about 30 minutes.'
+    : undefined
+const { text, ok } = lastLines(total, Boolean(process.env.CI), { stepSeconds, advice })
 // Processes that a failed test has left behind must not keep this one alive.
 process.stdout.write(`${text}\n`, () => process.exit(ok ? 0 : 1))
 
+function readPlan(): Plan {
+  try {
+    return planOf(args)
+  } catch (error) {
+    if (!(error instanceof UsageError)) throw error
+    console.error(`${error.message}\n\n${USAGE}\nnpm test -- --list        the steps, and the parts of the soak`)
+    process.exit(EXIT_USAGE)
+  }
+}
+
+/** Returns all that the steps have printed. */
+async function runLane(steps: readonly Step[], isShown: boolean): Promise<string> {
+  let output = ''
+  for (const step of steps) if (canRun(step)) output += (await runStep(step, isShown)).output
+  return output
+}
+
 function canRun({ name, needs = [] }: Step): boolean {
-  const lacking = needs.find((need) => unsuccessful.has(need))
-  if (lacking === undefined) return true
-  console.log(`\n== ${name} cannot run without ${lacking}`)
+  const failed = needs.find((need) => unsuccessful.has(need))
+  if (failed === undefined) return true
+  console.log(`\n== ${name} cannot run without ${failed}`)
   unsuccessful.add(name)
   return false
 }
@@ -65,8 +66,8 @@ async function runStep({ name, about, run }: Step, isShown: boolean): Promise<Jo
   const job = new Job(name, isShown)
   const startMs = performance.now()
   job.print(`\n== ${name}: ${about}\n`)
-  await run(job)
-  job.print(`== ${name} took ${Math.round((performance.now() - startMs) / 1_000)} s\n`)
+  await run(job, plan.get(name) ?? [])
+  stepSeconds.set(name, (performance.now() - startMs) / 1_000)
   const { passed, failed, errors, unmet, seconds } = job.summary
   total.passed += passed
   total.failed.push(...failed)

@@ -3,6 +3,8 @@ import { existsSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { ROOT } from '../../test/runner/projects.js'
+import type { Size } from '../../test/runner/sizes.js'
+import { ESSENTIAL_PROGRAMS } from '../../test/servers/programs.js'
 import { installPrograms } from './install.js'
 import { isInstalled, NPM_CI } from './installed.mjs'
 import type { Job } from './job.js'
@@ -10,11 +12,14 @@ import type { Job } from './job.js'
 export interface Step {
   readonly name: string
   readonly about: string
-  /** Steps of earlier stages that have to succeed first. Naming a step also runs these. */
+  /** The smallest run that includes the step. A step without a size runs when it is named or needed. */
+  readonly size?: Size
+  /** Steps that have to succeed first. Naming a step also runs these. */
   readonly needs?: readonly string[]
-  /** If set, the step runs only in that kind of run, or when it is named. */
-  readonly onlyIn?: 'ci' | 'soak'
-  run(job: Job): Promise<void>
+  /** The projects of the test runner that the step runs. */
+  readonly projects?: readonly string[]
+  /** `files` limits a step with projects to these test files. Without any, it runs all. */
+  run(job: Job, files: readonly string[]): Promise<void>
 }
 
 /** The folders with a lock file whose packages only tests use. */
@@ -26,100 +31,170 @@ const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
 /** Tests that compute gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
 
+/** Leaves the processor to the tests beside this command, whose leases expire if they are kept waiting. */
+const IN_IDLE_TIME = ['nice', '-n', '19']
+
 /** The steps of `npm test -- quick`, which need no server. */
 export const QUICK: readonly string[] = ['lint', 'unit']
 
-/** The stages run one after the other, and the steps of a stage run together. The first one is shown while it runs. */
-export const STAGES: readonly (readonly Step[])[] = [
+const checks = (...command: string[]): Pick<Step, 'run'> => ({ run: (job) => job.check(command) })
+
+function tests(projects: string[], options: string[] = [], prefix: string[] = []): Pick<Step, 'projects' | 'run'> {
+  const args = [...projects.map((project) => `--project=${project}`), ...options]
+  return { projects, run: (job, files) => job.test([...args, ...files], prefix) }
+}
+
+function typesOf(...projects: string[]): Pick<Step, 'run'> {
+  return {
+    async run(job) {
+      for (const project of projects) {
+        await job.check([
+          ...IN_IDLE_TIME,
+          'npx',
+          'tsc',
+          '-p',
+          project,
+          '--noEmit',
+          '--incremental',
+          'false',
+          '--tsBuildInfoFile',
+          'null',
+        ])
+      }
+    },
+  }
+}
+
+/**
+ * The stages run one after the other. A stage has lanes that run side by side, and a lane has steps that run in order.
+ * The first lane is shown while it runs.
+ */
+export const STAGES: readonly (readonly (readonly Step[])[])[] = [
   [
-    { name: 'programs', about: 'installs missing servers and tools', run: installPrograms },
-    { name: 'build', about: 'builds the package', run: (job) => job.check(['npm', 'run', '--silent', 'build']) },
-    {
-      name: 'lint',
-      about: 'linter and formatter',
-      run: (job) => job.check(['npx', 'biome', 'check', '--error-on-warnings', '.']),
-    },
-  ],
-  [
-    {
-      name: 'unit',
-      about: 'tests that run in one process',
-      needs: ['build'],
-      run: (job) => job.test('--project=unit', ONE_PER_CORE),
-    },
-    {
-      name: 'clients',
-      about: 'installs clients that compile, ORMs, a newer Node and older TypeScripts',
-      needs: ['programs'],
-      run: installClients,
-    },
-  ],
-  [
-    {
-      name: 'examples',
-      about: 'the examples in docs and doc comments',
-      needs: ['programs', 'build', 'clients'],
-      run: (job) => job.check(['npx', 'tsx', 'scripts/examples.ts']),
-    },
-    {
-      name: 'applications',
-      about: 'the applications in examples/, installed from the tarball',
-      needs: ['programs', 'build'],
-      run: (job) => job.check(['npx', 'tsx', 'scripts/applications.ts']),
-    },
-    {
-      name: 'packages',
-      about: 'the packages as users get them',
-      needs: ['programs', 'clients'],
-      onlyIn: 'ci',
-      run: (job) => job.check(['npx', 'tsx', 'scripts/check-packages.ts']),
-    },
-  ],
-  [
-    {
-      name: 'integration',
-      about: 'tests with real servers and processes',
-      needs: ['programs', 'build', 'clients'],
-      run: (job) => job.test('--project=stores*', '--project=processes', '--project=crowds'),
-    },
-    {
-      name: 'types',
-      about: 'types of sources, tests, benchmarks and scripts',
-      needs: ['build', 'clients'],
-      // The compiler gets only the processor time that the tests beside it leave.
-      async run(job) {
-        for (const project of ['tsconfig.check.json', 'page', 'test/clients/orms']) {
-          await job.check(['nice', '-n', '19', 'npx', 'tsc', '-p', project])
-        }
+    [
+      {
+        name: 'servers',
+        about: 'installs the missing servers of the default tests',
+        run: (job) => installPrograms(job, ESSENTIAL_PROGRAMS),
       },
-    },
+      { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
+    ],
+    [
+      { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
+      {
+        name: 'lint',
+        about: 'linter and formatter',
+        size: 'default',
+        ...checks('npx', 'biome', 'check', '--error-on-warnings', '.'),
+      },
+    ],
   ],
   [
-    {
-      name: 'everyday',
-      about: 'deploys, restarts and migrations of one application with all features',
-      needs: ['programs', 'build'],
-      // A healthy application has to print nothing, so these tests do not share the machine with others.
-      run: (job) => job.test('--project=everyday', ONE_PER_CORE),
-    },
+    [
+      {
+        name: 'unit',
+        about: 'tests that run in one process',
+        size: 'default',
+        needs: ['build'],
+        ...tests(['unit', 'unit-isolated'], [ONE_PER_CORE]),
+      },
+      {
+        name: 'essentials',
+        about: 'every store and feature on a real server, and the command',
+        size: 'default',
+        needs: ['servers', 'build'],
+        ...tests(['essentials']),
+      },
+    ],
+    [
+      {
+        name: 'source-types',
+        about: 'types of the library and the page',
+        size: 'default',
+        ...typesOf('tsconfig.build.json', 'page'),
+      },
+    ],
   ],
   [
-    {
-      name: 'simulations',
-      about: 'simulations and model checks',
-      needs: ['build', 'clients'],
-      run: (job) => job.test('--project=simulations', ONE_PER_CORE),
-    },
+    [
+      {
+        name: 'simulations',
+        about: 'simulations and model checks',
+        size: 'full',
+        needs: ['build'],
+        ...tests(['simulations'], [ONE_PER_CORE]),
+      },
+    ],
+    [
+      {
+        name: 'clients',
+        about: 'installs clients that compile, ORMs, a newer Node and older TypeScripts',
+        needs: ['programs'],
+        run: installClients,
+      },
+    ],
   ],
   [
-    {
-      name: 'spec',
-      about: 'the model of the cache',
-      onlyIn: 'soak',
-      run: (job) => job.test('--project=spec', ONE_PER_CORE),
-    },
+    [
+      {
+        name: 'examples',
+        about: 'the examples in docs and doc comments',
+        size: 'full',
+        needs: ['programs', 'build', 'clients'],
+        ...checks('npx', 'tsx', 'scripts/examples.ts'),
+      },
+    ],
+    [
+      {
+        name: 'applications',
+        about: 'the applications in examples/, installed from the tarball',
+        size: 'full',
+        needs: ['programs', 'build'],
+        ...checks('npx', 'tsx', 'scripts/applications.ts'),
+      },
+    ],
+    [
+      {
+        name: 'packages',
+        about: 'the packages as users get them',
+        size: 'full',
+        needs: ['programs', 'clients'],
+        ...checks('npx', 'tsx', 'scripts/check-packages.ts'),
+      },
+    ],
   ],
+  [
+    [
+      {
+        name: 'integration',
+        about: 'tests with real servers and processes',
+        size: 'full',
+        needs: ['programs', 'build', 'clients'],
+        ...tests(['stores', 'stores-mysql', 'processes', 'crowds']),
+      },
+      // A healthy application has to print nothing, so these tests do not share the machine with other servers.
+      {
+        name: 'everyday',
+        about: 'deploys, restarts and migrations of one application with all features',
+        size: 'full',
+        needs: ['programs', 'build'],
+        ...tests(['everyday'], [ONE_PER_CORE]),
+      },
+    ],
+    [
+      {
+        name: 'types',
+        about: 'types of sources, tests, benchmarks and scripts',
+        size: 'full',
+        needs: ['build', 'clients'],
+        ...typesOf('tsconfig.check.json', 'page', 'test/clients/orms'),
+      },
+    ],
+  ],
+  [[{ name: 'spec', about: 'the model of the cache', size: 'soak', ...tests(['spec'], [ONE_PER_CORE]) }]],
 ]
+
+export const STEPS: readonly Step[] = STAGES.flat(2)
 
 async function installClients(job: Job): Promise<void> {
   for (const folder of CLIENT_FOLDERS) {

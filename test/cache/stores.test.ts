@@ -11,7 +11,8 @@ import { slotOf } from '../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { pass, waitUntil } from '../servers/waiting.js'
-import { type Connected, clientKind, clientKinds, topologyKinds } from '../stores/redis/clients.js'
+import { type Connected, clientKind, clientKinds } from '../stores/redis/clients.js'
+import { topologyKinds } from '../stores/redis/topology-kinds.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
 
 let server: RedisServer

@@ -38,6 +38,12 @@ const COMMANDS = [
   ['demo', '--store'],
 ]
 
+/** The commands report a failed login in one place. Only `run` and `doctor` add text that depends on the store. */
+const commandsOn = (store: string) =>
+  store === 'postgres' || process.env.HOLDFAST_SOAK
+    ? COMMANDS
+    : COMMANDS.filter(([name]) => name === 'run' || name === 'doctor')
+
 interface Refusing {
   readonly url: string
   readonly env?: Record<string, string>
@@ -91,7 +97,7 @@ async function failuresOn(store: LeaseStore): Promise<string> {
   return logged([errors, events, printed])
 }
 
-describe.each(Object.entries(STORES))('%s refuses the login', (_, start) => {
+describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => {
   let server: Refusing
   beforeAll(async () => {
     server = await start()
@@ -101,7 +107,7 @@ describe.each(Object.entries(STORES))('%s refuses the login', (_, start) => {
   it('no command prints the password, also with HOLDFAST_DEBUG', { timeout: 180_000 }, async () => {
     const at = place()
     Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
-    for (const args of COMMANDS) {
+    for (const args of commandsOn(store)) {
       const command = at.start(...args)
       // Some commands keep trying after they have reported the refusal. `ui` reports it only on its page.
       const hasTried = () => command.stderr() !== '' || command.stdout().includes('http://localhost:')

@@ -5,7 +5,7 @@ import { relative } from 'node:path'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { ROOT } from './projects.js'
 
-/** The seconds of the long files; `npm test -- --record` writes them. */
+/** The seconds of the long files; `npm test -- --full --record` writes them. */
 const SECONDS: Record<string, number> = JSON.parse(readFileSync(new URL('seconds.json', import.meta.url), 'utf8'))
 
 export class LongestFirst extends BaseSequencer {

@@ -5,7 +5,9 @@ import { projectOf } from './projects.js'
 it.each([
   ['test/core/fifo.test.ts', 'unit'],
   ['test/cli/run/signals.test.ts', 'processes'],
-  ['test/stores/redis/leases/conformance.test.ts', 'stores'],
+  ['test/core/warnings.test.ts', 'unit-isolated'],
+  ['test/stores/redis/leases/conformance.test.ts', 'essentials'],
+  ['test/stores/redis/leases/store.test.ts', 'stores'],
   ['test/protocol/model/model.test.ts', 'simulations'],
   ['spec/cache/model.test.ts', 'spec'],
 ])('%s belongs to the project %s', (file, project) => {

@@ -3,13 +3,41 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-export type Project = 'unit' | 'simulations' | 'processes' | 'stores' | 'crowds' | 'everyday' | 'spec'
+const PROJECTS = [
+  'unit',
+  'unit-isolated',
+  'essentials',
+  'simulations',
+  'processes',
+  'stores',
+  'crowds',
+  'everyday',
+  'spec',
+] as const
+
+export type Project = (typeof PROJECTS)[number]
 
 export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 
 const FOLDERS = ['test', 'bench/test', 'spec']
 /** The modules of test/servers, except those that start no server. */
-const SERVER = /^test\/servers\/(?!(programs|ps|freezing|waiting|ports)\.ts$)/
+const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|ports)\.ts$)/
+/**
+ * The files with servers or processes that `npm test` runs by default: the conformance suite of each store with one
+ * client, each feature on a real server, and the command. They need no package of test/clients.
+ */
+export const ESSENTIALS: readonly string[] = [
+  ...['postgres', 'mysql', 'redis', 'etcd', 'nats', 'kubernetes'].map((name) => `stores/${name}/leases/conformance`),
+  'stores/quorum/leases/conformance-redis',
+  ...['postgres', 'mysql', 'redis'].flatMap((name) => [
+    `stores/${name}/fence/fence`,
+    `stores/${name}/idempotency/records`,
+  ]),
+  'stores/redis/cache/store',
+  // One application that uses every feature, on Postgres and on Redis.
+  'everyday/rolling-deploy',
+  'cli/run/run',
+].map((name) => `test/${name}.test.ts`)
 /**
  * These start dozens of processes. They would starve the tests of other workers until their leases expire, and other
  * workers would disturb the times that they measure.
@@ -18,35 +46,41 @@ const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts', 'be
 const SIMULATION = /model|simulation|mutations/
 /** Code that starts processes or threads, or loads a package of test/clients. */
 const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/
+/** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
+const GLOBAL_STATE =
+  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel/
 /** An import or export of a relative path. One of types alone loads nothing. */
 const IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
 
 /** Returns the test files of each project, as paths from the root. */
 export function filesByProject(): Record<Project, string[]> {
-  const files: Record<Project, string[]> = {
-    unit: [],
-    simulations: [],
-    processes: [],
-    stores: [],
-    crowds: [],
-    everyday: [],
-    spec: [],
-  }
-  for (const file of FOLDERS.flatMap(testFilesIn)) files[projectOf(file)].push(file)
-  return files
+  const files = testFiles()
+  const entries = PROJECTS.map((project) => [project, files.filter((file) => projectOf(file) === project)])
+  return Object.fromEntries(entries)
 }
 
+export const testFiles = (): string[] => FOLDERS.flatMap(testFilesIn)
+
+/** Whether a file runs a second time, on MySQL instead of MariaDB. */
+export const isMysqlSuite = (file: string): boolean =>
+  /^test\/(cli\/)?stores\/mysql\b/.test(file) && ['essentials', 'stores'].includes(projectOf(file))
+
 export function projectOf(file: string): Project {
+  if (ESSENTIALS.includes(file)) return 'essentials'
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'
   if (CROWDS.includes(file)) return 'crowds'
-  // The rules of the repository start only git, and belong in every quick run.
-  if (file === 'test/tidy.test.ts') return 'unit'
-  const modules = [...reachedFrom(file)]
-  if (modules.some((path) => SERVER.test(path))) return 'stores'
+  // The rules of the repository start only git, and belong in every run.
+  if (file === 'test/tidy.test.ts' || file === 'test/runner/sizes.test.ts') return 'unit-isolated'
+  if ([...reachedFrom(file)].some((path) => SERVER.test(path))) return 'stores'
   if (SIMULATION.test(file)) return 'simulations'
-  return modules.some((path) => PROCESS.test(read(path))) ? 'processes' : 'unit'
+  if (loads(file, PROCESS)) return 'processes'
+  return loads(file, GLOBAL_STATE) ? 'unit-isolated' : 'unit'
 }
+
+/** Whether the code of a test file, or of a helper that it loads, matches. `except` names helpers by their paths. */
+export const loads = (file: string, code: RegExp, except?: RegExp): boolean =>
+  [...reachedFrom(file)].some((path) => !except?.test(path) && code.test(read(path)))
 
 function testFilesIn(folder: string): string[] {
   return readdirSync(join(ROOT, folder), { withFileTypes: true }).flatMap((entry) => {

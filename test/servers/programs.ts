@@ -63,8 +63,25 @@ const TABLE = {
 
 export type ProgramName = keyof typeof TABLE
 
-/** The programs that `npm test` installs if they are missing. For `faketime`, the file is the library to preload. */
+/** The programs that `npm test -- --full` installs if they are missing. For `faketime`, the file is the library to preload. */
 export const PROGRAMS: Readonly<Record<ProgramName, Program>> = TABLE
+
+/** The programs of the tests that `npm test` runs by default. It installs no others. */
+export const ESSENTIAL_PROGRAMS: readonly ProgramName[] = [
+  'postgres',
+  'initdb',
+  'pgbouncer',
+  'mariadbd',
+  'mariadb-install-db',
+  'redis-server',
+  'redis-sentinel',
+  'redis-cli',
+  'etcd',
+  'nats-server',
+  'kube-apiserver',
+  'openssl',
+  'ps',
+]
 
 /** The ignored folder into which `npm test` installs packages of conda-forge. */
 export const CONDA_FOLDER: string = fileURLToPath(new URL('../../.cache/conda', import.meta.url))

@@ -2,7 +2,7 @@
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { waitUntil } from '../faults/harness.js'
+import { waitUntil } from '../servers/waiting.js'
 
 const closers: (() => unknown)[] = []
 afterEach(async () => {

@@ -141,11 +141,6 @@ export const clientKinds: readonly ClientKind[] = [
   nodeRedis('node-redis 5', nodeRedis5 as unknown as typeof nodeRedis6),
 ]
 
-/** The clients for the long tests on a Cluster or through Sentinel. The older versions join them in a soak run. */
-export const topologyKinds: readonly ClientKind[] = clientKinds.filter(
-  ({ name }) => name.endsWith(' 6') || process.env.HOLDFAST_SOAK === '1',
-)
-
 export function clientKind(name: string): ClientKind {
   const found = clientKinds.find((kind) => kind.name === name)
   if (found === undefined) throw new Error(`no client ${name}`)

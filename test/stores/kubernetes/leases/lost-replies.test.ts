@@ -8,7 +8,7 @@ import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { type Fault, KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientOf } from '../harness.js'
+import { clientOf } from '../client-node.js'
 
 let server: KubernetesServer
 let proxy: KubernetesProxy

@@ -19,7 +19,7 @@ import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientOf } from '../harness.js'
+import { clientOf } from '../client-node.js'
 import { Elector } from './elector.js'
 
 const namespace = 'jobs'

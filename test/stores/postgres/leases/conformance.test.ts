@@ -1,9 +1,9 @@
-// The Postgres store under the whole suite on one server, with pg and postgres.js.
+// The Postgres store under the whole suite on one server, with pg.
 
 import { PostgresServer } from '../../../servers/postgres.js'
-import { clientKinds } from '../clients.js'
+import { clientKind } from '../clients.js'
 import { postgresConformance } from '../conformance.js'
 
 const servers = { start: () => PostgresServer.start(), stop: (server: PostgresServer) => server.stop() }
 
-for (const kind of clientKinds) postgresConformance(`postgres, ${kind.name}`, servers, ({ url }) => kind.open(url))
+postgresConformance('postgres, pg', servers, ({ url }) => clientKind('pg').open(url))

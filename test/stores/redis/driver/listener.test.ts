@@ -17,8 +17,9 @@ import {
   type RedisServer,
   waitUntil,
 } from '../../../servers/redis.js'
-import { type ClientKind, clientKind, clientKinds, topologyKinds } from '../clients.js'
+import { type ClientKind, clientKind, clientKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, request } from '../harness.js'
+import { topologyKinds } from '../topology-kinds.js'
 
 interface Route {
   readonly client: RedisClient

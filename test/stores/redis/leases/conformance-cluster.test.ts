@@ -1,8 +1,9 @@
 // The Redis store under the whole suite on a Cluster of three masters, with ioredis and node-redis.
 
 import { RedisCluster, RedisServer } from '../../../servers/redis.js'
-import { clientKind, topologyKinds } from '../clients.js'
+import { clientKind } from '../clients.js'
 import { redisConformance } from '../conformance.js'
+import { topologyKinds } from '../topology-kinds.js'
 
 for (const kind of topologyKinds) {
   redisConformance(

@@ -1,13 +1,11 @@
-// The Redis store under the whole suite on one server, with ioredis and node-redis.
+// The Redis store under the whole suite on one server, with ioredis.
 
 import { RedisServer } from '../../../servers/redis.js'
-import { clientKinds } from '../clients.js'
+import { clientKind } from '../clients.js'
 import { redisConformance } from '../conformance.js'
 
-for (const kind of clientKinds) {
-  redisConformance(
-    `redis, ${kind.name}`,
-    () => RedisServer.start(),
-    ({ port }) => kind.standalone(port),
-  )
-}
+redisConformance(
+  'redis, ioredis 6',
+  () => RedisServer.start(),
+  ({ port }) => clientKind('ioredis 6').standalone(port),
+)

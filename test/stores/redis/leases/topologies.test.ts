@@ -15,8 +15,9 @@ import {
   RedisServer,
   waitUntil,
 } from '../../../servers/redis.js'
-import { type ClientKind, type Connected, clientKind, clientKinds, topologyKinds } from '../clients.js'
+import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
 import { fresh, granted, grantOf, HOUR_MS, request, waitInQueue } from '../harness.js'
+import { topologyKinds } from '../topology-kinds.js'
 
 describe('in a Cluster', () => {
   let cluster: RedisCluster

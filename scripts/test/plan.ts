@@ -1,0 +1,68 @@
+// Turns the words after `npm test --` into the steps to run, and the test files of each step.
+import { isMysqlSuite, projectOf, testFiles } from '../../test/runner/projects.js'
+import { type Size, SOAK_PARTS, select, soakPartOf } from '../../test/runner/sizes.js'
+import { QUICK, STEPS } from './steps.js'
+
+export const USAGE = `npm test                  linter, types, unit tests, and every store and feature on a real server
+npm test -- --full        everything but the soak
+npm test -- --rest        what --full adds to npm test
+npm test -- --soak NAME   one part of the soak
+npm test -- WORD...       steps, engines (postgres), features (schedule) or paths (test/client)
+npm test -- quick         the steps that need no server
+npm test -- --record      also writes the times by which test files are ordered`
+
+const FLAGS = ['--full', '--rest', '--soak', '--record']
+
+export class UsageError extends Error {}
+
+/** The steps to run, each with its test files. A step without files runs whole. */
+export type Plan = Map<string, string[]>
+
+export function planOf(args: readonly string[]): Plan {
+  const words = args.filter((word) => !FLAGS.includes(word)).flatMap((word) => (word === 'quick' ? QUICK : [word]))
+  const isSoak = args.includes('--soak')
+  if (isSoak && words.length === 0) throw new UsageError(`--soak needs the name of a part: ${partNames()}`)
+  const named = isSoak ? [] : words.filter((word) => STEPS.some(({ name }) => name === word))
+  const files = words.filter((word) => !named.includes(word)).flatMap(isSoak ? filesOfPart : filesOfWord)
+
+  const plan: Plan = new Map()
+  for (const { name, size, projects = [] } of STEPS) {
+    const own = [...new Set(files.filter((file) => projects.some((project) => runsIn(project, file))))]
+    const isInSize = words.length === 0 && size !== undefined && sizesOf(args).includes(size)
+    if (isInSize || named.includes(name)) plan.set(name, [])
+    else if (own.length > 0) plan.set(name, own)
+  }
+  for (const name of plan.keys()) {
+    for (const need of STEPS.find((step) => step.name === name)?.needs ?? []) plan.set(need, [])
+  }
+  return plan
+}
+
+function sizesOf(args: readonly string[]): Size[] {
+  if (args.includes('--full')) return ['default', 'full']
+  return args.includes('--rest') ? ['full'] : ['default']
+}
+
+const runsIn = (project: string, file: string): boolean =>
+  project === 'stores-mysql' ? isMysqlSuite(file) : project === projectOf(file)
+
+const partNames = (): string => Object.keys(SOAK_PARTS).join(', ')
+
+function filesOfPart(name: string): string[] {
+  if (!Object.hasOwn(SOAK_PARTS, name))
+    throw new UsageError(`the soak has no part "${name}": use one of ${partNames()}`)
+  return testFiles().filter((file) => soakPartOf(file) === name)
+}
+
+function filesOfWord(word: string): string[] {
+  const files = word.startsWith('-') ? [] : select(word)
+  if (files.length === 0) throw new UsageError(`"${word}" is no option, step, engine, feature or path of a test`)
+  return files
+}
+
+/** The text of `npm test -- --list`. */
+export function listing(): string {
+  const steps = STEPS.map(({ name, size = 'if needed', about }) => `  ${name.padEnd(13)} ${size.padEnd(10)} ${about}`)
+  const parts = Object.entries(SOAK_PARTS).map(([name, { about }]) => `  ${name.padEnd(13)} ${about}`)
+  return [USAGE, '', 'Steps:', ...steps, '', 'Parts of the soak:', ...parts].join('\n')
+}

@@ -1,0 +1,48 @@
+// Every test file runs in one of the three sizes, and words select the files that they name.
+import { execFileSync } from 'node:child_process'
+import { readdirSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { STEPS } from '../../scripts/test/steps.js'
+import { ESSENTIALS, loads, ROOT, testFiles } from './projects.js'
+import { readsSoak, SIZES, select, sizeOf, soakPartOf } from './sizes.js'
+
+const files = testFiles()
+
+it('the runner knows every test file of the repository, except those that the examples run themselves', () => {
+  const tracked = execFileSync('git', ['ls-files', '*.test.*'], { cwd: ROOT, encoding: 'utf8' }).trim().split('\n')
+  expect(tracked.filter((file) => !files.includes(file) && !/^(examples|test\/clients)\//.test(file))).toEqual([])
+})
+
+it.each(Object.entries(SIZES))('exactly one step runs the project %s, in the size %s', (project, size) => {
+  const steps = STEPS.filter(({ projects }) => projects?.includes(project))
+  expect(steps.map((step) => step.size)).toEqual([size])
+})
+
+it('a part of the soak runs each file that only the soak runs, or that does more in a soak', () => {
+  const inSoak = files.filter((file) => sizeOf(file) === 'soak' || readsSoak(file))
+  expect(inSoak.filter((file) => soakPartOf(file) === undefined)).toEqual([])
+})
+
+it('npm test runs the conformance suite of every store', () => {
+  for (const store of readdirSync(`${ROOT}/src/stores`).filter((name) => name !== 'shared')) {
+    expect(sizeOf(`test/stores/${store}/leases/conformance.test.ts`), store).toBe('default')
+  }
+})
+
+it('the files that npm test lists exist, and load no package of test/clients', () => {
+  expect(ESSENTIALS.filter((file) => !files.includes(file))).toEqual([])
+  expect(ESSENTIALS.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
+})
+
+it.each([
+  ['postgres', 'test/stores/postgres/driver/failure.test.ts', 'test/stores/redis/leases/store.test.ts'],
+  ['postgres', 'test/cli/passwords.test.ts', 'test/core/fifo.test.ts'],
+  ['mariadb', 'test/stores/mysql/healing.test.ts', 'test/stores/postgres/healing.test.ts'],
+  ['once', 'test/stores/redis/idempotency/records.test.ts', 'test/client/acquire.test.ts'],
+  ['lock', 'test/client/acquire.test.ts', 'test/core/clock.test.ts'],
+  ['cache', 'test/stores/redis/cache/store.test.ts', 'spec/cache/model.test.ts'],
+  ['./test/core/', 'test/core/fifo.test.ts', 'test/client/acquire.test.ts'],
+])('the word %s selects %s, and not %s', (word, selected, other) => {
+  expect(select(word)).toContain(selected)
+  expect(select(word)).not.toContain(other)
+})

@@ -1,0 +1,77 @@
+// Says which test files belong to `npm test`, to the rest of the full run and to each part of the soak, and which
+// files a word on the command line selects.
+import { relative, resolve } from 'node:path'
+import { loads, type Project, projectOf, ROOT, testFiles } from './projects.js'
+
+export type Size = 'default' | 'full' | 'soak'
+
+/** The smallest run that includes each project. */
+export const SIZES: Readonly<Record<Project, Size>> = {
+  unit: 'default',
+  'unit-isolated': 'default',
+  essentials: 'default',
+  stores: 'full',
+  processes: 'full',
+  crowds: 'full',
+  everyday: 'full',
+  simulations: 'full',
+  spec: 'soak',
+}
+
+export const sizeOf = (file: string): Size => SIZES[projectOf(file)]
+
+/** The parts of the soak. A file that reads HOLDFAST_SOAK belongs to the first part that matches its path. */
+export const SOAK_PARTS = {
+  mutants: { about: 'removes one guard at a time, and expects a simulation to fail', path: /mutations/ },
+  spec: { about: 'the exhaustive model of the cache', path: /^spec\// },
+  random: {
+    about: 'simulations and property tests with many more seeds',
+    path: /simulation|parsers|plan|cron|limit|indexed|sqlite\/drivers/,
+  },
+  everyday: { about: 'the everyday events on every store', path: /^test\/everyday\// },
+  faults: {
+    about: 'killed and frozen processes, for minutes',
+    path: /^test\/(faults|tasks|client|ui)\/|processes|patterns/,
+  },
+  topologies: { about: 'clusters, proxies, older clients and migration tools', path: /^test\/(stores|cli|cache)\// },
+} as const
+
+export type SoakPart = keyof typeof SOAK_PARTS
+
+export const readsSoak = (file: string): boolean =>
+  !file.startsWith('test/runner/') && loads(file, /env\.HOLDFAST_SOAK/)
+
+export function soakPartOf(file: string): SoakPart | undefined {
+  const parts = Object.keys(SOAK_PARTS) as SoakPart[]
+  return readsSoak(file) ? parts.find((part) => SOAK_PARTS[part].path.test(file)) : undefined
+}
+
+/** The classes in test/servers that start the servers of each engine. */
+const ENGINES = new Map([
+  ['postgres', /\bPostgresServer\b/],
+  ['mysql', /\bMysqlServer\b/],
+  ['redis', /\bRedis(Server|Cluster|Replication)\b/],
+  ['etcd', /\bEtcd(Server|Cluster)\b/],
+  ['nats', /\bNatsServer\b/],
+  ['kubernetes', /\bKubernetesServer\b/],
+])
+
+/** Features whose name differs from the paths of their tests. */
+const FEATURES = new Map([
+  ['lock', /^test\/(client|protocol)\/|\/leases\//],
+  ['semaphore', /semaphore|\/limit|indexed|real-servers/],
+  ['once', /idempoten/],
+  ['follow', /\/(follow|changes)\//],
+  ['write-behind', /write-behind|saver|journal/],
+  ['command', /^test\/cli\//],
+])
+
+/** Returns the test files of an engine, a feature or a path, without those that only the soak runs. */
+export function select(word: string): string[] {
+  const name = word === 'mariadb' ? 'mysql' : word
+  const [server, feature] = [ENGINES.get(name), FEATURES.get(name)]
+  const path = relative(ROOT, resolve(ROOT, name))
+  const matches = (file: string): boolean =>
+    feature?.test(file) ?? (file.includes(path) || (server !== undefined && loads(file, server, /^test\/servers\//)))
+  return testFiles().filter((file) => sizeOf(file) !== 'soak' && matches(file))
+}

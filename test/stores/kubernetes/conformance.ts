@@ -1,0 +1,31 @@
+// Runs the conformance suite on a real API server. The account has only the Role of the docs.
+import { afterAll, beforeAll, vi } from 'vitest'
+import type { LeaseStore } from '../../../src/index.js'
+import { KubernetesServer } from '../../servers/kubernetes.js'
+import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
+import { pass } from '../../servers/waiting.js'
+import { conformanceOnServer } from '../../testing/conformance/on-server.js'
+import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
+
+/** Returns a function that opens a store in the namespace. */
+type Connect = (server: KubernetesServer, namespace: KubernetesNamespace) => () => LeaseStore
+
+export function kubernetesConformance(name: string, connect: Connect): void {
+  // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
+  // machine a lease expires between two steps of a case.
+  vi.setConfig({ maxConcurrency: 12, testTimeout: 120_000 })
+  let server: KubernetesServer
+  beforeAll(async () => {
+    server = await KubernetesServer.start()
+  })
+  afterAll(() => server?.stop())
+  conformanceOnServer({
+    name,
+    cases: ownConformance,
+    async create() {
+      // In a shared namespace, each watch and list would carry the Leases of all cases.
+      const open = connect(server, await server.namespace())
+      return { store: open(), open, passMs: pass, ttlMs: 4_000 }
+    },
+  })
+}
