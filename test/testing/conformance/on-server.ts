@@ -27,6 +27,11 @@ for (const one of ownConformance) {
 }
 const waitOf = ({ id }: ConformanceCase) => waitedMs.get(id) ?? 1
 
+/** The cases that test a store's client: those that watch, and those that wait for nothing. */
+export const casesWithoutExpiry: readonly ConformanceCase[] = ownConformance.filter(
+  (one) => waitOf(one) === 0 || one.needs?.includes('watch'),
+)
+
 interface Options {
   readonly name: string
   readonly create: ConformanceFactory
