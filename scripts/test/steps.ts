@@ -184,10 +184,10 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
     [
       {
         name: 'types',
-        about: 'types of sources, tests, benchmarks and scripts',
+        about: 'types of tests, benchmarks and scripts',
         size: 'full',
         needs: ['build', 'clients'],
-        ...typesOf('tsconfig.check.json', 'page', 'test/clients/orms'),
+        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
       },
     ],
   ],

@@ -156,15 +156,15 @@ export async function waitUntil<Value>(
   condition: () => Value | undefined | false | null | Promise<Value | false>,
   timeoutMs = 30_000,
 ): Promise<Value> {
-  const end = performance.now() + timeoutMs
+  const sinceMs = performance.now()
   for (;;) {
     const startMs = performance.now()
     const pending = condition()
     const busyMs = performance.now() - startMs
     const value = await pending
     if (value !== undefined && value !== false && value !== null) return value
-    if (performance.now() > end) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
-    await pauseAfterPoll(busyMs)
+    if (performance.now() > sinceMs + timeoutMs) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
+    await pauseAfterPoll(busyMs, startMs - sinceMs)
   }
 }
 
@@ -180,7 +180,7 @@ export function preload(at: Place, code: string): void {
 /** Starts a `run` that holds the key until `letGo`. */
 export async function hold(at: Place, key: string, ...options: string[]): Promise<Running> {
   const before = at.lines('started').length
-  const script = 'echo x >> started; while [ ! -e go ]; do sleep 0.01; done'
+  const script = 'echo x >> started; while [ ! -e go ]; do sleep 0.05; done'
   const run = at.start('run', key, ...options, '--', 'sh', '-c', script)
   await waitUntil('the command runs', () => at.lines('started').length > before)
   return run

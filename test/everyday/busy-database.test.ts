@@ -1,6 +1,7 @@
 // A long transaction is open and has locked rows of the application, and one process has used up its pool.
 import { now } from './feature.js'
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 /** Features name the rows to lock by creating tables that begin with `busy_`. */
 const TABLES = "select tablename from pg_tables where tablename like 'busy\\_%'"

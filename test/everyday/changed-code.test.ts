@@ -1,5 +1,6 @@
 // Old and new processes run together with other options, and the deploy is then rolled back.
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 everyday('changed-code', 'two releases with other options work side by side', USUAL_STORES, async (stage) => {
   const old = await stage.start()

@@ -1,6 +1,7 @@
 // One process logs in as a user that was dropped. The other one is healthy.
 import { expect } from 'vitest'
-import { everyday, storesOf } from './stage.js'
+import { everyday } from './stage.js'
+import { storesOf } from './stores.js'
 
 const PASSWORD = 'marked-password'
 

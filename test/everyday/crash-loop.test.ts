@@ -1,5 +1,6 @@
 // One process starts and dies again and again. The other one is healthy.
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 everyday('crash-loop', 'a healthy process works beside one in a crash loop', USUAL_STORES, async (stage) => {
   // The first crash strikes the holder of everything.

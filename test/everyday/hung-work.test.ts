@@ -1,7 +1,8 @@
 // In one process the user's functions never settle, and ignore their signals.
 import { waitUntil } from '../servers/waiting.js'
 import { WITHIN_MS } from './process.js'
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 everyday('hung-work', 'hung work is reported, and another process takes over', USUAL_STORES, async (stage) => {
   const hung = await stage.start({ hangs: true })

@@ -1,7 +1,8 @@
 // A migration tool empties, then drops the tables that it does not know. On Redis, the database is flushed.
 import type { MysqlServer } from '../servers/mysql.js'
 import { cli } from '../servers/redis.js'
-import { everyday, type Stage, storesOf } from './stage.js'
+import { everyday, type Stage } from './stage.js'
+import { storesOf } from './stores.js'
 
 const TABLES = "select table_name as name from information_schema.tables where table_name like 'holdfast%'"
 

@@ -1,5 +1,6 @@
 // The processes are replaced one by one with SIGTERM, in the middle of their work, several times in a row.
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 everyday('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
   const running = await stage.startTwo()

@@ -1,6 +1,7 @@
 // The store's server is killed, and comes back with what its default settings keep. For Redis that is an old snapshot.
 import { cli, type RedisServer } from '../servers/redis.js'
-import { everyday, storesOf } from './stage.js'
+import { everyday } from './stage.js'
+import { storesOf } from './stores.js'
 
 everyday(
   'server-restart',

@@ -3,7 +3,8 @@ import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
 import { pass } from '../servers/waiting.js'
 import { now } from './feature.js'
-import { everyday, everydayOf, storesOf } from './stage.js'
+import { everyday, everydayOf } from './stage.js'
+import { storesOf } from './stores.js'
 
 everyday(
   'slow-server',

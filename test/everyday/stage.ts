@@ -41,12 +41,6 @@ const FEATURES: [string, Feature][] = await Promise.all(
   NAMES.map(async (name) => [name, (await import(`./features/${name}.ts`)).default] as [string, Feature]),
 )
 
-/** The stores that run in every test run, and those that run only with `--soak`. */
-export const storesOf = (always: StoreKind[], inSoak: StoreKind[] = []): StoreKind[] =>
-  process.env.HOLDFAST_SOAK ? [...always, ...inSoak] : always
-
-export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'nats', 'kubernetes'])
-
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
 export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {
   if (stores.length <= 2) {

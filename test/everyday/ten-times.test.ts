@@ -1,7 +1,8 @@
 // The application has ten times the keys. Its traffic to the servers grows no faster than its work.
 import { expect } from 'vitest'
 import { now } from './feature.js'
-import { everyday, type Stage, USUAL_STORES } from './stage.js'
+import { everyday, type Stage } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 async function bytesPerWork(stage: Stage, scale: number): Promise<number> {
   const both = await stage.startTwo({ scale })

@@ -1,5 +1,6 @@
 // Machines whose clocks are 100 ms, 30 minutes and 2 hours off take the work over, one after the other.
-import { everyday, USUAL_STORES } from './stage.js'
+import { everyday } from './stage.js'
+import { USUAL_STORES } from './stores.js'
 
 everyday('wrong-clock', 'processes with wrong clocks work beside each other', USUAL_STORES, async (stage) => {
   let previous = await stage.start()

@@ -1,10 +1,12 @@
 // Four processes share one key of a SQLite file, and are frozen repeatedly. Tokens must rise and holders must not
 // overlap (G2, G5). A lease cannot prevent a write after the last check, but the fence refuses it (G7).
+
 import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
+import { SOAK } from '../runner/soak.js'
 import { grantsOf, overlappingHolders, overwritten, periodsOf, tokensThatFell, type Written } from './checkers.js'
-import { folder, type Program, SOAK, start, waitUntil } from './harness.js'
+import { folder, type Program, start, waitUntil } from './harness.js'
 
 const KEY = 'the-one'
 const TTL_MS = 500

@@ -10,9 +10,6 @@ import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 import { programPath } from '../servers/programs.js'
 import { threadStates } from '../servers/ps.js'
 
-/** Longer runs of the same tests: `npm test -- --soak`. */
-export const SOAK = process.env.HOLDFAST_SOAK === '1'
-
 const cleanups: (() => unknown)[] = []
 
 afterEach(async () => {

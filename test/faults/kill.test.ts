@@ -1,11 +1,13 @@
 // Sends SIGKILL at every statement of every operation, and at random moments. Afterwards the file must be intact,
 // leases must expire after their ttl, and tokens must rise.
+
 import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { folder, launch, type Program, SOAK, start, waitUntil } from './harness.js'
+import { SOAK } from '../runner/soak.js'
+import { folder, launch, type Program, start, waitUntil } from './harness.js'
 
 const KEY = 'k'
 const TTL_MS = 10_000

@@ -26,7 +26,7 @@ export const SOAK_PARTS = {
   spec: { about: 'the exhaustive model of the cache', path: /^spec\// },
   random: {
     about: 'simulations and property tests with many more seeds',
-    path: /simulation|parsers|plan|cron|limit|indexed|sqlite\/drivers/,
+    path: /simulation|parsers|\/(plan|cron|limit|indexed)\.|sqlite\/drivers/,
   },
   everyday: { about: 'the everyday events on every store', path: /^test\/everyday\// },
   faults: {
@@ -38,8 +38,7 @@ export const SOAK_PARTS = {
 
 export type SoakPart = keyof typeof SOAK_PARTS
 
-export const readsSoak = (file: string): boolean =>
-  !file.startsWith('test/runner/') && loads(file, /env\.HOLDFAST_SOAK/)
+export const readsSoak = (file: string): boolean => loads(file, /env\.HOLDFAST_SOAK/)
 
 export function soakPartOf(file: string): SoakPart | undefined {
   const parts = Object.keys(SOAK_PARTS) as SoakPart[]

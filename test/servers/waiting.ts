@@ -7,8 +7,12 @@ export const pass = (ms: number): Promise<void> =>
     systemClock.setTimer(ms, resolve)
   })
 
-/** Pauses longer after a poll that blocked, such as one that ran `ps`. It would otherwise take a whole core. */
-export const pauseAfterPoll = (busyMs: number): Promise<void> => pass(Math.min(Math.max(10, busyMs), 100))
+/**
+ * Pauses longer after a poll that blocked, such as one that ran `ps`, and late in a long wait. Polls would otherwise
+ * take the processor from the tests beside them.
+ */
+export const pauseAfterPoll = (busyMs: number, waitedMs: number): Promise<void> =>
+  pass(Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100))
 
 /** Resolves with the first truthy answer. Rejects when it does not come. */
 export async function waitUntil<T>(
@@ -16,15 +20,15 @@ export async function waitUntil<T>(
   condition: () => Promise<T> | T,
   withinMs = 30_000,
 ): Promise<NonNullable<T>> {
-  const untilMs = systemClock.monoMs() + withinMs
+  const sinceMs = systemClock.monoMs()
   while (true) {
     const startMs = systemClock.monoMs()
     const pending = condition()
     const busyMs = systemClock.monoMs() - startMs
     const answer = await pending
     if (answer) return answer
-    if (systemClock.monoMs() > untilMs) throw new Error(`not within ${withinMs} ms: ${what}`)
-    await pauseAfterPoll(busyMs)
+    if (systemClock.monoMs() > sinceMs + withinMs) throw new Error(`not within ${withinMs} ms: ${what}`)
+    await pauseAfterPoll(busyMs, startMs - sinceMs)
   }
 }
 

@@ -2,15 +2,16 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { bundled } from '../../bundled.js'
+import { SOAK } from '../../runner/soak.js'
 import { programPath } from '../../servers/programs.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { range } from '../helpers.js'
 import { Remote } from '../remote.js'
 import type { Program } from './process.js'
-import { isSoak, useServers, type World } from './world.js'
+import { useServers, type World } from './world.js'
 
 const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
-const ROUNDS = isSoak ? 10 : 1
+const ROUNDS = SOAK ? 10 : 1
 const WAIT_MS = 120_000
 vi.setConfig({ testTimeout: ROUNDS * 300_000 })
 const newWorld = useServers()

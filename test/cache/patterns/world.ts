@@ -7,7 +7,6 @@ import { RedisServer } from '../../servers/redis.js'
 import { pgPool } from '../../stores/postgres/clients.js'
 import { LONG_MS, openCache } from '../helpers.js'
 
-export const isSoak = process.env.HOLDFAST_SOAK === '1'
 /** No entry expires during a test, so only an invalidation can make a new value visible. */
 export const LASTING = { ttlMs: () => 3_600_000, loadTimeoutMs: LONG_MS }
 

@@ -91,7 +91,7 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
 
 it('after SIGTERM the command may finish, beyond --grace, and only then is the lease released', async () => {
   const at = place()
-  const script = `trap 'echo term >> log' TERM; echo start >> log; while [ ! -e go ]; do sleep 0.01; done; echo end >> log`
+  const script = `trap 'echo term >> log' TERM; echo start >> log; while [ ! -e go ]; do sleep 0.05; done; echo end >> log`
   const leader = at.start('elect', 'k', '--ttl', '1h', '--grace', '0s', '--', 'sh', '-c', script)
   await waitUntil('the command runs', () => at.lines('log').length === 1)
   leader.kill('SIGTERM')

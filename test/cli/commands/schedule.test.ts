@@ -8,7 +8,7 @@ import { freezeHolder } from '../store-lock.js'
 
 const RECORD = 'echo $HOLDFAST_SCHEDULED_FOR $HOLDFAST_TOKEN $$ >> runs'
 const QUICK = ['--', 'sh', '-c', RECORD]
-const UNTIL_GO = ['--', 'sh', '-c', `${RECORD}; while [ ! -e go ]; do sleep 0.01; done`]
+const UNTIL_GO = ['--', 'sh', '-c', `${RECORD}; while [ ! -e go ]; do sleep 0.05; done`]
 
 interface Run {
   readonly time: number

@@ -71,7 +71,7 @@ describe('run', () => {
       '--',
       'sh',
       '-c',
-      'touch started; while [ ! -e go ]; do sleep 0.01; done',
+      'touch started; while [ ! -e go ]; do sleep 0.05; done',
     )
     await waitUntil('the first runs', () => existsSync(file('started')))
     const second = await holdfast('run', 'k', '--wait', '0s', '--', 'touch', 'second')
@@ -92,7 +92,7 @@ describe('run', () => {
       '--',
       'sh',
       '-c',
-      '(while [ ! -e go ]; do sleep 0.01; done; echo left >> order) & exit 3',
+      '(while [ ! -e go ]; do sleep 0.05; done; echo left >> order) & exit 3',
     )
     await waitUntil('it says so', () => run.stderr().includes('left behind'))
     expect((await holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)

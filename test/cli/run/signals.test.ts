@@ -65,7 +65,7 @@ describe('signals', () => {
 
   it('SIGTERM does not interrupt the release', async () => {
     const at = place()
-    const run = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.01; done')
+    const run = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
     await waitUntil('it runs', () => existsSync(at.file('started')))
     const unlock = lockStore(at)
     writeFileSync(at.file('go'), '')
@@ -82,7 +82,7 @@ describe('signals', () => {
 
   it('ends with 128 + n when a signal comes while it waits, and a claim that waited holds nothing', async () => {
     const at = place()
-    const first = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.01; done')
+    const first = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
     await waitUntil('the first runs', () => existsSync(at.file('started')))
     const second = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'touch', 'ran')
     await waitForWaiter(at, 'k', 'second')

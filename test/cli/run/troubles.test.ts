@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { type Place, place, waitUntil } from '../harness.js'
 
-const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.01; done'
+const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.05; done'
 const lastRun = async (at: Place) => JSON.parse((await at.holdfast('show', 'k', '--json')).stdout).schedule.lastRun
 const started = (at: Place, count = 1) => waitUntil('the command runs', () => at.lines('log').length >= count)
 

@@ -39,7 +39,7 @@ describe('the watchdog', () => {
     const watch = await guard()
     const command = {
       file: 'sh',
-      args: ['-c', 'while [ ! -e go ]; do sleep 0.01; done; exit 6'].map((arg) => arg.replace('go', at.file('go'))),
+      args: ['-c', 'while [ ! -e go ]; do sleep 0.05; done; exit 6'].map((arg) => arg.replace('go', at.file('go'))),
       env: { ...at.env } as Record<string, string>,
       files: [],
     }

@@ -19,7 +19,7 @@ function here(parameters = ''): Place {
   return at
 }
 
-const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.01; done']
+const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
 
 async function sql(text: string): Promise<unknown[]> {
   const pool = server.pool()

@@ -17,7 +17,7 @@ function here(parameters = ''): Place {
   return at
 }
 
-const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.01; done']
+const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
 
 describe('on one server', () => {
   it('run, ls, show, watch and revoke work as on SQLite', async () => {

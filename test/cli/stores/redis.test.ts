@@ -40,7 +40,7 @@ function placeOn(url: string, onTestFinished?: OnTestFinished): Place {
 let databases = 0
 const own = () => `${urlOf(server.port)}/${++databases}`
 
-const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.01; done']
+const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
 
 describe('on one server', () => {
   it.concurrent('run, ls, show, watch and revoke work as on SQLite', async ({ expect, onTestFinished }) => {

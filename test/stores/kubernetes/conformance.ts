@@ -10,7 +10,7 @@ import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
 /** Returns a function that opens a store in the namespace. */
 type Connect = (server: KubernetesServer, namespace: KubernetesNamespace) => () => LeaseStore
 
-export function kubernetesConformance(name: string, connect: Connect): void {
+export function kubernetesConformance(name: string, connect: Connect, cases = ownConformance): void {
   // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
   // machine a lease expires between two steps of a case.
   vi.setConfig({ maxConcurrency: 12, testTimeout: 120_000 })
@@ -21,7 +21,7 @@ export function kubernetesConformance(name: string, connect: Connect): void {
   afterAll(() => server?.stop())
   conformanceOnServer({
     name,
-    cases: ownConformance,
+    cases,
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.
       const open = connect(server, await server.namespace())

@@ -1,16 +1,25 @@
-// The Kubernetes store under the whole suite, through @kubernetes/client-node.
+// The Kubernetes store under the conformance suite, through @kubernetes/client-node.
 import { Agent } from 'node:https'
 import { afterAll } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
+import { casesWithoutExpiry } from '../../../testing/conformance/on-server.js'
+import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { clientOf } from '../client-node.js'
 import { kubernetesConformance } from '../conformance.js'
 
 let agent: Agent | undefined
 
-kubernetesConformance('kubernetes by client-node', (server, { name, token }) => {
-  agent ??= new Agent({ keepAlive: true, ca: server.ca })
-  const { api, watch } = clientOf(server, token, agent)
-  return () => kubernetesStore(api, { namespace: name, watch })
-})
+// The store decides an expiry in the same way with either client, so only the soak waits for each expiry twice.
+const cases = process.env.HOLDFAST_SOAK === '1' ? ownConformance : casesWithoutExpiry
+
+kubernetesConformance(
+  'kubernetes by client-node',
+  (server, { name, token }) => {
+    agent ??= new Agent({ keepAlive: true, ca: server.ca })
+    const { api, watch } = clientOf(server, token, agent)
+    return () => kubernetesStore(api, { namespace: name, watch })
+  },
+  cases,
+)
 
 afterAll(() => agent?.destroy())

@@ -6,7 +6,8 @@ import type { ChangedRow } from '../../../../src/cache/index.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
-import { isSoak, LASTING, useServers, type World } from '../../../cache/patterns/world.js'
+import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
+import { SOAK } from '../../../runner/soak.js'
 import { cli, RedisCluster } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { pgPool } from '../clients.js'
@@ -110,7 +111,7 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
     const world = await newWorld()
     const log = await (postgresChanges(world.pool, { from }) as ChangeDatabase).open(['items'])
     let position = await log.end()
-    const total = isSoak ? 1_000_000 : 52_000
+    const total = SOAK ? 1_000_000 : 52_000
     await world.pool.query(`insert into items select generate_series(100, ${total - 1})`)
     await world.pool.query(`insert into items values (${total})`)
     const read = (at: string) => (from === 'triggers' ? log.read(at) : nextBatch(log, at))
