@@ -222,7 +222,8 @@ describe('the server', () => {
       return entries
     }
     const leases = client(natsStore({ ...kv, watch }))
-    const waiting = leases.acquire('k', { waitMs: 50_000, retry: () => 600_000 }) // nothing but the watch wakes it
+    // Only the watch can wake it: the retry and the end of the wait come long after the test's timeout.
+    const waiting = leases.acquire('k', { waitMs: 1_200_000, retry: () => 600_000 })
     await waitUntil('the watch', () => watches > 0)
     await bench.server.kill()
     await bench.server.begin()

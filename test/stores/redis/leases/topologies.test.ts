@@ -261,9 +261,12 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
       )
       await primary.kill()
       await replication.failOverTo(replica)
+      // Only a renewal makes the remaining time grow.
+      let leastMs = Number.POSITIVE_INFINITY
       await waitUntil('a renewal on the new primary', async () => {
-        const record = await store.inspect(key).catch(() => null)
-        return record !== null && record.remainingMs > HOUR_MS - 1_000
+        const remainingMs = (await store.inspect(key).catch(() => null))?.remainingMs ?? leastMs
+        leastMs = Math.min(leastMs, remainingMs)
+        return remainingMs > leastMs
       })
       expect(lease.held).toBe(true)
       await lease.release()
