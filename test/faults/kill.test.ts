@@ -51,10 +51,12 @@ async function expectSound(path: string, dead: Program): Promise<void> {
     if (found?.state === 'held') expect(found.remainingMs).toBeLessThanOrEqual(TTL_MS + 10_000) // the dead one's clock may have been ahead
     const tokens = [found?.token ?? 0, ...tokensOf(dead)]
     await clock.advance(TTL_MS + 2 * POLL_MS + 10_000)
-    const granted = await store.acquire({ key: KEY, claim: 'next', holder: 'next', ttlMs: TTL_MS })
+    // A released claim is never granted again, and several rounds can use one file.
+    const claim = `next after ${Math.max(...tokens)}`
+    const granted = await store.acquire({ key: KEY, claim, holder: 'next', ttlMs: TTL_MS })
     expect(granted).toMatchObject({ is: 'granted' })
     expect(granted.token).toBeGreaterThan(Math.max(...tokens))
-    expect(await store.release({ key: KEY, claim: 'next', token: granted.token, holder: '' })).toEqual({
+    expect(await store.release({ key: KEY, claim, token: granted.token, holder: '' })).toEqual({
       is: 'released',
     })
   } finally {
