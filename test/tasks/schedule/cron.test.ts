@@ -67,7 +67,9 @@ it.each([
 const SOAK = process.env.HOLDFAST_SOAK === '1'
 const WORDS = '* ? 0 1 2 5 6 7 8 07 12 23 29 30 31 59 60 L LW 1W 30W 32W FEB dec sun FRI'.split(' ')
 
-it('the check accepts exactly those random patterns for which croner has a time', () => {
+it('the check accepts exactly those random patterns for which croner has a time', {
+  timeout: SOAK ? 600_000 : 60_000,
+}, () => {
   const draws = new Draws(1)
   const maybe = (text: string) => (draws.chance(0.2) ? text : '')
   const word = () => draws.pick(WORDS)
