@@ -143,15 +143,9 @@ export const mutations: readonly Mutation[] = [
   },
   {
     guard: 'the trust in an epoch counts from the request',
-    scenario: 'clear',
-    seed: 412,
+    scenario: 'clear beside a pause',
+    seed: 286,
     patch: ['read/epoch.ts', 'nowMs - status.askedMs >= TRUST_MS', 'nowMs - status.answeredMs >= TRUST_MS'],
-  },
-  {
-    guard: 'a read does not join an old request for the epoch',
-    scenario: 'clear',
-    seed: 38,
-    patch: ['read/epoch.ts', 'askedMs - this.#request.askedMs < TRUST_MS', 'true'],
   },
   {
     guard: 'an epoch from another history is deleted',

@@ -23,6 +23,7 @@ export const scenarios = {
   keys: { options: {}, writes: ['invalidate', 'update', 'transaction'] },
   tags: { options: { tags }, writes: ['tag'] },
   clear: { options: {}, writes: ['clear'] },
+  'clear beside a pause': { options: {}, writes: ['clear'], focus: 'late epochs' },
   set: { options: {}, writes: ['set'] },
   stale: { options: { tags, ttlMs: 200, staleWhileRevalidateMs: 600, staleIfErrorMs: 600 }, writes: ALL_WRITES },
   ttl: { options: { consistency: 'eventual', ttlMs: 500 }, writes: ['silent'] },

@@ -8,7 +8,7 @@ import { seededRandom } from '../../../src/testing/random.js'
 import type { Library } from './library.js'
 
 /** Some races need an otherwise healthy system, because any other fault would drop the old value too. */
-export type Focus = 'lost invalidations' | 'lost messages' | 'restart' | 'failover'
+export type Focus = 'lost invalidations' | 'lost messages' | 'late epochs' | 'restart' | 'failover'
 
 export class World {
   readonly focus: Focus | undefined
@@ -180,6 +180,9 @@ export class Process implements Clock {
         if (member === 'subscribe') return subscribe
         return (...args: unknown[]) => {
           const server = this.movedTo ?? store
+          if (member === 'status' && world.focus === 'late epochs' && world.chance(0.1)) {
+            this.pausedUntilMs = world.nowMs + 1_500
+          }
           return member === 'invalidate' && world.focus === 'lost invalidations' && world.chance(0.6)
             ? Promise.reject(new Error('refused'))
             : this.#call(() => Reflect.apply(server[member], server, args))
