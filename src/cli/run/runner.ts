@@ -1,5 +1,7 @@
 // Runs a job's command under a lease. A separate watchdog process starts the command, and stops it at the lease's
 // deadline. This file tells the watchdog about renewals and a lost lease, and forwards signals to the command.
+import { existsSync } from 'node:fs'
+import { delimiter, join } from 'node:path'
 import { messageOf } from '../../core/causes.js'
 import { systemClock } from '../../core/clock.js'
 import type { Lease, LeaseEvent } from '../../index.js'
@@ -82,9 +84,18 @@ export class Runner {
 
 export function startError({ why, message }: NotStarted, { key, file }: Job): CliError {
   if (why === 'late') return new CliError(EXIT.lost, `the lease on ${quote(key)} was lost before COMMAND could start`)
-  if (why === 'not executable') return new CliError(EXIT.notExecutable, `${quote(file)} cannot be executed: ${message}`)
+  // The search for a missing command also fails with EACCES if a folder of the PATH cannot be read.
+  const isMissing = message === 'EACCES' && !file.includes('/') && !pathsOf(file).some(existsSync)
+  if (why === 'not executable' && !isMissing)
+    return new CliError(EXIT.notExecutable, `${quote(file)} cannot be executed: ${message}`)
   const suggestion = /\s/.test(file) ? `; for a line of shell write sh -c ${quote(file)}` : ''
   return new CliError(EXIT.notFound, `${quote(file)} was not found${suggestion}`)
+}
+
+/** The places in which a command is looked for. */
+export function pathsOf(file: string): string[] {
+  const folders = (process.env.PATH ?? '/usr/bin:/bin').split(delimiter)
+  return file.includes('/') ? [file] : folders.map((folder) => join(folder, file))
 }
 
 function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {

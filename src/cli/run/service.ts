@@ -2,7 +2,6 @@
 // runs the job whenever this process becomes leader, and `schedule` runs it at the scheduled times.
 
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
-import { delimiter, join } from 'node:path'
 import { describeCauses, messageOf } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
 import { createLeases, type Lease, type LeaseClient, type Task } from '../../index.js'
@@ -11,7 +10,7 @@ import { connectAs } from '../connect.js'
 import { log, roughDuration } from '../text.js'
 import { LEASE_EVENTS, onEvents } from './events.js'
 import type { Job, JobOptions } from './job.js'
-import { CLOSE_MS, Runner, startError } from './runner.js'
+import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
 import { WaitingLine } from './waiting-line.js'
 
 /** How the command has ended. `isShutdown` means that a signal has asked holdfast to exit. */
@@ -90,8 +89,7 @@ export async function serve(
  * time.
  */
 function checkExecutable(job: Job): void {
-  const folders = (process.env.PATH ?? '/usr/bin:/bin').split(delimiter)
-  const paths = job.file.includes('/') ? [job.file] : folders.map((folder) => join(folder, job.file))
+  const paths = pathsOf(job.file)
   if (paths.some(isExecutable)) return
   const why = paths.some(existsSync) ? 'not executable' : 'not found'
   throw startError({ is: 'not started', why, message: 'EACCES' }, job)

@@ -1,5 +1,5 @@
 // `holdfast run`: the environment of the command, exit codes, and messages for bad input.
-import { existsSync } from 'node:fs'
+import { existsSync, mkdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import { MAIN, place, waitUntil } from '../harness.js'
@@ -42,7 +42,9 @@ describe('run', () => {
   })
 
   it('says like a shell that a command is not there or cannot be executed', async () => {
-    const { holdfast, folder } = place()
+    const { holdfast, folder, file, env } = place()
+    mkdirSync(file('unreadable'), { mode: 0o400 }) // root can search it anyway
+    env.PATH += `:${file('unreadable')}`
     const missing = await holdfast('run', 'k', '--', 'no-such-command')
     expect(missing).toMatchObject({ code: 127, stderr: 'holdfast: "no-such-command" was not found\n' })
     const line = await holdfast('run', 'k', '--', 'make all')
