@@ -13,6 +13,8 @@ import {
 import { ownConformance } from './renewed-ttl.js'
 
 const UNHURRIED_TTL_MS = 30_000
+/** Cases that wait for nothing only queue behind each other's requests. With dozens at a time, a call can time out. */
+const UNHURRIED_AT_ONCE = 6
 
 /** The time that each case waits on the memory store. A case that cannot run there, or that watches, counts as waiting. */
 const waitedMs = new Map<string, number>()
@@ -47,10 +49,13 @@ export function conformanceOnServer({ name, create, cases = ownConformance, comp
     cases: cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a)),
     create,
   })
-  runConformance({
-    ...common,
-    name: `${name}, other cases`,
-    cases: cases.filter((one) => waitOf(one) === 0),
-    create: async () => ({ ...(await create()), ttlMs: UNHURRIED_TTL_MS }),
-  })
+  const others = cases.filter((one) => waitOf(one) === 0)
+  for (let first = 0; first < others.length; first += UNHURRIED_AT_ONCE) {
+    runConformance({
+      ...common,
+      name: `${name}, other cases`,
+      cases: others.slice(first, first + UNHURRIED_AT_ONCE),
+      create: async () => ({ ...(await create()), ttlMs: UNHURRIED_TTL_MS }),
+    })
+  }
 }
