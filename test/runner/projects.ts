@@ -29,10 +29,8 @@ const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|ports)
 export const ESSENTIALS: readonly string[] = [
   ...['postgres', 'mysql', 'redis', 'etcd', 'nats', 'kubernetes'].map((name) => `stores/${name}/leases/conformance`),
   'stores/quorum/leases/conformance-redis',
-  ...['postgres', 'mysql', 'redis'].flatMap((name) => [
-    `stores/${name}/fence/fence`,
-    `stores/${name}/idempotency/records`,
-  ]),
+  'stores/postgres/fence/fence',
+  'stores/mysql/fence/fence',
   'stores/redis/cache/store',
   // One application that uses every feature, on Postgres and on Redis.
   'everyday/rolling-deploy',

@@ -32,11 +32,15 @@ export default class SkippingRunner extends TestRunner {
    */
   override onAfterRunFiles(): void {
     super.onAfterRunFiles()
-    process.once('SIGTERM', () => {
-      process.emit('exit', 0)
-      process.kill(process.pid, 'SIGTERM')
-    })
+    // A worker that is shared runs this after each of its files.
+    if (!process.listeners('SIGTERM').some(({ name }) => name === 'runExitHandlers'))
+      process.once('SIGTERM', runExitHandlers)
   }
+}
+
+function runExitHandlers(): void {
+  process.emit('exit', 0)
+  process.kill(process.pid, 'SIGTERM')
 }
 
 /** The task's other errors are dropped too: they come from hooks that clean up a server which has never started. */

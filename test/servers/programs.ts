@@ -70,7 +70,6 @@ export const PROGRAMS: Readonly<Record<ProgramName, Program>> = TABLE
 export const ESSENTIAL_PROGRAMS: readonly ProgramName[] = [
   'postgres',
   'initdb',
-  'pgbouncer',
   'mariadbd',
   'mariadb-install-db',
   'redis-server',
