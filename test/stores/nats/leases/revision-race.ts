@@ -6,7 +6,7 @@
 import { fileURLToPath } from 'node:url'
 import { jetstream } from '@nats-io/jetstream'
 import { type KV, Kvm } from '@nats-io/kv'
-import { connect, type NatsConnection } from '@nats-io/transport-node'
+import { connect, type NatsConnection, TimeoutError } from '@nats-io/transport-node'
 import { systemClock } from '../../../../src/core/clock.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -85,7 +85,7 @@ export async function raceOverRevisions({ forMs, changesLeader, isDecided }: Rac
     }
     await changing
     await cluster.readFromEach(async (kv) => {
-      for (const [key, writes] of confirmed) check(await logOf(kv, key), writes, found)
+      for (const [key, writes] of confirmed) check(await logOnceServed(kv, key), writes, found)
     })
     return found
   } finally {
@@ -124,6 +124,12 @@ async function newest(writers: readonly KV[], key: string): Promise<number | und
     if (entry !== undefined) return entry?.revision ?? 0
   }
   return undefined
+}
+
+/** A server that has just become the leader is reported as such before it responds to every request. */
+function logOnceServed(kv: KV, key: string): Promise<Write[]> {
+  const unlessTimedOut = (error: unknown) => (error instanceof TimeoutError ? undefined : Promise.reject(error))
+  return waitUntil('the log of the new leader', () => logOf(kv, key).catch(unlessTimedOut))
 }
 
 async function logOf(kv: KV, key: string): Promise<Write[]> {
