@@ -51,20 +51,12 @@ export class Job {
     else this.summary.failed.push(`the step ${this.name}`)
   }
 
-  /** Runs the test runner with these options, behind the command `prefix`, and takes over its counts. */
-  async test(options: readonly string[], prefix: readonly string[]): Promise<void> {
+  /** Runs the test runner with these options, and takes over its counts. */
+  async test(options: readonly string[]): Promise<void> {
     const path = join(ROOT, `.cache/summary-${this.name}.json`)
     mkdirSync(join(ROOT, '.cache'), { recursive: true })
     rmSync(path, { force: true })
-    const command = [
-      ...prefix,
-      'npx',
-      'vitest',
-      'run',
-      ...options,
-      '--reporter=default',
-      '--reporter=./test/runner/summary.ts',
-    ]
+    const command = ['npx', 'vitest', 'run', ...options, '--reporter=default', '--reporter=./test/runner/summary.ts']
     const hasPassed = await this.run(command, { env: { HOLDFAST_TEST_SUMMARY: path } })
     if (existsSync(path)) Object.assign(this.summary, JSON.parse(readFileSync(path, 'utf8')))
     // An unhandled error or a crash fails the run without failing a test.

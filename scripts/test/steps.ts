@@ -39,9 +39,9 @@ export const QUICK: readonly string[] = ['lint', 'unit']
 
 const checks = (...command: string[]): Pick<Step, 'run'> => ({ run: (job) => job.check(command) })
 
-function tests(projects: string[], options: string[] = [], prefix: string[] = []): Pick<Step, 'projects' | 'run'> {
+function tests(projects: string[], options: string[] = []): Pick<Step, 'projects' | 'run'> {
   const args = [...projects.map((project) => `--project=${project}`), ...options]
-  return { projects, run: (job, files) => job.test([...args, ...files], prefix) }
+  return { projects, run: (job, files) => job.test([...args, ...files]) }
 }
 
 function typesOf(...projects: string[]): Pick<Step, 'run'> {

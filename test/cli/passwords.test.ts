@@ -38,7 +38,7 @@ const COMMANDS = [
   ['demo', '--store'],
 ]
 
-/** The commands report a failed login in one place. Only `run` and `doctor` add text that depends on the store. */
+/** Postgres gets every command. The other stores get two, and the rest in the soak. */
 const commandsOn = (store: string) =>
   store === 'postgres' || process.env.HOLDFAST_SOAK
     ? COMMANDS

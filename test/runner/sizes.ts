@@ -22,13 +22,16 @@ export const sizeOf = (file: string): Size => SIZES[projectOf(file)]
 
 /** The parts of the soak. A file that reads HOLDFAST_SOAK belongs to the first part that matches its path. */
 export const SOAK_PARTS = {
-  mutants: { about: 'removes one guard at a time, and expects a simulation to fail', path: /mutations/ },
+  mutants: {
+    about: 'removes one guard of the locks at a time, and expects their simulation to fail',
+    path: /mutations/,
+  },
   spec: { about: 'the exhaustive model of the cache', path: /^spec\// },
   random: {
-    about: 'simulations and property tests with many more seeds',
+    about: 'simulations and property tests with many more seeds, and the mutants of the cache and of tasks',
     path: /simulation|parsers|\/(plan|cron|limit|indexed)\.|sqlite\/drivers/,
   },
-  everyday: { about: 'the everyday events on every store', path: /^test\/everyday\// },
+  everyday: { about: 'the everyday events on the stores that the full run leaves out', path: /^test\/everyday\// },
   faults: {
     about: 'killed and frozen processes, for minutes',
     path: /^test\/(faults|tasks|client|ui)\/|processes|patterns/,
