@@ -100,8 +100,13 @@ class ClientWithTasks extends Client implements LeaseClient {
    */
   override close(options?: { drainMs?: number | undefined }): Promise<void> {
     const closed = super.close(options)
-    if (this.#host.context.closing) for (const task of this.#host.tasks) task.abort(options?.drainMs)
+    if (this.#host.context.stopping) for (const task of this.#host.tasks) task.close(options?.drainMs)
     return closed
+  }
+
+  protected override finishing(): Promise<unknown> | undefined {
+    const finishing = [...this.#host.tasks].filter(({ mayFinish }) => mayFinish)
+    return finishing.length === 0 ? undefined : Promise.all(finishing.map(({ done }) => done))
   }
 }
 

@@ -8,14 +8,21 @@ import type { LocalQueues } from './local-queue.js'
 /** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_MS = 2_000
 
+/** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
+export const FINISH_SHARE = 0.9
+
+/** `finishing` settles when the runs with `finishOnShutdown` have ended. Until then, the client works as usual. */
 export async function close(
   context: Context,
   queues: LocalQueues,
   drainMs: number,
   closeStore: boolean,
+  finishing: Promise<unknown> | undefined,
 ): Promise<void> {
   const { held, withdrawals, store, timeline } = context
   const untilMs = timeline.now() + drainMs
+  context.stopping = true
+  if (finishing !== undefined) await waitUntil(context, timeline.now() + FINISH_SHARE * drainMs, () => finishing)
   context.closing = true
   queues.close()
   for (const lease of held.all()) lease.close()
@@ -30,7 +37,7 @@ export async function close(
 }
 
 /** Waits for a step, at most until `untilMs`. A step that fails does not stop the shutdown. */
-function waitUntil({ alarms }: Context, untilMs: number, step: () => Promise<void>): Promise<void> {
+function waitUntil({ alarms }: Context, untilMs: number, step: () => Promise<unknown>): Promise<void> {
   return new Promise((resolve) => {
     const alarm = alarms.set(untilMs, resolve)
     const end = () => {

@@ -45,7 +45,9 @@ export class Context {
   readonly taskKinds = new TaskKinds()
   readonly renewals: Renewals = new Renewals(this)
   readonly withdrawals: Withdrawals = new Withdrawals(this)
-  /** `close()` was called: the client acquires nothing new. */
+  /** `close()` was called: tasks start no new work. */
+  stopping = false
+  /** No run with `finishOnShutdown` is left to wait for: the client acquires nothing new. */
   closing = false
   /** `close()` has stopped waiting: the client retries nothing. */
   closed = false
@@ -80,7 +82,7 @@ export class Context {
   }
 
   *readings(): Iterable<Reading> {
-    if (!this.closing) for (const [name, kind] of this.taskKinds.all()) yield { is: 'task', name, kind }
+    if (!this.stopping) for (const [name, kind] of this.taskKinds.all()) yield { is: 'task', name, kind }
     for (const { key, endError } of this.held.all())
       if (endError === undefined) yield { is: 'held', name: key, kind: this.taskKinds.kindOf(key) }
   }

@@ -178,8 +178,19 @@ export class Client implements LockClient {
   async close(options: { drainMs?: number | undefined } = {}): Promise<void> {
     checkOptions(options, ['drainMs'])
     const { drainMs = this.#drainMs } = options
-    this.#closed ??= close(this.#context, this.#queues, checkDuration('drainMs', drainMs), this.#closeStore)
+    this.#closed ??= close(
+      this.#context,
+      this.#queues,
+      checkDuration('drainMs', drainMs),
+      this.#closeStore,
+      this.finishing(),
+    )
     return this.#closed
+  }
+
+  /** Returns a promise if `close` has to wait for work that still needs the client. */
+  protected finishing(): Promise<unknown> | undefined {
+    return undefined
   }
 
   [Symbol.asyncDispose](): Promise<void> {

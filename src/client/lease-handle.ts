@@ -40,11 +40,6 @@ export class LeaseHandle implements Lease {
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
-  /**
-   * If true, `close()` does not abort this lease's signal, so that a scheduled run can finish (`finishOnShutdown`). To
-   * stop the work, the scheduler must abort the `signal` that it passed to `acquire`.
-   */
-  ignoresClose = false
   readonly #context: Context
   readonly #queue: LeaseQueue | undefined
   readonly #maxHoldEndsMs: number
@@ -185,7 +180,7 @@ export class LeaseHandle implements Lease {
 
   /** Asks the work to stop because the client is closing. The lease stays held until it is released (G12). */
   close(): void {
-    if (!this.ignoresClose) this.#abort(new LeaseLostError(this.key, this.token, 'closing'))
+    this.#abort(new LeaseLostError(this.key, this.token, 'closing'))
   }
 
   lose(reason: LostReason): void {

@@ -58,6 +58,8 @@ export class BackgroundTask implements Task {
   readonly done: Promise<void>
   /** How long `stop` or `close` waits for this task to end after aborting it. */
   drainMs: number
+  /** True during a run with `finishOnShutdown`, which gets time to finish when the task is stopped. */
+  mayFinish = false
   readonly #host: TaskHost
   readonly #controller = new AbortController()
   #lease: Lease | undefined
@@ -66,7 +68,7 @@ export class BackgroundTask implements Task {
    * Starts `loop` in a microtask. The application thus receives the task object before the application's function runs.
    */
   constructor(host: TaskHost, key: string, loop: (task: BackgroundTask) => Promise<void>) {
-    if (host.context.closing) throw new ClosedError()
+    if (host.context.stopping) throw new ClosedError()
     this.#host = host
     this.key = key
     this.drainMs = host.drainMs
@@ -94,6 +96,12 @@ export class BackgroundTask implements Task {
   abort(drainMs = this.drainMs): void {
     this.drainMs = drainMs
     this.#controller.abort(new ClosedError(`"${this.key}" was stopped in this process`))
+  }
+
+  /** Like `abort`, when the client closes. The work gets the same reason as the work under any other lease. */
+  close(drainMs?: number): void {
+    if (!this.mayFinish) (this.#lease as LeaseHandle | undefined)?.close()
+    this.abort(drainMs)
   }
 
   stop(): Promise<void> {
@@ -200,5 +208,7 @@ export class BackgroundTask implements Task {
 export function isCausedByAbort(error: unknown, signal: AbortSignal): boolean {
   if (!signal.aborted) return false
   const { name, cause } = Object(error) as Partial<Error>
-  return error === signal.reason || cause === signal.reason || name === 'AbortError' || error instanceof LeaseLostError
+  // A shutdown also ends the work's own leases, and its waits for them.
+  const isOfInnerLock = error instanceof LeaseLostError || error instanceof ClosedError
+  return error === signal.reason || cause === signal.reason || name === 'AbortError' || isOfInnerLock
 }

@@ -29,7 +29,7 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
   ['standing again', 'election', 'a candidate never leads',
     'tasks/election/elect.js', 'while (!task.stopped)', 'if (!task.stopped)'],
   ['stopping tasks at close', 'election', 'a closed process stays alive',
-    'leases.js', 'task.abort(options?.drainMs)', 'void 0'],
+    'leases.js', 'task.close(options?.drainMs)', 'void 0'],
   ['recording the time before the run', 'schedule', 'a time starts too often',
     'tasks/schedule/scheduler.js', 'Math.max(before.progress.last, run.time)', 'before.progress.last'],
   ['replacing only the version that was read', 'schedule', 'a time starts too often',

@@ -108,7 +108,7 @@ export class Member {
   async #leave(): Promise<void> {
     await this.#membership?.release()
     // Write a plan without this process. If that fails, the other members write the plan at their next poll.
-    const plan = this.#group.host.context.closing ? [] : await this.#planner.refresh().catch(() => [])
+    const plan = this.#group.host.context.stopping ? [] : await this.#planner.refresh().catch(() => [])
     await Promise.all(this.#partitions.map((partition) => partition.leave(plan.length > 0 ? this.#handoverMs : 0)))
   }
 }

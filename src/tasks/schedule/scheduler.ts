@@ -2,6 +2,7 @@
 // is a stored value that all processes share. Each scheduled time is recorded there before its run starts, so that no
 // other process starts a run for the same time.
 
+import { FINISH_SHARE } from '../../client/close.js'
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
@@ -60,8 +61,6 @@ const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 const CLOCK_CHECK_MS = 30_000
 /** Stored progress that lies more than this far in the future is reported. */
 const AHEAD_MS_NORMAL = 60_000
-/** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
-const DRAIN_SHARE = 0.9
 
 export class Scheduler {
   readonly #host: TaskHost
@@ -93,8 +92,6 @@ export class Scheduler {
    */
   #runs = 0
   #failuresInARow = 0
-  /** True from the write that records a start until the lease is released. */
-  #isRunning = false
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
     this.#host = host
@@ -102,8 +99,11 @@ export class Scheduler {
     this.#job = job
     task.signal.addEventListener('abort', () => {
       const { alarms, timeline } = host.context
-      const abort = () => this.#shutdown.abort(task.signal.reason)
-      if (job.finishOnShutdown && this.#isRunning) alarms.set(timeline.now() + DRAIN_SHARE * task.drainMs, abort, false)
+      const abort = (): void => {
+        task.mayFinish = false
+        this.#shutdown.abort(task.signal.reason)
+      }
+      if (task.mayFinish) alarms.set(timeline.now() + FINISH_SHARE * task.drainMs, abort, false)
       else abort()
     })
   }
@@ -183,7 +183,7 @@ export class Scheduler {
       return !lease.signal.aborted && (await this.#advance(lease, stored, !exists || !this.#isAnnounced))
     } finally {
       await (this.#runs > runsBefore ? lease.release() : lease.releaseUnused())
-      this.#isRunning = false
+      this.#task.mayFinish = false
     }
   }
 
@@ -257,8 +257,7 @@ export class Scheduler {
     const unfinished = restartInterrupted && { unfinished: run }
     const progress = withNext({ last, run: record, ...unfinished }, Math.max(last, afterMs), this.#rules)
     const reportLostRun = () => restartInterrupted || reports.skippedBetween(next, afterMs, run.time, 'store-failed')
-    this.#isRunning = true
-    lease.ignoresClose = finishOnShutdown
+    this.#task.mayFinish = finishOnShutdown && !this.#task.stopped
     let started: Stored | undefined
     try {
       started = await this.#write(lease, progress, before)

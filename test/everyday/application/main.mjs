@@ -24,13 +24,6 @@ const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', ()
 const { store, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
-/** Runs of these tasks take locks of their own, which a closing client rejects. */
-const stoppedFirst = []
-function stopFirst(task) {
-  stoppedFirst.push(task)
-  return task
-}
-
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
 async function runFeature(feature, index) {
   const { run, runOnce } = modules[index]
@@ -43,7 +36,7 @@ async function runFeature(feature, index) {
     redis,
     log,
     now,
-    stopFirst,
+
     stopping: stopping.signal,
   })
 }
@@ -51,7 +44,7 @@ async function runFeature(feature, index) {
 let closed
 const close = () => {
   stopping.abort()
-  closed ??= Promise.all(stoppedFirst.map((task) => task.stop())).then(() => leases.close())
+  closed ??= leases.close()
   return closed
 }
 process.once('SIGTERM', close)

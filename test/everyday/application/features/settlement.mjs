@@ -12,7 +12,7 @@ import { untilDone, untilStopping } from '../turns.mjs'
 const number = () => bigint({ mode: 'number' })
 const settlements = pgTable('settlements', { tenant: text(), time: number(), token: number(), fee: text() })
 
-function open({ settings, leases, redis, log, stopFirst }) {
+function open({ settings, leases, redis, log }) {
   const { tenant, ttlMs, hangs } = settings
   // Drizzle sets no error listener on the connection of a transaction.
   const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1 })
@@ -40,12 +40,11 @@ function open({ settings, leases, redis, log, stopFirst }) {
 
   function start(onRun) {
     const options = { ttlMs: 3 * ttlMs, finishOnShutdown: true, maxHoldMs: hangs ? ttlMs : undefined }
-    const task = leases.schedule('settlement', 1_000, options, async (run) => {
+    return leases.schedule('settlement', 1_000, options, async (run) => {
       if (hangs) await hang(log('hung', { job: 'settlement' }))
       await settle(run.scheduledFor.getTime())
       onRun?.()
     })
-    return stopFirst(task)
   }
   return { start, close: () => Promise.all([cache.close().catch(() => {}), pool.end()]) }
 }
