@@ -101,6 +101,11 @@ export function withNext({ next: _, ...progress }: Progress, afterMs: number, ru
   return next === Number.POSITIVE_INFINITY ? progress : { ...progress, next }
 }
 
+/** Whether `ended` may replace `stored`: both are about the same start, and no process has given that run up. */
+export function mayRecordLate({ run }: Progress, ended: Progress): boolean {
+  return run?.token === ended.run?.token && run?.startedAt === ended.run?.startedAt && run?.outcome !== 'given-up'
+}
+
 /**
  * Decides the next step. A run without a recorded end is treated as crashed. That is certain only if the caller holds
  * the job's lease; otherwise the run may still be going.

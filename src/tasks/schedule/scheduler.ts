@@ -21,6 +21,7 @@ import {
   decide,
   dueAfter,
   isForeign,
+  mayRecordLate,
   ON_TIME_MS,
   type Progress,
   parseProgress,
@@ -92,6 +93,8 @@ export class Scheduler {
    */
   #runs = 0
   #failuresInARow = 0
+  /** The progress after the latest run, until it is stored. */
+  #unrecorded: Progress | undefined
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
     this.#host = host
@@ -158,6 +161,7 @@ export class Scheduler {
   /** Starts a run if one is due. Returns true if nothing is left to do before the next scheduled time. */
   async #check(): Promise<boolean> {
     const { reports, next, leaseOptions } = this.#job
+    if (this.#unrecorded !== undefined && !(await this.#recordLate(this.#unrecorded))) return false
     // Read the register first, and acquire the lease only if there is something to do. Suppose that a job runs every
     // second, and this process's clock is a second slow. This process then wakes up for a run that is already done,
     // just when the other processes want to start the next run. If it acquired the lease, it would block them.
@@ -185,6 +189,14 @@ export class Scheduler {
       await (this.#runs > runsBefore ? lease.release() : lease.releaseUnused())
       this.#task.mayFinish = false
     }
+  }
+
+  /** Stores the end of a run after an outage, unless a later run has started. Returns false after a competing write. */
+  async #recordLate(ended: Progress): Promise<boolean> {
+    const { progress, version } = (await this.#read()).stored
+    if (mayRecordLate(progress, ended) && !(await this.#job.register.write(ended, version, () => false))) return false
+    this.#unrecorded = undefined
+    return true
   }
 
   async #read(): Promise<{ stored: Stored; exists: boolean }> {
@@ -272,7 +284,13 @@ export class Scheduler {
     }
     if (!isRestart) reports.skippedBetween(next, afterMs, run.time - 1, this.#missedBecause)
 
-    const { outcome, durationMs, passed = last } = await this.#work(lease, run.time, Math.max(last, afterMs))
+    // The mark is stored as the run's end, so that processes of every version leave the run alone after a crash.
+    let marked: Promise<Stored | undefined> | undefined
+    const storeMark = (durationMs: number): void => {
+      const { unfinished: _, ...done } = { ...progress, run: { ...record, durationMs, outcome: 'ok' as const } }
+      marked ??= this.#write(lease, done, started).catch(() => undefined)
+    }
+    const { outcome, durationMs, passed = last } = await this.#work(lease, run.time, Math.max(last, afterMs), storeMark)
     const isShutdown = this.#task.stopped && lease.held
     if (outcome === 'interrupted') reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended')
     const toRestart = restartInterrupted &&
@@ -280,7 +298,9 @@ export class Scheduler {
     const ended = { last: passed, run: { ...record, durationMs, outcome }, ...toRestart }
     // This write is safe even if the lease is lost, because it fails if another process has written the register in the
     // meantime.
-    const written = await this.#write(lease, withNext(ended, Math.max(passed, afterMs), this.#rules), started)
+    this.#unrecorded = withNext(ended, Math.max(passed, afterMs), this.#rules)
+    const written = await this.#write(lease, this.#unrecorded, (await marked) ?? started)
+    if (written !== undefined) this.#unrecorded = undefined
     // An interrupted run is restarted before any newer run starts, so a newer run may still be due after a restart.
     // Returning false makes the loop check again.
     return written !== undefined && !toRestart && !isRestart && lease.signal.aborted === false
@@ -291,6 +311,7 @@ export class Scheduler {
     lease: LeaseHandle,
     time: number,
     afterMs: number,
+    storeMark: (durationMs: number) => void,
   ): Promise<{ outcome: RunOutcome; durationMs: number; passed: number | undefined }> {
     const { next, reports, restartInterrupted, work } = this.#job
     const { timeline } = this.#host.context
@@ -317,6 +338,7 @@ export class Scheduler {
     let isDone = false
     const markDone = (): void => {
       isDone = true
+      if (!ended.signal.aborted) storeMark(Math.round(timeline.now() - startedMs))
     }
     const run = Object.assign(lease, { scheduledFor: new Date(time), markDone })
     const failure = await this.#task.runWork(lease, () => work(run))

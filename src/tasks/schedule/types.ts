@@ -31,6 +31,9 @@ export interface ScheduledRun extends Lease {
  * `ScheduledRun` does not need that method.
  */
 export interface CurrentRun extends ScheduledRun {
-  /** Says that the run has done all its work. It then counts as finished, even if its signal has aborted. */
+  /**
+   * Says that the run has done all its work. It then counts as finished, even if its signal has aborted. The mark is
+   * stored in the background, so that a crash after that does not repeat the run.
+   */
   markDone(): void
 }

@@ -187,6 +187,63 @@ it.each([
   expect(process.keepsAlive).toBe(false)
 })
 
+it('a run that crashes after markDone is not restarted', async () => {
+  const work: Work = (run) => new Promise(() => run.markDone())
+  const { process } = worker(work, { restartInterrupted: true })
+  await advanceTo(1.1)
+  process.crash()
+  worker(work, { restartInterrupted: true })
+  await advanceTo(1.9)
+  expect([minutes(), (await shown())?.lastRun?.outcome, reasons()]).toEqual([[1], 'ok', []])
+})
+
+it('a run that throws after markDone is recorded as failed, and a mark after the end changes nothing', async () => {
+  worker(async (run, { process }) => {
+    if (starts.length === 1) run.markDone()
+    await process.wait(1_000)
+    void process.wait(0).then(run.markDone)
+    throw new Error('disk full')
+  })
+  for (const minute of [1.5, 2.5]) {
+    await advanceTo(minute)
+    expect((await shown())?.lastRun).toMatchObject({ outcome: 'failed', durationMs: 1_000 })
+  }
+})
+
+/** Starts a worker whose store goes down for two minutes as its first run ends. */
+function workerInOutage(work: Work) {
+  let untilMs = 0
+  const node = cluster.start({
+    faults: () => (cluster.time.nowMs < untilMs ? { dropBefore: 'error' } : { delayBeforeMs: 1 }),
+  })
+  const failing: Work = (run, own) => {
+    untilMs ||= cluster.time.nowMs + 2 * MINUTE
+    return work(run, own)
+  }
+  worker(failing, { everyMs: HOUR, restartInterrupted: true }, node)
+}
+
+it.each<[string, Work]>([
+  ['ok', () => {}],
+  ['ok', (run) => run.markDone()],
+  ['failed', () => Promise.reject(new Error('disk full'))],
+])(
+  'the outcome %s is stored after an outage that outlasts the lease, and the run is not repeated (%#)',
+  async (outcome, work) => {
+    workerInOutage(work)
+    await advanceTo(70)
+    expect([minutes(), (await shown())?.lastRun?.outcome, reasons()]).toEqual([[60], outcome, []])
+  },
+)
+
+it("a late outcome does not replace the record of another process's restart", async () => {
+  workerInOutage(() => {})
+  await advanceTo(60.1)
+  const { name } = worker(lasting(1), { everyMs: HOUR, restartInterrupted: true })
+  await advanceTo(70)
+  expect([minutes(), (await shown())?.lastRun?.holder]).toEqual([[60, 60], name])
+})
+
 it('with finishOnShutdown, a lost lease aborts the run at once', async () => {
   worker(lasting(50_000), { finishOnShutdown: true })
   await advanceTo(1.01)
