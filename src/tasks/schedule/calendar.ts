@@ -4,6 +4,7 @@
 
 import type { Context } from '../../client/context.js'
 import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
+import { sleep } from '../../core/sleep.js'
 
 /**
  * Up to this difference between the two clocks, schedules use the machine's clock. A run then starts at the time that
@@ -12,6 +13,8 @@ import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
 const TOLERANCE_MS = 10_000
 /** A reading of the store's clock is reused by all schedules for this long. */
 const MEASURED_FOR_MS = 10_000
+/** While the clocks differ, a run waits this long for a new reading, which shows whether one of them was corrected. */
+const CORRECTION_WAIT_MS = 1_000
 
 export class Calendar {
   readonly #context: Context
@@ -20,6 +23,8 @@ export class Calendar {
   #measuring: Promise<void> | undefined
   /** When the store last answered a request for its time. An answer that contains no time counts too. */
   #answeredMs = Number.NEGATIVE_INFINITY
+  /** `timeline.skippedMs` at that response. After a forward jump of the machine's clock, the reading is useless. */
+  #skippedMs: number | undefined
 
   constructor(context: Context) {
     this.#context = context
@@ -40,14 +45,25 @@ export class Calendar {
     return Math.abs(skewMs) > TOLERANCE_MS + errorMs ? skewMs : 0
   }
 
-  /** Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. */
+  /**
+   * Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. Waits for
+   * the response only if there is no usable reading. Never rejects: after a failure, the previous reading still counts.
+   */
   async measure(key: string, times: CallTimes): Promise<void> {
-    const { store, timeline } = this.#context
-    if (store.timeMs === undefined || timeline.now() - this.#answeredMs < MEASURED_FOR_MS) return
-    this.#measuring ??= this.#read(key, times).finally(() => {
-      this.#measuring = undefined
-    })
-    await this.#measuring
+    const { store, timeline, alarms } = this.#context
+    const isRecent = timeline.now() - this.#answeredMs < MEASURED_FOR_MS
+    if (store.timeMs === undefined || isRecent) return
+    this.#measuring ??= this.#read(key, times)
+      .catch(() => {})
+      .finally(() => {
+        this.#measuring = undefined
+      })
+    if (this.#skippedMs === undefined || timeline.skippedMs - this.#skippedMs > TOLERANCE_MS) await this.#measuring
+    else if (this.skewMs() !== 0) {
+      const measured = new AbortController()
+      void this.#measuring.then(() => measured.abort())
+      await sleep(alarms, CORRECTION_WAIT_MS, { signal: measured.signal })
+    }
   }
 
   async #read(key: string, times: CallTimes): Promise<void> {
@@ -55,6 +71,7 @@ export class Calendar {
     const repeats = new Repeats<number | undefined>(this.#context, 'a reading of the clock', times)
     const { answer: storeMs, sentMs } = await askPatiently(repeats, async (call) => store.timeMs?.(key, call))
     this.#answeredMs = timeline.now()
+    this.#skippedMs = timeline.skippedMs
     const errorMs = (this.#answeredMs - sentMs) / 2
     if (storeMs !== undefined && Number.isFinite(storeMs)) this.#measured = { storeMs, atMs: sentMs + errorMs, errorMs }
   }

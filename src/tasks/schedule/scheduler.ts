@@ -150,9 +150,9 @@ export class Scheduler {
   }
 
   async #checkClock(): Promise<void> {
-    const { calendar, reports, callTimes, addedMs } = this.#job
-    const { prefix, timeline } = this.#host.context
-    await calendar.measure(prefix + this.#task.key, callTimes)
+    const { calendar, reports, addedMs } = this.#job
+    const { timeline } = this.#host.context
+    await this.#measure()
     const skewMs = calendar.skewMs()
     if (skewMs !== 0) reports.clockSkew(skewMs)
     this.#rules = { ...this.#job, upSinceMs: this.#now() - Math.floor(timeline.now() - addedMs) }
@@ -373,7 +373,13 @@ export class Scheduler {
     const earliestMs = this.#now() - AHEAD_MS_MAX
     for (let nowMs = this.#now(); nowMs < time && nowMs > earliestMs && !signal.aborted; nowMs = this.#now()) {
       await sleep(this.#host.context.alarms, Math.min(time - nowMs, CLOCK_CHECK_MS), { signal })
+      // The warning about the clocks asks for a correction, which only a new reading can show.
+      if (!signal.aborted && this.#job.calendar.skewMs() !== 0) void this.#measure()
     }
+  }
+
+  #measure(): Promise<void> {
+    return this.#job.calendar.measure(this.#host.context.prefix + this.#task.key, this.#job.callTimes)
   }
 
   #now(): number {

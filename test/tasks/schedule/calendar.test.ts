@@ -56,6 +56,38 @@ it.each([2 * HOUR, -2 * HOUR])('a clock that is stepped by %i ms between two run
   expect(minutes).toEqual([1, 2, 3, 4])
 })
 
+it.each([2 * HOUR, -2 * HOUR])(
+  "after the store's clock is corrected by %i ms, the next run is on time",
+  async (stepMs) => {
+    let offMs = -stepMs
+    cluster.store = { ...cluster.store, timeMs: async () => MIDNIGHT + cluster.time.nowMs + offMs }
+    const startsMs: number[] = []
+    cluster.start().leases.schedule('report', dailyAt(180), () => startsMs.push(cluster.time.nowMs))
+    await advanceTo(stepMs > 0 ? 10 : 59.9)
+    offMs = 0
+    await advanceTo(360)
+    expect(startsMs).toEqual([expect.closeTo(180 * MINUTE, -3)])
+  },
+)
+
+it.each([
+  ['fail', 0, () => Promise.reject(new Error('refused'))],
+  ['hang', 0, () => new Promise<number>(() => {})],
+  ['hang', 2 * HOUR, () => new Promise<number>(() => {})],
+])(
+  "runs are on time if later readings of the store's clock %s, on a machine %i ms ahead",
+  async (_, aheadMs, later) => {
+    let readings = 0
+    cluster.store = {
+      ...cluster.store,
+      timeMs: async () => (readings++ === 0 ? MIDNIGHT + cluster.time.nowMs : later()),
+    }
+    worker(MINUTE, cluster.start({ aheadMs }))
+    await advanceTo(3.03)
+    expect([minutes, cluster.events('work-failed')]).toEqual([[1, 2, 3], []])
+  },
+)
+
 it('on a store without a time of day, a job that waits for a record from the future says so', async () => {
   const ahead = worker(MINUTE, cluster.start({ aheadMs: 30 * MINUTE }))
   await advanceTo(1.5)

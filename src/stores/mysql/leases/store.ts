@@ -319,7 +319,7 @@ export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): My
 
     async timeMs(_key, call) {
       check()
-      const reading = { label: 'a reading of the clock', timeoutMs: call?.timeoutMs }
+      const reading = { label: 'a reading of the clock', ...limitsOf(call) }
       const { rows } = await driver.run({ text: `SELECT ${NOW}`, values: [] }, reading)
       return Number(String(rows[0]?.[0])) / 1_000
     },

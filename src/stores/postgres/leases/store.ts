@@ -199,7 +199,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
 
     async timeMs(_key, call) {
       check()
-      const reading = { label: 'a reading of the clock', timeoutMs: call?.timeoutMs }
+      const reading = { label: 'a reading of the clock', ...limitsOf(call) }
       const { rows } = await driver.run({ text: `select (${NOW})::text as now`, values: [] }, reading)
       return Number(rows[0]?.[0]) / 1_000
     },
