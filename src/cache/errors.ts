@@ -1,6 +1,6 @@
 // The errors that only the cache throws.
 import { HoldfastError, registerError } from '../core/errors.js'
-import { keyText } from './names.js'
+import { keyInMessage } from './names.js'
 import type { CacheKey } from './types.js'
 
 const ADVICE = {
@@ -18,7 +18,7 @@ export class LoadTimeoutError extends HoldfastError {
 
   constructor(namespace: string, key: CacheKey, timeoutMs: number, where: keyof typeof ADVICE = 'loader') {
     const advice = ADVICE[where]
-    super('LOAD_TIMEOUT', `loading ${keyText(key)} of "${namespace}" took longer than ${timeoutMs} ms: ${advice}`)
+    super('LOAD_TIMEOUT', `loading ${keyInMessage(key)} of "${namespace}" took longer than ${timeoutMs} ms: ${advice}`)
     this.namespace = namespace
     this.key = key
   }

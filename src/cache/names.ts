@@ -42,6 +42,17 @@ export function keyText(key: unknown): string {
   return isRecord(key) ? membersText('key', key, 0) : partText('key', key, 0)
 }
 
+/** A key as messages show it. A key can be a secret such as a session token, so a long part is cut to its start. */
+export const keyInMessage = (key: unknown): string => shortened(keyText(key))
+
+/** The name of an entry as messages show it: the whole namespace, and the shortened key. */
+export const nameInMessage = (name: string): string => name.replace(/(?<=:).*/s, shortened)
+
+const shortened = (text: string): string =>
+  text
+    .replace(/[^&=,{}]{13,}/g, (part) => `${part.slice(0, Math.min(8, part.length / 3))}...`)
+    .replace(/(?<=^.{80}).+/s, '...')
+
 /** Copies a key that `keyText` has accepted. */
 export function copyOfKey<Key>(key: Key): Key {
   if (typeof key !== 'object' || key === null) return key

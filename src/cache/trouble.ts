@@ -3,7 +3,7 @@ import { messageOf } from '../core/causes.js'
 import { describeDuration } from '../core/durations.js'
 import type { Events } from '../core/events.js'
 import type { Trouble } from '../core/warnings.js'
-import { keyText } from './names.js'
+import { keyInMessage } from './names.js'
 import type { CacheEvent } from './types.js'
 
 export function report(events: Events<CacheEvent>, event: CacheEvent): void {
@@ -52,21 +52,21 @@ function troubleOf(event: CacheEvent): Trouble | undefined {
       return {
         code: 'HOLDFAST_LOAD_FAILED',
         key: event.namespace,
-        summary: `loading ${keyText(event.key)} of "${event.namespace}" failed, and no caller got the error`,
+        summary: `loading ${keyInMessage(event.key)} of "${event.namespace}" failed, and no caller got the error`,
         nextStep: 'Check the loader and its database',
       }
     case 'not-cacheable':
       return {
         code: 'HOLDFAST_NOT_CACHEABLE',
         key: event.namespace,
-        summary: `every read of ${keyText(event.key)} of "${event.namespace}" goes to the database`,
+        summary: `every read of ${keyInMessage(event.key)} of "${event.namespace}" goes to the database`,
         nextStep: 'Change the loader or the option that the cause names',
       }
     case 'stale-entry':
       return {
         code: 'HOLDFAST_STALE_ENTRY',
         key: event.namespace,
-        summary: `the entry ${keyText(event.key)} of "${event.namespace}", at most ${describeDuration(event.ageMs)} old, differed from the database and was invalidated`,
+        summary: `the entry ${keyInMessage(event.key)} of "${event.namespace}", at most ${describeDuration(event.ageMs)} old, differed from the database and was invalidated`,
         nextStep: 'Look for a write that does not invalidate this key',
       }
     default:

@@ -1,5 +1,6 @@
 // Saves the entries of a write-behind journal to the database, in batches. If the save of a key fails, hangs or hits a
 // database lock, the key is set aside and retried later. That way it does not delay other keys.
+
 import { StoreError } from '../../core/errors.js'
 import type { Events } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
@@ -7,6 +8,7 @@ import { addReadable, type Reading } from '../../core/telemetry.js'
 import { withTimeLimit } from '../../core/time-limit.js'
 import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
+import { keyInMessage } from '../names.js'
 import type { Target } from '../read/source.js'
 import type { Time } from '../time.js'
 import type { CacheEvent, CacheKey } from '../types.js'
@@ -246,7 +248,7 @@ export class Saver<Key extends CacheKey, Value> {
 
   #report(key: Key | undefined, cause: unknown): void {
     const { namespace } = this.#scope
-    const what = key === undefined ? 'the values' : `the key ${inspectKey(key)}`
+    const what = key === undefined ? 'the values' : `the key ${keyInMessage(key)}`
     const subject = `${what} of ${JSON.stringify(namespace)}`
     this.#context.events.report(
       { type: 'save-failed', namespace, key, cause },
@@ -271,9 +273,6 @@ export class Saver<Key extends CacheKey, Value> {
     })
   }
 }
-
-const inspectKey = (key: CacheKey): string =>
-  JSON.stringify(key, (_, value: unknown) => (typeof value === 'bigint' ? String(value) : value))
 
 export const saveTimedOut = (ms: number): StoreError =>
   new StoreError(`the transaction did not end within saveTimeoutMs (${ms} ms)`, { outcome: 'unknown' })

@@ -38,6 +38,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
   readonly #deletes = new Map<string, Promise<void>>()
   #nextAppend: Append<Key> | undefined
   #appended: Promise<void> = Promise.resolve()
+  #dropped: Promise<unknown> = Promise.resolve()
 
   constructor(context: Context, source: Source<Key, Value>, update: Update<Key>) {
     this.#context = context
@@ -139,14 +140,22 @@ export class WriteBehind<Key extends CacheKey, Value> {
   /**
    * Runs the transaction of `delete`. That transaction blocks the saving of all journal entries of the namespace, so it
    * must not wait for a locked row. It fails at once instead, and this method retries it until `saveTimeoutMs` is over.
+   *
+   * The database runs these transactions one at a time. They queue in this process, so that they use one connection.
    */
   async #drop(names: readonly string[], use: (tx: never) => Promise<unknown>): Promise<void> {
     const { time } = this.#context
     const ms = this.#journal.saveTimeoutMs
     for (const endMs = time.now() + ms; ; await sleep(time.clock, DELETE_RETRY_MS)) {
       try {
-        const drop = (signal: AbortSignal) => this.#journal.drop({ ...this.#scope, names, signal }, use)
-        return await withTimeLimit(time.clock, { ms, timedOut: () => saveTimedOut(ms) }, drop)
+        const turn = this.#dropped
+        const dropping = withTimeLimit(time.clock, { ms, timedOut: () => saveTimedOut(ms) }, async (signal) => {
+          await turn
+          signal.throwIfAborted()
+          return this.#journal.drop({ ...this.#scope, names, signal }, use)
+        })
+        this.#dropped = dropping.catch(() => turn)
+        return await dropping
       } catch (error) {
         if (!this.#journal.isLockConflict(error) || time.now() >= endMs) throw error
       }

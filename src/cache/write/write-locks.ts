@@ -9,6 +9,7 @@ import type { Random } from '../../core/random.js'
 import { sleep } from '../../core/sleep.js'
 import type { Connection } from '../backend/connection.js'
 import type { Write } from '../backend/contract.js'
+import { nameInMessage } from '../names.js'
 import type { Time } from '../time.js'
 import type { Change, Invalidator } from './invalidator.js'
 
@@ -79,9 +80,12 @@ export class WriteLocks {
       for (let attempt = 1; ; attempt++) {
         const sinceMs = time.now()
         if (sinceMs > deadlineMs) {
-          throw new StoreError(`the write was not run: other writes kept ${name} locked for ${waitMs} ms`, {
-            outcome: 'none',
-          })
+          throw new StoreError(
+            `the write was not run: other writes kept ${nameInMessage(name)} locked for ${waitMs} ms`,
+            {
+              outcome: 'none',
+            },
+          )
         }
         if (await connection.call((store) => store.beginWrite(write))) return this.#hold(write, sinceMs, leave)
         await sleep(time.clock, backoffMs(attempt, POLL_BACKOFF))

@@ -1,0 +1,43 @@
+// Keys can be secrets, so messages shorten them.
+import { expect, it } from 'vitest'
+import { createCache } from '../../src/cache/index.js'
+import { keyInMessage, nameInMessage } from '../../src/cache/names.js'
+import { VirtualClock } from '../../src/testing/clock.js'
+import { printedWarnings } from '../core/printed.js'
+import { range } from './helpers.js'
+
+const TOKEN = 'sess_4f9c1e7ab2d85c3690e1f4a7b8d2c5e6'
+
+it.each([
+  [42, '42'],
+  ['a-short-name', 'a-short-name'],
+  [TOKEN, 'sess_4f9...'],
+  [TOKEN.slice(-16), '90e1f...'],
+  [{ user: 1_234_567, token: TOKEN }, 'token=sess_4f9...&user=1234567'],
+  [Buffer.alloc(32, 1), '%x010101...'],
+  [{ ids: range(1_000) }, expect.stringMatching(/^ids=.{76}\.\.\.$/)],
+])('a message shows a key as at most the start of each part: %#', (key, shown) => {
+  expect(keyInMessage(key)).toEqual(shown)
+})
+
+it('the name of an entry keeps its whole namespace in a message', () => {
+  expect(nameInMessage(`{sessions-of-customers:${TOKEN}}`)).toBe('{sessions-of-customers:sess_4f9...}')
+})
+
+it('warnings and errors shorten the key, and error.key keeps it', async () => {
+  const printed = printedWarnings()
+  const clock = new VirtualClock()
+  const cache = createCache({ clock })
+  let version = 0
+  const namespaces = [
+    cache.namespace('stale', { verifyRate: 1, load: (_: string) => version }),
+    cache.namespace('failing', { verifyRate: 1, load: (_: string) => version && Promise.reject(new Error('down')) }),
+    cache.namespace('uncacheable', { load: (_: string) => new URL('https://example.com') }),
+  ]
+  for (version of [0, 1]) for (const namespace of namespaces) await namespace.get(TOKEN)
+  const hung = cache.namespace('hung').get(TOKEN, () => new Promise(() => {}))
+  const error = await clock.advanceUntil(hung.catch((cause) => cause))
+  await clock.advance(10_000)
+  expect(error.key).toBe(TOKEN)
+  expect([...printed, error.message]).toEqual(range(4).map(() => expect.stringContaining(' sess_4f9... ')))
+})
