@@ -31,7 +31,7 @@ export {
 } from './core/errors.js'
 export type { EventListener, InterruptReason, LeaseEvent, SkipReason } from './core/events.js'
 export { type Random, systemRandom } from './core/random.js'
-export { createLeases, type LeaseClient } from './leases.js'
+export { createLeases, type LeaseClient, type OperatorClient } from './leases.js'
 export type {
   AcquireRequest,
   CallOptions,

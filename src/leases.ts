@@ -5,6 +5,7 @@ import type { ClientOptions, LeaseOptions } from './client/options.js'
 import { ClosedError } from './core/errors.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
 import { inspectWithSchedule, withoutRegisters } from './tasks/inspect.js'
+import { Operator } from './tasks/operator.js'
 import { groupOf } from './tasks/partitions/group.js'
 import { LocalPartitions } from './tasks/partitions/partitions.js'
 import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
@@ -35,6 +36,27 @@ export interface LeaseClient extends LockClient {
 }
 
 /**
+ * `LeaseClient`, plus the actions of an operator. They are separate so that a test double of `LeaseClient` can omit
+ * them. They work from any client of the store, and return false if there was nothing to do.
+ */
+export interface OperatorClient extends LeaseClient {
+  /**
+   * Requests one extra run of a schedule, also during a pause. A process starts it within 30 seconds, or after the run
+   * in progress. Returns false if a request is already waiting.
+   */
+  runNow(name: string): Promise<boolean>
+  /** Keeps all processes from starting the scheduled runs until `resume`. A run in progress goes on. */
+  pause(name: string): Promise<boolean>
+  /** Ends a pause. The times that passed during the pause are not made up for. */
+  resume(name: string): Promise<boolean>
+  /**
+   * Deletes the records of a schedule, an election or partitions that were removed from the code. Rejects with
+   * `LeaseHeldError` if a process uses the name. For a schedule, finding that out takes up to 30 seconds.
+   */
+  forget(name: string): Promise<boolean>
+}
+
+/**
  * Creates a client for locks, leader elections, scheduled jobs and partitions on one store.
  *
  * @example
@@ -46,13 +68,13 @@ export interface LeaseClient extends LockClient {
  * await leases.close()
  * ```
  */
-export function createLeases(options: ClientOptions): LeaseClient {
+export function createLeases(options: ClientOptions): OperatorClient {
   return new ClientWithTasks(options)
 }
 
 type OptionsAndWork<Options, Work> = [Work] | [Options, Work]
 
-class ClientWithTasks extends Client implements LeaseClient {
+class ClientWithTasks extends Client implements OperatorClient {
   readonly #host: TaskHost = {
     ...this.internals,
     client: this,
@@ -60,6 +82,7 @@ class ClientWithTasks extends Client implements LeaseClient {
     inspect: (key) => this.#inspectForTask(key),
   }
   readonly #schedules = new Schedules(this.#host)
+  readonly #operator = new Operator(this.#host)
 
   elect(name: string, ...rest: OptionsAndWork<LeaseOptions, LeaderWork>): Task {
     return elect(this.#host, name, ...withOptions(rest))
@@ -71,6 +94,22 @@ class ClientWithTasks extends Client implements LeaseClient {
 
   partition(name: string, options: PartitionOptions, work?: LeaderWork<PartitionLease>): Partitions {
     return new LocalPartitions(groupOf(this.#host, name, options, work))
+  }
+
+  runNow(name: string): Promise<boolean> {
+    return this.#operator.runNow(name)
+  }
+
+  pause(name: string): Promise<boolean> {
+    return this.#operator.pause(name)
+  }
+
+  resume(name: string): Promise<boolean> {
+    return this.#operator.resume(name)
+  }
+
+  forget(name: string): Promise<boolean> {
+    return this.#operator.forget(name)
   }
 
   async #inspectForTask(key: string): Promise<LeaseInfo> {

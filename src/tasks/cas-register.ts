@@ -7,15 +7,23 @@
 // that had read an outdated value. The lock client can free a lease: when the reply to an acquire is lost, the client
 // withdraws the claim. The register therefore bypasses the client and calls the store directly.
 
+import type { Context } from '../client/context.js'
+import type { ClientInternals } from '../client/create-leases.js'
 import { awaitRecord } from '../client/inspect.js'
 import { isPermanent, StoreError } from '../core/errors.js'
+import { KEY_BYTES_MAX, utf8Bytes } from '../core/keys.js'
 import { askPatiently, type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
-import type { AcquireRequest, Granted, Json, Refused } from '../protocol/contract.js'
-import type { TaskHost } from './task.js'
+import type { AcquireRequest, Granted, Json, LeaseRecord, Refused } from '../protocol/contract.js'
 
 const REGISTER_TTL_MS = 10 * 365 * 86_400_000
 const RETRY_MS = 100
+/** How often `update` tries to write while other processes keep writing first. */
+const UPDATE_ATTEMPTS = 10
+
+/** Whether the store accepts a key of this length. A task's name can be too long for a suffix. */
+export const fitsStore = ({ prefix, store }: Context, key: string): boolean =>
+  utf8Bytes(prefix + key) <= Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
 
 /** The register's content, as read or written. A register that does not exist has the value null and an empty claim. */
 export interface RegisterVersion {
@@ -24,21 +32,63 @@ export interface RegisterVersion {
 }
 
 export class CasRegister {
-  readonly #host: TaskHost
+  readonly #host: ClientInternals
   readonly #key: string
   readonly #times: CallTimes
+  readonly #ttlMs: number
 
-  constructor(host: TaskHost, key: string, times: CallTimes) {
+  constructor(host: ClientInternals, key: string, times: CallTimes, ttlMs = REGISTER_TTL_MS) {
     host.checkKey(key)
     this.#host = host
     this.#key = host.context.prefix + key
     this.#times = times
+    this.#ttlMs = ttlMs
   }
 
   /** If an operator has freed the lease, the value stays readable for as long as the store keeps the record. */
   async read(): Promise<RegisterVersion> {
     const record = await awaitRecord(this.#host.context, this.#key, this.#times)
     return { value: record?.meta ?? null, claim: record?.claim ?? '' }
+  }
+
+  /** The register's record, or undefined if its lease is free. */
+  async held(): Promise<LeaseRecord | undefined> {
+    const record = await awaitRecord(this.#host.context, this.#key, this.#times)
+    return record?.state === 'held' ? record : undefined
+  }
+
+  /**
+   * Reads the register and writes the result of `change`, until no other write comes between the two. If `change`
+   * returns undefined, nothing is written. Returns the new version in case of a write.
+   */
+  async update(
+    change: (record: LeaseRecord | undefined) => Json | undefined,
+    mayRetry: () => boolean,
+  ): Promise<RegisterVersion | undefined> {
+    const { alarms, random, store } = this.#host.context
+    for (let attempt = 1; attempt <= UPDATE_ATTEMPTS; attempt++) {
+      const record = await this.held()
+      const value = change(record)
+      if (value === undefined) return undefined
+      const written = await this.write(value, { value: null, claim: record?.claim ?? '' }, mayRetry)
+      if (written !== undefined) return written
+      if (attempt > 1) await sleep(alarms, random.unit() * attempt * RETRY_MS)
+    }
+    const message = `the ${store.name} store refused ${UPDATE_ATTEMPTS} writes of ${JSON.stringify(this.#key)} in a row`
+    throw new StoreError(`${message}. Try again`, { outcome: 'none' })
+  }
+
+  /**
+   * Deletes the register. The value is emptied first, because a free lease keeps its `meta`. Returns false if another
+   * process has written since `record` was read.
+   */
+  async delete({ claim }: LeaseRecord, mayRetry: () => boolean): Promise<boolean> {
+    const { caller, store } = this.#host.context
+    const emptied = await this.write({}, { value: null, claim }, mayRetry)
+    if (emptied === undefined) return false
+    const { callTimeoutMs, lateMs } = this.#times
+    await caller.run('a withdrawal', callTimeoutMs + lateMs, (call) => store.withdraw(this.#key, emptied.claim, call))
+    return true
   }
 
   /**
@@ -51,7 +101,7 @@ export class CasRegister {
       key: this.#key,
       claim: context.newClaim(),
       holder: context.holder,
-      ttlMs: REGISTER_TTL_MS,
+      ttlMs: this.#ttlMs,
       meta: value,
       ...(previous.claim === '' ? {} : { replaces: previous.claim }),
     }

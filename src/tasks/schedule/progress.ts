@@ -1,12 +1,13 @@
 // The stored progress of a job, kept under the key `<name>#last`, and the pure functions that decide the next step.
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Json } from '../../protocol/contract.js'
+import { entriesWith } from '../health/stored-text.js'
 import { latestTime, type NextTime } from './times.js'
 
 export const PROGRESS_SUFFIX = '#last'
 
 /** A run's scheduled time, and how often the run was started. A start that a shutdown interrupted is not counted. */
-export type Run = { readonly time: number; readonly starts: number }
+export type Run = { readonly time: number; readonly starts: number; readonly requested?: true }
 
 /**
  * The latest start of the job. `outcome` is missing if the run is still going, or if its process died during the run.
@@ -18,11 +19,32 @@ export type RunRecord = {
   readonly token: number
   readonly durationMs?: number
   readonly outcome?: RunOutcome
+  /** The class and the first line of the run's error, or why the run was interrupted. */
+  readonly error?: string
+  /** An operator asked for the run. `time` is then the time of the request. */
+  readonly requested?: true
+  /** A shutdown interrupted the run. */
+  readonly shutdown?: true
+}
+
+export type PastRun = Omit<RunRecord, 'token'>
+
+/**
+ * The runs before `Progress.run`. The outcome of that run can still change, so it enters these fields only when the
+ * next run starts.
+ */
+export type Past = {
+  /** Newest first. */
+  readonly runs: readonly PastRun[]
+  /** When the last successful run ended. */
+  readonly okAt?: number
+  /** The failures since then. */
+  readonly failures: number
 }
 
 /**
- * The stored format. Times are milliseconds since 1970. Earlier versions of Holdfast drop `next` and `run` when they
- * write.
+ * The stored format. Times are milliseconds since 1970. Earlier versions of Holdfast drop the fields that they do not
+ * know when they write.
  */
 export type Progress = {
   /** Every scheduled time up to this one was started or skipped. */
@@ -35,6 +57,10 @@ export type Progress = {
    */
   readonly next?: number
   readonly run?: RunRecord
+  readonly past?: Past
+  /** How the schedule is written in the process that wrote this record. They are for display only. */
+  readonly pattern?: string
+  readonly timezone?: string
 }
 
 export interface Rules {
@@ -69,13 +95,25 @@ export const AHEAD_MS_MAX = 3_600_000
 
 /** Returns undefined unless `value` is the progress of a job. */
 export function parseProgress(value: Json): Progress | undefined {
-  const { last, unfinished, next, run } = Object(value) as Partial<Progress>
+  const { last, unfinished, next, run, past, pattern, timezone } = Object(value) as Partial<Progress>
   if (typeof last !== 'number') return undefined
   return {
     last,
     ...(typeof unfinished?.time === 'number' && { unfinished }),
     ...(typeof next === 'number' && { next }),
     ...(typeof run?.time === 'number' && { run }),
+    ...(past !== undefined && { past: parsePast(past) }),
+    ...(typeof pattern === 'string' && { pattern }),
+    ...(typeof timezone === 'string' && { timezone }),
+  }
+}
+
+function parsePast(value: unknown): Past {
+  const { runs, okAt, failures } = Object(value) as Past
+  return {
+    runs: entriesWith<PastRun>(runs, 'time'),
+    ...(typeof okAt === 'number' && { okAt }),
+    failures: Number.isSafeInteger(failures) ? failures : 0,
   }
 }
 

@@ -1,0 +1,119 @@
+// What the store knows about tasks and locks, as plain data. Times are milliseconds since 1970.
+import type { RunOutcome } from '../../client/inspect.js'
+
+/** The input of `problemsOf`. */
+export interface Facts {
+  /** When the facts were read, by the clock that schedules use. */
+  readonly nowMs: number
+  /** Why the store could not be read. `tasks` and `locks` are then empty. */
+  readonly storeError?: string | undefined
+  readonly tasks: readonly TaskFacts[]
+  /** The locks for which a caller was seen waiting. */
+  readonly locks: readonly LockFacts[]
+}
+
+export type TaskFacts = ScheduleFacts | ElectionFacts | PartitionFacts
+
+/** A holder whose renewal is overdue. */
+export interface LateRenewal {
+  readonly holder: string
+  readonly unrenewedMs: number
+  readonly ttlMs: number
+}
+
+interface KeyFacts {
+  /** The key or the task's name, without the client's prefix. */
+  readonly key: string
+  readonly late?: LateRenewal | undefined
+}
+
+export interface LockFacts extends KeyFacts {
+  readonly kind: 'lease'
+  /** The newest holder, and how long it has held the key. */
+  readonly holder: string
+  readonly heldMs: number
+  /** How many callers were last seen waiting for this holder. */
+  readonly waiters: number
+}
+
+export interface RunFacts {
+  readonly scheduledMs: number
+  readonly startMs: number
+  /** Undefined while the run is going, and if its process died. */
+  readonly durationMs: number | undefined
+  readonly holder: string
+  readonly outcome: RunOutcome | 'running'
+  /** The class and the first line of the error, or why the run was interrupted. */
+  readonly error: string | undefined
+  /** An operator asked for this run. */
+  readonly isRequested: boolean
+  /** A shutdown interrupted this run. Such a run does not count as a failure. */
+  readonly isShutdown: boolean
+}
+
+export interface ScheduleFacts extends KeyFacts {
+  readonly kind: 'schedule'
+  /** A cron pattern, or an interval such as `every 5 min`. Undefined for a custom timetable. */
+  readonly pattern: string | undefined
+  readonly timezone: string | undefined
+  /** The first scheduled time that was neither started nor skipped. */
+  readonly nextMs: number | undefined
+  /** At most ten, newest first. */
+  readonly runs: readonly RunFacts[]
+  /** When the last successful run ended. */
+  readonly lastSuccessMs: number | undefined
+  readonly failuresInARow: number
+  readonly pausedMs: number | undefined
+  readonly resumedMs: number | undefined
+  /** The time of a request for a run that has not started yet. */
+  readonly requestedMs: number | undefined
+}
+
+/**
+ * How a leader's term ended. `stopped`: by `stop` or `close`. `lost`: the lease ended while the process lived. `died`:
+ * the process recorded no end.
+ */
+export type TermEnding = 'stopped' | 'returned' | 'failed' | 'revoked' | 'lost' | 'died'
+
+export interface TermFacts {
+  readonly holder: string
+  readonly token: number
+  readonly startMs: number
+  /** For a leader that died, the start of the next term. Undefined until then, and during the term. */
+  readonly endMs: number | undefined
+  /** Undefined during the term. */
+  readonly ending: TermEnding | undefined
+  readonly error: string | undefined
+}
+
+export interface ElectionFacts extends KeyFacts {
+  readonly kind: 'leader'
+  readonly leader: { readonly holder: string; readonly heldMs: number } | undefined
+  /** At most ten, newest first. */
+  readonly terms: readonly TermFacts[]
+  /**
+   * Set while no leader works: the key is free, or its holders fail right after their start. `sinceMs` is undefined if
+   * the last leader died.
+   */
+  readonly vacancy: { readonly sinceMs: number | undefined } | undefined
+}
+
+/** A partition that is free, or whose owners fail right after their start. */
+export interface Unowned {
+  readonly partition: number
+  /** Known only for a partition that fails. */
+  readonly sinceMs: number | undefined
+  /** The owner that failed last, and its error. */
+  readonly holder: string | undefined
+  readonly error: string | undefined
+}
+
+export interface PartitionFacts extends KeyFacts {
+  readonly kind: 'partition'
+  readonly count: number
+  /** The number of live processes. */
+  readonly members: number
+  /** When the plan last changed, or an owner last gave up a partition in an orderly way. */
+  readonly changedMs: number
+  readonly unowned: readonly Unowned[]
+}

@@ -1,0 +1,156 @@
+// Turns facts into problems, as a pure function. The page, the command and the metrics all call it.
+// monitoring/alerts.yaml and docs/guides/operations.md use the same names for the problems.
+import type { ElectionFacts, Facts, LockFacts, PartitionFacts, ScheduleFacts, TaskFacts } from './facts.js'
+import { counted, duration } from './words.js'
+
+/** Most urgent first. */
+export const PROBLEM_NAMES = [
+  'Store down',
+  'No leader',
+  'No owner',
+  'Key stuck',
+  'Run failed',
+  'Run missed',
+  'Leader keeps changing',
+  'Renewals late',
+] as const
+
+export type ProblemName = (typeof PROBLEM_NAMES)[number]
+
+export interface Problem {
+  readonly name: ProblemName
+  /** The key or the task's name. Empty for `Store down`. */
+  readonly key: string
+  /** One or two sentences of plain text. They can quote an application's error. */
+  readonly detail: string
+}
+
+export interface Thresholds {
+  /** A key is stuck if it has had no new holder for this long, and a caller waits. */
+  readonly stuckMs: number
+  /** How long an election or a partition may be without a working holder. */
+  readonly noLeaderMs: number
+  /** How late a scheduled run must be to count as missed. */
+  readonly missedMs: number
+}
+
+/** A minute leaves time for a deploy that stops the only process before it starts the next. */
+export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: 60_000 }
+
+const CHANGES_MAX = 5
+const CHANGES_WINDOW_MS = 900_000
+/** A run that a shutdown interrupted is a problem only if no other run starts within this time. */
+const RESTART_MS = 300_000
+/** After a failure, a process delays its next start by up to this time, so that another process can go first. */
+const STEP_BACK_MS = 60_000
+
+type Found = Partial<Record<ProblemName, string | undefined>>
+
+/** Returns the problems, most urgent first. */
+export function problemsOf(facts: Facts, thresholds: Thresholds = THRESHOLDS): Problem[] {
+  const { storeError, nowMs } = facts
+  if (storeError !== undefined) return [{ name: 'Store down', key: '', detail: storeError }]
+  const all = [...facts.tasks, ...facts.locks].map((each) => ({ key: each.key, found: check(each, nowMs, thresholds) }))
+  return PROBLEM_NAMES.flatMap((name) =>
+    all.flatMap(({ key, found: { [name]: detail } }) => (detail === undefined ? [] : [{ name, key, detail }])),
+  )
+}
+
+function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Thresholds): Found {
+  const { late } = facts
+  const found: Found = {
+    'Renewals late':
+      late && `${late.holder} has not renewed for ${duration(late.unrenewedMs)}. Its TTL is ${duration(late.ttlMs)}.`,
+  }
+  switch (facts.kind) {
+    case 'lease':
+      return { ...found, 'Key stuck': keyStuck(facts, thresholds) }
+    case 'partition':
+      return { ...found, 'No owner': noOwner(facts, nowMs, thresholds) }
+    case 'leader': {
+      const vacancy = noLeader(facts, nowMs, thresholds)
+      if (vacancy !== undefined) return { 'No leader': vacancy }
+      return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
+    }
+    case 'schedule':
+      if (facts.pausedMs !== undefined) return {}
+      return { ...found, 'Run failed': runFailed(facts, nowMs), 'Run missed': runMissed(facts, nowMs, thresholds) }
+  }
+}
+
+const withError = (sentence: string, error: string | undefined): string =>
+  error === undefined ? `${sentence}.` : `${sentence}: ${error}`
+
+function keyStuck({ holder, heldMs, waiters }: LockFacts, { stuckMs }: Thresholds): string | undefined {
+  if (waiters === 0 || heldMs < stuckMs) return undefined
+  return `${holder} has held it for ${duration(heldMs)}, with ${counted(waiters, 'caller')} waiting.`
+}
+
+function noLeader({ vacancy, terms }: ElectionFacts, nowMs: number, { noLeaderMs }: Thresholds): string | undefined {
+  if (vacancy === undefined) return undefined
+  const { sinceMs } = vacancy
+  if (sinceMs !== undefined && nowMs - sinceMs < noLeaderMs) return undefined
+  const start = sinceMs === undefined ? 'No leader.' : `No leader for ${duration(nowMs - sinceMs)}.`
+  return `${start} ${lastEnding(terms)}`.trimEnd()
+}
+
+const ENDINGS = {
+  stopped: 'was stopped',
+  returned: 'returned',
+  failed: 'failed',
+  revoked: 'was revoked',
+  lost: 'lost its lease',
+  died: 'stopped renewing',
+}
+
+function lastEnding(terms: ElectionFacts['terms']): string {
+  const term = terms.find(({ ending }) => ending !== undefined)
+  if (term?.ending === undefined) return ''
+  return withError(`The last leader, ${term.holder}, ${ENDINGS[term.ending]}`, term.error)
+}
+
+/** A deploy stops leader after leader, so terms that ended with `stop` or `close` are not counted. */
+function keepsChanging({ terms }: ElectionFacts, nowMs: number): string | undefined {
+  const ended = terms.filter(
+    ({ ending, endMs = nowMs }) => ending !== undefined && ending !== 'stopped' && nowMs - endMs <= CHANGES_WINDOW_MS,
+  )
+  if (ended.length <= CHANGES_MAX) return undefined
+  return `At least ${ended.length} changes in the last ${duration(CHANGES_WINDOW_MS)}. ${lastEnding(ended)}`
+}
+
+function noOwner(facts: PartitionFacts, nowMs: number, { noLeaderMs }: Thresholds): string | undefined {
+  const { count, members, changedMs, unowned } = facts
+  const overdue = unowned.filter(({ sinceMs = changedMs }) => nowMs - sinceMs >= noLeaderMs)
+  if (overdue.length === 0) return undefined
+  const share = `${unowned.length} of ${counted(count, 'partition')}`
+  const failing = overdue.find(({ sinceMs }) => sinceMs !== undefined)
+  if (failing?.sinceMs === undefined) return `No owner: ${share}.${members === 0 ? ' No process takes part.' : ''}`
+  const failure = withError(`Partition ${failing.partition} failed on ${failing.holder}`, failing.error)
+  return `No owner for ${duration(nowMs - failing.sinceMs)}: ${share}. ${failure}`
+}
+
+function runFailed({ runs, failuresInARow }: ScheduleFacts, nowMs: number): string | undefined {
+  const [last] = runs
+  if (failuresInARow === 0) {
+    if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < RESTART_MS) return undefined
+    return `The last run was cut off by a shutdown of ${last.holder}, and no run has started since.`
+  }
+  const run = runs.find(({ outcome, isShutdown }) => outcome !== 'running' && !isShutdown)
+  const start = failuresInARow > 1 ? `${failuresInARow} runs in a row have failed. The last` : 'The last run'
+  if (run === undefined) return `${start} failed.`
+  const what = run.outcome === 'given-up' ? 'was given up' : run.outcome === 'interrupted' ? 'was cut off' : 'failed'
+  return withError(`${start} ${what} on ${run.holder}`, run.error)
+}
+
+function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds): string | undefined {
+  const { nextMs, resumedMs = Number.NEGATIVE_INFINITY, failuresInARow, runs } = facts
+  if (nextMs === undefined) return undefined
+  const running = runs[0]?.outcome === 'running' ? runs[0] : undefined
+  const lateMs = nowMs - Math.max(nextMs, resumedMs)
+  if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? STEP_BACK_MS : 0)) return undefined
+  const due = `A run was due ${duration(lateMs)} ago`
+  if (running !== undefined) return `${due}, but the previous run is still going on ${running.holder}.`
+  // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
+  if (nextMs <= resumedMs) return `The schedule was resumed ${duration(lateMs)} ago, and no process has picked it up.`
+  return `${due}, and no process has started it.`
+}

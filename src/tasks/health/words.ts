@@ -1,0 +1,12 @@
+// Wording that the problems, the command and the page share.
+
+/** A duration, as exact as a reader needs it. */
+export function duration(ms: number): string {
+  const seconds = Math.round(Math.max(0, ms) / 1_000)
+  if (seconds < 120) return `${seconds} s`
+  if (seconds < 7_200) return `${Math.floor(seconds / 60)} min`
+  return seconds < 172_800 ? `${Math.floor(seconds / 3_600)} h` : `${Math.floor(seconds / 86_400)} days`
+}
+
+export const counted = (count: number, noun: string, plural = `${noun}s`): string =>
+  `${count} ${count === 1 ? noun : plural}`

@@ -1,0 +1,151 @@
+// What an operator can do to tasks: run a schedule now, pause it, resume it, and forget a task. Any client of the store
+// can do so, whether or not it has the task.
+import type { ClientInternals } from '../client/create-leases.js'
+import { awaitRecord } from '../client/inspect.js'
+import { ClosedError, InvalidArgumentError, LeaseHeldError } from '../core/errors.js'
+import type { CallTimes } from '../core/repeats.js'
+import { sleep } from '../core/sleep.js'
+import type { LeaseRecord } from '../protocol/contract.js'
+import { PAUSE_MS_MAX } from './backoff.js'
+import { CasRegister, fitsStore } from './cas-register.js'
+import { parseTerms, TERMS_SUFFIX } from './election/terms.js'
+import { isRegister, partitionCount } from './health/records.js'
+import { Calendar } from './schedule/calendar.js'
+import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
+import { PROGRESS_SUFFIX } from './schedule/progress.js'
+
+/** How long `forget` waits for a process to say that it has the schedule. */
+const ANSWER_MS = CONTROL_POLL_MS + 5_000
+const ANSWER_POLL_MS = 1_000
+/** The record that makes a task visible comes last, so that a `forget` that failed halfway can be repeated. */
+const SUFFIXES = [CONTROL_SUFFIX, TERMS_SUFFIX, PROGRESS_SUFFIX, '#plan']
+
+export class Operator {
+  readonly #host: ClientInternals
+  readonly #calendar: Calendar
+  readonly #times: CallTimes
+
+  constructor(host: ClientInternals) {
+    this.#host = host
+    this.#calendar = new Calendar(host.context)
+    this.#times = host.settings(undefined)
+  }
+
+  runNow(name: string): Promise<boolean> {
+    return this.#control(name, ({ requestedAt }, nowMs) => requestedAt === undefined && { requestedAt: nowMs })
+  }
+
+  pause(name: string): Promise<boolean> {
+    return this.#control(name, ({ pausedAt }, nowMs) => pausedAt === undefined && { pausedAt: nowMs })
+  }
+
+  resume(name: string): Promise<boolean> {
+    return this.#control(
+      name,
+      ({ pausedAt }, nowMs) => pausedAt !== undefined && { pausedAt: undefined, resumedAt: nowMs },
+    )
+  }
+
+  async forget(name: string): Promise<boolean> {
+    const { context } = this.#host
+    await this.#begin(name)
+    if (context.taskKinds.kindOf(name) !== 'lease') throw inUse(name, context.holder)
+    const records = new Map<string, LeaseRecord>()
+    for (const key of SUFFIXES.map((suffix) => name + suffix)) {
+      const record = await this.#read(key)
+      if (record?.state === 'held' && isRegister(key, record)) records.set(key, record)
+    }
+    await this.#checkUnused(name, records)
+    if (records.has(name + PROGRESS_SUFFIX)) {
+      const control = await this.#askForUsers(name)
+      if (control !== undefined) records.set(name + CONTROL_SUFFIX, control)
+    }
+    for (const key of SUFFIXES.map((suffix) => name + suffix)) {
+      const record = records.get(key)
+      // A write since the record was read can only come from a process that uses the task.
+      if (record && !(await this.#register(key).delete(record, this.#patience()))) throw inUse(name, 'another process')
+    }
+    return records.size > 0
+  }
+
+  async #checkUnused(name: string, records: ReadonlyMap<string, LeaseRecord>): Promise<void> {
+    const count = partitionCount(name, (key) => records.get(key))
+    const suffixes = count === 0 ? [''] : ['#members', ...Array.from({ length: count }, (_, number) => `#${number}`)]
+    if (records.size > 0) for (const suffix of suffixes) await this.#checkFree(name, name + suffix)
+    // A candidate that has failed neither holds the key nor waits for it during its pause.
+    const [term] = parseTerms(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.terms ?? []
+    const endedMs = term?.ending === 'stopped' ? undefined : term?.endedAt
+    if (term && endedMs && this.#calendar.now() - endedMs < 2 * PAUSE_MS_MAX) throw inUse(name, String(term.holder))
+  }
+
+  async #checkFree(name: string, key: string): Promise<void> {
+    const record = await this.#read(key)
+    const user = record?.state === 'held' ? record : record?.waiters[0]
+    if (user !== undefined) throw inUse(name, user.holder)
+  }
+
+  /**
+   * Between its runs, a schedule holds no lease. So this asks in the record that its processes poll, and waits for a
+   * response. Returns that record if none came.
+   */
+  async #askForUsers(name: string): Promise<LeaseRecord | undefined> {
+    const { alarms, timeline } = this.#host.context
+    await this.#control(name, (_, nowMs) => ({ askedAt: nowMs, usedBy: undefined }))
+    const untilMs = timeline.now() + ANSWER_MS
+    for (;;) {
+      await sleep(alarms, ANSWER_POLL_MS)
+      const isOver = timeline.now() >= untilMs
+      await this.#checkFree(name, name)
+      const record = await this.#read(name + CONTROL_SUFFIX)
+      const { usedBy } = parseControl(record?.meta ?? null)
+      if (usedBy !== undefined) throw inUse(name, usedBy)
+      if (isOver) return record?.state === 'held' ? record : undefined
+    }
+  }
+
+  /** `change` returns the fields to set, or false if there is nothing to do. */
+  async #control(name: string, change: (control: Control, nowMs: number) => Control | false): Promise<boolean> {
+    await this.#begin(name)
+    const progress = await this.#read(name + PROGRESS_SUFFIX)
+    if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress))
+      throw new InvalidArgumentError('name', name, 'must be a schedule that a process has started on this store')
+    const key = name + CONTROL_SUFFIX
+    const written = await this.#register(key).update((record) => {
+      if (record !== undefined && !isRegister(key, record)) throw new LeaseHeldError(key, record, 0)
+      const control = parseControl(record?.meta ?? null)
+      const fields = change(control, this.#calendar.now())
+      return fields ? encodeControl({ ...control, ...fields }) : undefined
+    }, this.#patience())
+    return written !== undefined
+  }
+
+  async #begin(name: string): Promise<void> {
+    const { context, checkKey } = this.#host
+    checkKey(name)
+    if (context.closed) throw new ClosedError()
+    await this.#calendar.measure(context.prefix + name, this.#times)
+  }
+
+  async #read(key: string): Promise<LeaseRecord | null> {
+    const { context } = this.#host
+    if (context.closed) throw new ClosedError()
+    return fitsStore(context, key) ? awaitRecord(context, context.prefix + key, this.#times) : null
+  }
+
+  #register(key: string): CasRegister {
+    return new CasRegister(this.#host, key, this.#times)
+  }
+
+  /** A failed write is retried for as long as a caller of `acquire` would wait for one response. */
+  #patience(): () => boolean {
+    const { context } = this.#host
+    const untilMs = context.timeline.now() + this.#times.callTimeoutMs + this.#times.lateMs
+    return () => !context.closed && context.timeline.now() < untilMs
+  }
+}
+
+function inUse(name: string, holder: string): LeaseHeldError {
+  const error = new LeaseHeldError(name, { holder, remainingMs: 0 }, 0)
+  error.message = `${JSON.stringify(name)} is in use by ${holder}. Stop it in every process, and try again in two minutes`
+  return error
+}

@@ -1,0 +1,57 @@
+// The record of the partitions that fail, kept under the key `<name>#terms`, and the pure functions that change and read
+// it. A store does not say since when a key is free, so a reader could not tell a failure from a move without it.
+import type { Json, LeaseRecord } from '../../protocol/contract.js'
+import { failedAtStart, STEADY_MS, type StoredTerm } from '../election/terms.js'
+import type { Unowned } from '../health/facts.js'
+import { entriesWith, fitted, textOrNone, timeOrNone } from '../health/stored-text.js'
+
+/** A failing partition is tried again within two minutes. A failure after a longer time than this is a new one. */
+const SAME_FAILURE_MS = 180_000
+
+type Failing = {
+  readonly partition: number
+  readonly sinceAt: number
+  readonly lastAt: number
+  readonly holder: string
+  readonly error?: string
+}
+
+/** The stored format. Times are milliseconds since 1970. */
+export type Failures = {
+  readonly of: 'partitions'
+  /** Oldest first. */
+  readonly failing: readonly Failing[]
+  /** The end of the last term that did not fail at its start. */
+  readonly servedUntil: number
+}
+
+export function parseFailures(value: Json): Failures | undefined {
+  const { of, failing, servedUntil } = Object(value) as Failures
+  if (of !== 'partitions') return undefined
+  return { of, failing: entriesWith<Failing>(failing, 'sinceAt'), servedUntil: timeOrNone(servedUntil) ?? 0 }
+}
+
+/** Adds the end of an owner's term. */
+export function withEnd(value: Json, partition: number, term: StoredTerm): Failures {
+  const record = parseFailures(value) ?? { of: 'partitions', failing: [], servedUntil: 0 }
+  const { holder, error, startedAt, endedAt = startedAt } = term
+  const recent = record.failing.filter(({ lastAt }) => endedAt - lastAt < SAME_FAILURE_MS)
+  const others = recent.filter((entry) => entry.partition !== partition)
+  if (!failedAtStart(term)) return { ...record, failing: others, servedUntil: Math.max(record.servedUntil, endedAt) }
+  const sinceAt = recent.find((entry) => entry.partition === partition)?.sinceAt ?? startedAt
+  const failing = [...others, { partition, sinceAt, lastAt: endedAt, holder, ...(error !== undefined && { error }) }]
+  failing.sort((a, b) => a.sinceAt - b.sinceAt || a.partition - b.partition)
+  return fitted(failing, (kept) => ({ ...record, failing: kept }))
+}
+
+/** Returns undefined if the partition is served. `lease` is the record of its key, if that key is held. */
+export function unownedOf(
+  partition: number,
+  lease: LeaseRecord | undefined,
+  record: Failures | undefined,
+  nowMs: number,
+): Unowned | undefined {
+  const entry = record?.failing.find((each) => each.partition === partition && nowMs - each.lastAt < SAME_FAILURE_MS)
+  if (lease !== undefined && (entry === undefined || lease.heldMs >= STEADY_MS)) return undefined
+  return { partition, sinceMs: entry?.sinceAt, holder: textOrNone(entry?.holder), error: textOrNone(entry?.error) }
+}

@@ -1,0 +1,35 @@
+// An operator's wishes for a job, kept under the key `<name>#ctrl`. They have a record of their own, because a write to
+// `<name>#last` would keep a running job from recording its end, and because older versions overwrite that record.
+import type { Json } from '../../protocol/contract.js'
+import { timeOrNone } from '../health/stored-text.js'
+
+/** No longer than `#last`, so that it fits every name of a schedule. */
+export const CONTROL_SUFFIX = '#ctrl'
+/** How often each process reads the record between scheduled times. */
+export const CONTROL_POLL_MS = 25_000
+
+/** The stored format. Times are milliseconds since 1970. */
+export type Control = {
+  readonly pausedAt?: number | undefined
+  /** The end of the last pause. Scheduled times up to this one are not due. */
+  readonly resumedAt?: number | undefined
+  /** A request for a run. The process that starts the run removes it. */
+  readonly requestedAt?: number | undefined
+  /** `forget` asks whether the schedule is in use. A process that has the schedule replaces it with `usedBy`. */
+  readonly askedAt?: number | undefined
+  readonly usedBy?: string | undefined
+}
+
+export function parseControl(value: Json): Control {
+  const { pausedAt, resumedAt, requestedAt, askedAt, usedBy } = Object(value) as Control
+  return {
+    pausedAt: timeOrNone(pausedAt),
+    resumedAt: timeOrNone(resumedAt),
+    requestedAt: timeOrNone(requestedAt),
+    askedAt: timeOrNone(askedAt),
+    usedBy: typeof usedBy === 'string' ? usedBy : undefined,
+  }
+}
+
+/** The field `control` tells the record from an application's lock of the same key. */
+export const encodeControl = (control: Control): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))

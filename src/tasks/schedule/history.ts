@@ -1,0 +1,36 @@
+// The past runs of a job, which `<name>#last` keeps beside the latest run, as pure functions.
+import type { RunFacts } from '../health/facts.js'
+import { ENTRIES_MAX, fitted, HOLDER_BYTES_MAX, shortened, textOrNone, timeOrNone } from '../health/stored-text.js'
+import type { Past, PastRun, Progress } from './progress.js'
+
+/** How a schedule was written in the code. */
+export type Description = Pick<Progress, 'pattern' | 'timezone'>
+
+/** The past, including the latest run. */
+export function pastWith({ past = { runs: [], failures: 0 }, run }: Pick<Progress, 'past' | 'run'>): Past {
+  if (run === undefined) return past
+  const { token: _, ...entry } = run
+  const runs = [{ ...entry, holder: shortened(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
+  if (run.outcome === 'ok') return { runs, okAt: run.startedAt + (run.durationMs ?? 0), failures: 0 }
+  return { ...past, runs, failures: past.failures + Number(run.outcome !== undefined && !isShutdown(run)) }
+}
+
+const isShutdown = ({ outcome, shutdown }: PastRun): boolean => outcome === 'interrupted' && shutdown === true
+
+/** The value to store: `progress` with this process's description, and with as many past runs as fit. */
+export function encodeProgress(progress: Progress, description: Description): Progress {
+  const { past, pattern: _, timezone: __, ...rest } = progress
+  if (past === undefined) return { ...rest, ...description }
+  return fitted(past.runs.slice(0, ENTRIES_MAX - 1), (runs) => ({ ...rest, ...description, past: { ...past, runs } }))
+}
+
+export const runFactsOf = (run: PastRun): RunFacts => ({
+  scheduledMs: run.time,
+  startMs: timeOrNone(run.startedAt) ?? run.time,
+  durationMs: timeOrNone(run.durationMs),
+  holder: String(run.holder),
+  outcome: run.outcome === undefined ? 'running' : (String(run.outcome) as RunFacts['outcome']),
+  error: textOrNone(run.error),
+  isRequested: run.requested === true,
+  isShutdown: isShutdown(run),
+})
