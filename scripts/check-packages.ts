@@ -112,8 +112,8 @@ async function fromTarball(repository: string): Promise<void> {
   await run('npm install of the tarball', 'npm', ['install', packed('holdfast')], user)
   showsUsage(await run('npx holdfast --help', 'npx', ['--no', '--', 'holdfast', '--help'], user))
   checkContents(join(modules, 'holdfast'))
-  // Without the dependencies of the command, no package is left that an entry could load.
-  const dependencies = Object.keys(manifest(root).dependencies)
+  // Without the dependencies of the command, croner is the only package left that an entry could load.
+  const dependencies = Object.keys(manifest(root).dependencies).filter((name) => name !== 'croner')
   for (const name of dependencies) renameSync(join(modules, name), join(work, name))
   writeFileSync(join(user, 'import.mjs'), importAll)
   writeFileSync(join(user, 'require.cjs'), entries.map((entry) => `require('${entry}')\n`).join(''))
@@ -126,7 +126,7 @@ async function fromTarball(repository: string): Promise<void> {
     "import('holdfast').then(({ createLeases }) => require('node:assert').equal(createLeases, require('holdfast').createLeases))\n",
   )
   for (const file of ['import.mjs', 'require.cjs', 'resolved.cjs', 'one-copy.cjs'])
-    await run(`${file} without dependencies`, process.execPath, [file], user)
+    await run(`${file} with croner alone`, process.execPath, [file], user)
   for (const name of dependencies) renameSync(join(work, name), join(modules, name))
 
   const packages = [packed('holdfast'), packed('holdfast-cli'), ...IMPORTED]

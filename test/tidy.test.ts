@@ -128,13 +128,12 @@ describe('layers', () => {
     expect(inLibrary.filter((path) => !isOperating(path) && importsOf(path).some(isOperating))).toEqual([])
   })
 
-  it('the library imports no package, except the peer of holdfast/otel, and croner at the first cron pattern', () => {
+  it('the library imports no package, except croner and the peer of holdfast/otel', () => {
     const isPeer = (path: string, to: string) => path.startsWith('src/otel/') && to === '@opentelemetry/api'
     const wrong = inLibrary.flatMap((path) =>
       importsOf(path).filter((to) => !to.startsWith('src/') && !to.startsWith('node:') && !isPeer(path, to)),
     )
-    expect(wrong).toEqual(['croner'])
-    expect(read('src/tasks/schedule/cron.ts')).toContain("await import('croner')")
+    expect([...new Set(wrong)]).toEqual(['croner'])
   })
 
   it('only clock.ts reads time or sets timers, only random.ts is random', () => {

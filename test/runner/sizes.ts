@@ -29,7 +29,7 @@ export const SOAK_PARTS = {
   spec: { about: 'the exhaustive model of the cache', path: /^spec\// },
   random: {
     about: 'simulations and property tests with many more seeds, and the mutants of the cache and of tasks',
-    path: /simulation|parsers|\/(plan|cron|limit|indexed)\.|sqlite\/drivers/,
+    path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers/,
   },
   everyday: { about: 'the everyday events on the stores that the full run leaves out', path: /^test\/everyday\// },
   faults: {

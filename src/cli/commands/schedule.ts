@@ -2,7 +2,7 @@
 
 import { type Command, Option } from 'commander'
 import { type CurrentRun, InvalidArgumentError } from '../../index.js'
-import { loadCron, parseCron, parseCronSyntax } from '../../tasks/schedule/cron.js'
+import { parseCron, parseCronSyntax, timetableOf, timezoneProblem } from '../../tasks/schedule/cron.js'
 import { dialectProblem } from '../../tasks/schedule/cron-pattern.js'
 import type { Timetable } from '../../tasks/schedule/times.js'
 import { parseDuration } from '../duration.js'
@@ -64,7 +64,7 @@ export function addSchedule(program: Command): void {
     const [[key = '', ...cron], after] = splitWords(command.args, USAGE)
     checkKey(key, '#last')
     const job = readJob([[key], after], options, USAGE)
-    const when = await readSchedule(cron, options)
+    const when = readSchedule(cron, options)
     const settings = { maxLateMs: parseDuration('--max-late', maxLate), restartInterrupted }
     await serve(job, options, (leases, run) => {
       if (process.stderr.isTTY && !options.quiet) log(`the next scheduled time is ${nextTime(when)?.toISOString()}`)
@@ -93,7 +93,7 @@ const nextTime = (when: Schedule): Date | null =>
   typeof when === 'number' ? new Date((Math.floor(Date.now() / when) + 1) * when) : when.nextRun(new Date())
 
 /** `words` are the arguments between KEY and `--`. */
-async function readSchedule(words: readonly string[], { every, timezone }: ScheduleFlags): Promise<Schedule> {
+function readSchedule(words: readonly string[], { every, timezone }: ScheduleFlags): Schedule {
   const [pattern] = words
   if (words.length > 1) throw usageError(`put CRON in quotes, or the shell splits it and expands its *: ${USAGE}`)
   if (pattern !== undefined && every !== undefined) throw usageError('give either CRON or --every, not both')
@@ -109,13 +109,14 @@ async function readSchedule(words: readonly string[], { every, timezone }: Sched
  * accept some of these patterns, and existing jobs may use them. So an ambiguous pattern normally causes only a
  * warning. It is refused if it matches NEWER_SYNTAX, because those versions refuse that syntax too.
  */
-async function readCron(cron: string, timezone: string | undefined): Promise<Schedule> {
+function readCron(cron: string, timezone: string | undefined): Schedule {
   try {
     const parsed = (NEWER_SYNTAX.test(cron) ? parseCron : parseCronSyntax)({ cron, timezone })
-    const times = await loadCron(parsed)
     const problem = dialectProblem(parsed.pattern)
     if (problem !== undefined) log(`warning: CRON ${quote(cron)} is ambiguous: ${problem}`)
-    return times
+    const zoneProblem = timezoneProblem(parsed.timezone)
+    if (zoneProblem !== undefined) log(`warning: ${zoneProblem}`)
+    return timetableOf(parsed)
   } catch (error) {
     if (!(error instanceof InvalidArgumentError)) throw error
     const rule = error.message.slice(error.option.length + 1)

@@ -1,20 +1,17 @@
 // Finds mistakes in the text of a cron pattern. Each function returns the problem in words, or undefined.
-import {
-  DAY,
-  type DayTest,
-  dayTestOf,
-  type Field,
-  HOUR,
-  MINUTE,
-  MONTH,
-  SECOND,
-  valuesOf,
-  WEEKDAY,
-  weekdayTestOf,
-} from './cron-fields.js'
+import { Cron } from 'croner'
 
 const NICKNAMES = /^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$/i
-const DAYS_IN_MONTH = [31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
+const FORMS = 'or a list, range or step of those'
+/** What each of the six fields accepts. */
+const RULES = [
+  `the second must be from 0 to 59, ${FORMS}`,
+  `the minute must be from 0 to 59, ${FORMS}`,
+  `the hour must be from 0 to 23, ${FORMS}`,
+  `the day of the month must be from 1 to 31, ${FORMS}, or a form such as L, LW or 15W`,
+  `the month must be from 1 to 12, ${FORMS}`,
+  `the weekday must be from 0 to 7, ${FORMS}, or a form such as 5L, or 5#1 to 5#5`,
+]
 
 const AWS =
   'AWS reads its six fields as minute to year, but here the first is the second. Leave out the year, and write * for ?'
@@ -40,34 +37,20 @@ export function syntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
   const fields = fieldsOf(pattern)
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
-  const [second = '', minute = '', hour = '', day = '', month = '', weekday = ''] = fields
-  const invalid = ({ name, min, max, extensions }: Field): string => {
-    const rule = `the ${name} must be from ${min} to ${max}, or a list, range or step of those`
-    return `is invalid: ${isFromAws(pattern) ? AWS : rule + (extensions === undefined ? '' : `, or a form such as ${extensions}`)}`
-  }
-  const [isDay, months, isWeekday] = [dayTestOf(day), valuesOf(month, MONTH), weekdayTestOf(weekday)]
-  if (valuesOf(second, SECOND) === undefined) return invalid(SECOND)
-  if (valuesOf(minute, MINUTE) === undefined) return invalid(MINUTE)
-  if (valuesOf(hour, HOUR) === undefined) return invalid(HOUR)
-  if (isDay === undefined) return invalid(DAY)
-  if (months === undefined) return invalid(MONTH)
-  if (isWeekday === undefined) return invalid(WEEKDAY)
-  // Reject a pattern that matches no date, such as February 30. Normally a date matches if either its day or its
-  // weekday matches. The weekday field alone then guarantees that some date matches: even February has a fifth Friday
-  // (`5#5`) in some years. But if the weekday is a wildcard or starts with `+`, both fields must match. Only that case
-  // needs a search for a date.
-  const mustBothMatch = /^(\+|[*?](,|$))/.test(weekday)
-  const hasDate = !mustBothMatch || hasDay(months, (date) => isDay(date) && isWeekday(date))
-  return hasDate ? undefined : 'is invalid: no date matches it'
+  const cron = cronOf(fields)
+  if (cron !== undefined) return cron.nextRun(new Date(0)) === null ? 'is invalid: no date matches it' : undefined
+  const wrong = fields.findIndex((_, tried) => !cronOf(fields.map((field, index) => (index === tried ? field : '*'))))
+  return `is invalid: ${isFromAws(pattern) ? AWS : (RULES[wrong] ?? 'its fields do not fit together')}`
 }
 
-/** Tries every day of these months, for each length that they can have and each weekday that they can begin on. */
-function hasDay(months: readonly number[], test: DayTest): boolean {
-  const lengths = new Set(months.flatMap((month) => (month === 2 ? [28, 29] : (DAYS_IN_MONTH[month - 1] ?? []))))
-  for (const lastDay of lengths)
-    for (let firstWeekday = 0; firstWeekday < 7; firstWeekday++)
-      for (let day = 1; day <= lastDay; day++) if (test({ day, lastDay, firstWeekday })) return true
-  return false
+/** Returns undefined if croner rejects the fields, or if it would take them for a date because of a colon. */
+function cronOf(fields: readonly string[]): Cron | undefined {
+  const pattern = fields.join(' ')
+  try {
+    return pattern.includes(':') ? undefined : new Cron(pattern, { utcOffset: 0, sloppyRanges: true })
+  } catch {
+    return undefined
+  }
 }
 
 /**

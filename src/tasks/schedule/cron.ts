@@ -1,5 +1,5 @@
-// Cron patterns. The library croner computes their times. It is imported asynchronously when it is first needed. But
-// `schedule` must throw synchronously for a bad pattern, so this file checks patterns without croner.
+// Cron patterns and their time zones. The library croner parses the patterns and computes their times.
+import { Cron } from 'croner'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { dialectProblem, syntaxProblem } from './cron-pattern.js'
@@ -39,11 +39,10 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
 }
 
 /**
- * Imports croner and builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
+ * Builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
  * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
  */
-export async function loadCron({ pattern, timezone }: ParsedCron): Promise<Timetable> {
-  const { Cron } = await import('croner')
+export function timetableOf({ pattern, timezone }: ParsedCron): Timetable {
   const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
   return { nextRun: (after) => cron.nextRun(after) }
 }
@@ -54,8 +53,27 @@ interface CronObject extends Partial<Timetable> {
   readonly options?: Readonly<Record<string, unknown>>
 }
 
+/** Lists the reasons why a valid schedule may not run as intended. */
+export function problemsOf(when: Schedule): string[] {
+  const timezone = isCron(when) ? parseCronSyntax(when).timezone : (Object(when) as CronObject).options?.timezone
+  const problem = timezoneProblem(timezone)
+  return [...problemsOfCronObject(when), ...(problem === undefined ? [] : [problem])]
+}
+
+/** Names of three letters that mean what their users expect. */
+const UNAMBIGUOUS_ZONES = /^(UTC|UCT|GMT|[CEMW]ET|PRC|RO[CK])$/i
+
+/** Detects an abbreviation that the runtime takes for one particular place: `BST` is Bangladesh, not Britain. */
+export function timezoneProblem(timeZone: unknown): string | undefined {
+  if (typeof timeZone !== 'string' || !/^[a-z]{3}$/i.test(timeZone)) return undefined
+  if (UNAMBIGUOUS_ZONES.test(timeZone) || !isTimezone(timeZone)) return undefined
+  const zone = new Intl.DateTimeFormat('en', { timeZone }).resolvedOptions().timeZone
+  const meaning = zone.includes('/') ? zone : 'a zone without daylight saving'
+  return `the time zone ${timeZone} stands for ${meaning}. Use the name of a place instead, such as Europe/London`
+}
+
 /** For a `Cron` object that the application made, lists the reasons why it may not run as intended. */
-export function problemsOfCronObject(when: Schedule): string[] {
+function problemsOfCronObject(when: Schedule): string[] {
   const cron: CronObject = Object(when)
   const pattern = cron.getPattern?.()
   if (typeof pattern !== 'string' || cron.options === undefined) return []

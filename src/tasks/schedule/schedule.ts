@@ -4,11 +4,11 @@ import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
 import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 import { Calendar } from './calendar.js'
-import { isCron, loadCron, parseCron, problemsOfCronObject } from './cron.js'
+import { isCron, parseCron, problemsOf, timetableOf } from './cron.js'
 import { PROGRESS_SUFFIX } from './progress.js'
 import { Reports } from './reports.js'
 import { Scheduler } from './scheduler.js'
-import { type NextTime, nextTimeOf, type Schedule } from './times.js'
+import { nextTimeOf, type Schedule } from './times.js'
 import type { CurrentRun, ScheduleOptions } from './types.js'
 
 const SAME_NAME = 'this client has another schedule of that name, and each time runs only one of the two functions'
@@ -29,7 +29,9 @@ export class Schedules {
     const host = this.#host
     const calendar = this.#calendar
     host.checkKey(name)
-    const loadTimes = timesOf(when, calendar.now())
+    const next = nextTimeOf(isCron(when) ? timetableOf(parseCron(when)) : when)
+    // A faulty `nextRun` throws to the caller here, not later in the background.
+    next(calendar.now())
     checkOptions(options, ['maxLateMs', 'restartInterrupted', 'finishOnShutdown', ...TASK_OPTIONS])
     checkFunction('work', work)
     const { maxLateMs = 3_600_000, restartInterrupted = false, finishOnShutdown = false, ...leaseOptions } = options
@@ -42,6 +44,7 @@ export class Schedules {
       finishOnShutdown: checkBoolean('finishOnShutdown', finishOnShutdown),
       addedMs: host.context.timeline.now(),
       register: new CasRegister(host, name + PROGRESS_SUFFIX, callTimes),
+      next,
       leaseOptions,
       callTimes,
       ttlMs,
@@ -49,28 +52,12 @@ export class Schedules {
       reports,
       work,
     }
-    const task = new BackgroundTask(host, name, async (own) => {
-      await new Scheduler(host, own, { ...job, next: await loadTimes() }).run()
-    })
-    for (const problem of problemsOfCronObject(when)) reports.misconfigured(problem)
+    const task = new BackgroundTask(host, name, (own) => new Scheduler(host, own, job).run())
+    for (const problem of problemsOf(when)) reports.misconfigured(problem)
     if (this.#tasks.get(name)?.stopped === false) reports.misconfigured(SAME_NAME)
     this.#tasks.set(name, task)
     host.context.taskKinds.add(name, 'schedule', task.done)
     void task.done.then(() => this.#tasks.get(name) === task && this.#tasks.delete(name))
     return task
   }
-}
-
-/**
- * Checks `when` synchronously, so that an invalid schedule throws to the caller. Returns a function that loads the
- * timetable. That function is asynchronous only for a cron pattern, which needs the cron library to be imported.
- */
-function timesOf(when: Schedule, nowMs: number): () => NextTime | Promise<NextTime> {
-  if (isCron(when)) {
-    const cron = parseCron(when)
-    return async () => nextTimeOf(await loadCron(cron))
-  }
-  const next = nextTimeOf(when)
-  next(nowMs)
-  return () => next
 }

@@ -1,15 +1,13 @@
 // Cron patterns: their times, and the messages for patterns that would not do what their author expects.
 import { Cron } from 'croner'
-import { expect, it, vi } from 'vitest'
-import type { CronSchedule } from '../../../src/index.js'
-import { loadCron, parseCron } from '../../../src/tasks/schedule/cron.js'
-import { syntaxProblem } from '../../../src/tasks/schedule/cron-pattern.js'
+import { expect, it } from 'vitest'
+import type { CronSchedule, Schedule } from '../../../src/index.js'
+import { parseCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
 import { nextTimeOf, timesBetween } from '../../../src/tasks/schedule/times.js'
-import { Draws } from '../../../src/testing/simulation/draws.js'
 import { Cluster } from '../cluster.js'
 
-async function timesOf(when: string | CronSchedule, from: string, hours: number): Promise<string[]> {
-  const next = nextTimeOf(await loadCron(parseCron(when)))
+function timesOf(when: string | CronSchedule, from: string, hours: number): string[] {
+  const next = nextTimeOf(timetableOf(parseCron(when)))
   const times = timesBetween(next, Date.parse(from), Date.parse(from) + hours * 3_600_000, 10)
   return times.map((time) => new Date(time).toISOString().slice(11, 16))
 }
@@ -22,21 +20,19 @@ it.each([
   const cluster = new Cluster()
   const runs: string[] = []
   cluster.start().leases.schedule('report', when, (run) => runs.push(run.scheduledFor.toISOString()))
-  await cluster.advance(1)
-  await vi.dynamicImportSettled()
   await cluster.advance(4 * 3_600_000)
   expect(runs).toEqual([expected])
 })
 
-it('0/5 means every five minutes', async () => {
-  expect(await timesOf('0/5 * * * *', '2030-01-01T00:00Z', 0.25)).toEqual(['00:05', '00:10', '00:15'])
+it('0/5 means every five minutes', () => {
+  expect(timesOf('0/5 * * * *', '2030-01-01T00:00Z', 0.25)).toEqual(['00:05', '00:10', '00:15'])
 })
 
 it.each([
   ['2030-10-26T23:00Z', ['00:30', '13:30']],
   ['2030-03-30T23:00Z', ['01:00', '12:30']],
-])('a list of fixed hours runs once each in the night of daylight saving from %s', async (from, expected) => {
-  expect(await timesOf({ cron: '30 2,14 * * *', timezone: 'Europe/Berlin' }, from, 20)).toEqual(expected)
+])('a list of fixed hours runs once each in the night of daylight saving from %s', (from, expected) => {
+  expect(timesOf({ cron: '30 2,14 * * *', timezone: 'Europe/Berlin' }, from, 20)).toEqual(expected)
 })
 
 it.each([
@@ -51,6 +47,7 @@ it.each([
   ['0 25 * * *', /the hour must be from 0 to 23/],
   ['*/0 * * * *', /the minute must be/],
   ['0 3 * *', /five or six fields/],
+  ['0 03:00 * * *', /the hour must be/],
   ['@reboot', /five or six fields/],
   ['0 12 * * ? *', /AWS/],
   ['0 12 ? * MON *', /AWS/],
@@ -64,42 +61,23 @@ it.each([
   expect(() => new Cluster().start().leases.schedule('report', when as never, () => {})).toThrow(message)
 })
 
-const SOAK = process.env.HOLDFAST_SOAK === '1'
-const WORDS = '* ? 0 1 2 5 6 7 8 07 12 23 29 30 31 59 60 L LW 1W 30W 32W FEB dec sun FRI'.split(' ')
-
-it('the check accepts exactly those random patterns for which croner has a time', {
-  timeout: SOAK ? 600_000 : 60_000,
-}, () => {
-  const draws = new Draws(1)
-  const maybe = (text: string) => (draws.chance(0.2) ? text : '')
-  const word = () => draws.pick(WORDS)
-  const item = () => word() + maybe(`-${word()}`) + maybe(`/${word()}`) + maybe(draws.pick(['L', `#${word()}`]))
-  const counts = { accepted: 0, refused: 0, never: 0 }
-  for (let round = 0; round < (SOAK ? 200_000 : 6_000); round++) {
-    const fields = ['0', '0', '*', '*', '*']
-    if (draws.chance(0.05)) {
-      fields[2] = draws.pick(['1', '8', '29', '30', '31', 'L', 'LW', '1W', '29W', '31W', '30-31', '31/2'])
-      fields[3] = draws.pick(['2', '2-2', '2/12', '4-6/2', '2,3'])
-      fields[4] =
-        draws.pick(['', '+']) + draws.pick(['*', '*,1', '6', '7', '1#1', '1#5', '5L', '0-7/7#2', '6/2', '1/2'])
-    } else fields[draws.whole(0, 4)] = maybe(draws.pick(['+', '', ''])) + item() + maybe(`,${item()}`)
-    const pattern = fields.join(' ')
-    const verdict = verdictOfCroner(pattern)
-    counts[verdict]++
-    const problem = syntaxProblem(pattern)
-    expect(problem === undefined ? 'accepted' : /no date/.test(problem) ? 'never' : 'refused', pattern).toBe(verdict)
-  }
-  expect(counts.accepted).toBeGreaterThan(500)
-  expect(counts.never).toBeGreaterThan(50)
+it.each<[Schedule, RegExp[]]>([
+  [{ cron: '0 9 * * *', timezone: 'BST' }, [/BST stands for Asia\/Dhaka/]],
+  ['CRON_TZ=ast 0 9 * * *', [/ast stands for America\/Anchorage/]],
+  [new Cron('0 9 * * *', { timezone: 'ART' }), [/ART stands for Africa\/Cairo/]],
+  [{ cron: '0 9 * * *', timezone: 'EST' }, [/EST stands for/]],
+  [{ cron: '0 9 * * *', timezone: 'CET' }, []],
+  [{ cron: '0 9 * * *', timezone: 'utc' }, []],
+])('an abbreviation of a time zone is reported with the zone that it stands for (%#)', (when, problems) => {
+  const cluster = new Cluster()
+  cluster.start().leases.schedule('report', when, () => {})
+  const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
+  expect(reported).toEqual(problems.map((problem) => expect.stringMatching(problem)))
 })
 
-function verdictOfCroner(pattern: string): 'accepted' | 'refused' | 'never' {
-  try {
-    return new Cron(pattern, { utcOffset: 0, sloppyRanges: true }).nextRun() === null ? 'never' : 'accepted'
-  } catch {
-    return 'refused'
-  }
-}
+it('BST keeps its meaning of six hours ahead of UTC', () => {
+  expect(timesOf({ cron: '0 9 * * *', timezone: 'BST' }, '2030-07-01T00:00Z', 24)).toEqual(['03:00'])
+})
 
 it.each([
   ['0 3 * * *', { timezone: 'Europe/Berlin' }, []],
