@@ -78,16 +78,12 @@ export async function inspect(context: Context, key: string, times: CallTimes): 
   return infoOf(context, key, await inspectRecord(context, context.prefix + key, times))
 }
 
-/**
- * The options for a store call. A timeout does not show whether the store is slow or down. So the client listens for
- * another `lateMs`, and marks the store as slow if the answer arrives in that time. If the store is already marked as
- * slow, the call waits for such a late answer. If it is not marked, the call rejects at the timeout.
- */
-const patienceOf = ({ caller }: Context, { lateMs }: CallTimes) => ({ lateMs, awaitsLate: caller.isSlow })
+/** The options for a store call. After the timeout, a response still counts if it arrives within `lateMs`. */
+const patienceOf = ({ lateMs }: CallTimes) => ({ lateMs, awaitsLate: true })
 
 export function inspectRecord(context: Context, fullKey: string, times: CallTimes): Promise<LeaseRecord | null> {
   const { caller, store, reads } = context
-  const options = { limit: reads, ...patienceOf(context, times) }
+  const options = { limit: reads, ...patienceOf(times) }
   return caller.run('an inspect', times.callTimeoutMs, (call) => store.inspect(fullKey, call), options)
 }
 
@@ -142,7 +138,7 @@ export async function revoke(
   const { force = false } = options
   checkBoolean('force', force)
   const send = (call: CallOptions) => store.revoke(prefix + key, { force }, call)
-  return holdersOf(await caller.run('a revoke', times.callTimeoutMs, send, patienceOf(context, times)))
+  return holdersOf(await caller.run('a revoke', times.callTimeoutMs, send, patienceOf(times)))
 }
 
 export function infoOf({ store }: Context, key: string, record: LeaseRecord | null): LeaseInfo {

@@ -36,13 +36,13 @@ export class LeaseHandle implements Lease {
   readonly settings: LeaseSettings
   /** When the grant arrived. */
   readonly receivedMs: number
+  readonly maxHoldEndsMs: number
   /** The store keeps the key for this lease at least until this time. The deadline is `marginMs` earlier. */
   expiresMs: number
   /** The lease's index in `context.held`. */
   heldIndex = -1
   readonly #context: Context
   readonly #queue: LeaseQueue | undefined
-  readonly #maxHoldEndsMs: number
   /** Fires at the next renewal, the deadline or the end of `maxHoldMs`, whichever comes first. */
   readonly #alarm: Alarm = { atMs: 0, fire: () => this.#onAlarm(), keepAlive: true, place: -1 }
   #state: 'held' | 'lost' | 'released' = 'held'
@@ -77,7 +77,7 @@ export class LeaseHandle implements Lease {
     this.settings = settings
     this.receivedMs = receivedMs
     this.expiresMs = sentMs + from.ttlMs
-    this.#maxHoldEndsMs = sentMs + settings.maxHoldMs
+    this.maxHoldEndsMs = sentMs + settings.maxHoldMs
     context.held.add(this)
     context.alarms.startClockChecks(settings.marginMs / 2, receivedMs)
     this.#renewAt(renewalDueMs(settings, sentMs, 0, context.random.unit()))
@@ -164,6 +164,10 @@ export class LeaseHandle implements Lease {
     return this.#lost
   }
 
+  get isRevoked(): boolean {
+    return this.#revoked !== undefined || this.#lost?.reason === 'revoked'
+  }
+
   get kind(): LeaseKind {
     return this.#context.taskKinds.kindOf(this.key)
   }
@@ -178,9 +182,9 @@ export class LeaseHandle implements Lease {
     return [this.claim.id]
   }
 
-  /** Asks the work to stop because the client is closing. The lease stays held until it is released (G12). */
-  close(): void {
-    this.#abort(new LeaseLostError(this.key, this.token, 'closing'))
+  /** Asks the work to stop. The lease stays held until it is released (G12). */
+  close(reason: 'closing' | 'maxHold' = 'closing'): void {
+    this.#abort(new LeaseLostError(this.key, this.token, reason))
   }
 
   lose(reason: LostReason): void {
@@ -335,14 +339,14 @@ export class LeaseHandle implements Lease {
   }
 
   get #endsMs(): number {
-    return Math.min(this.#deadlineMs, this.#maxHoldEndsMs)
+    return Math.min(this.#deadlineMs, this.maxHoldEndsMs)
   }
 
   /** Ends the lease if its time is over. Returns the current time. */
   #checkDeadline(): number {
     const nowMs = this.#context.timeline.now()
     if (nowMs >= this.#deadlineMs) this.lose(this.#revoked !== undefined ? 'revoked' : 'deadline')
-    else if (nowMs >= this.#maxHoldEndsMs) this.lose('maxHold')
+    else if (nowMs >= this.maxHoldEndsMs) this.lose('maxHold')
     return nowMs
   }
 

@@ -130,23 +130,30 @@ export class BackgroundTask implements Task {
    *
    * Once the signal has aborted, `work` has `drainMs` to end. After that time it is reported as overdue. With
    * `abandonsOverdue`, this method then returns and leaves `work` running. Without that option, it keeps waiting until
-   * `work` ends or the lease's `maxHoldMs` has passed.
+   * `work` ends, the lease's `maxHoldMs` has passed, or the lease has ended after a `revoke`.
    */
   async runWork(lease: Lease, work: () => unknown, abandonsOverdue = false): Promise<Failure | undefined> {
     const { context, drainMs } = this.#host
     const { alarms, timeline } = context
-    const { signal, receivedMs, settings } = lease as LeaseHandle
+    const handle = lease as LeaseHandle
+    const { signal, receivedMs, settings } = handle
     let alarm: Alarm | undefined
     let onAbort = (): void => {}
     const abandoned = new Promise<void>((abandon) => {
+      const abandonWhenDue = (): void => {
+        const nowMs = timeline.now()
+        const untilMs = receivedMs + settings.maxHoldMs
+        if (abandonsOverdue || nowMs >= untilMs || (!handle.held && handle.isRevoked)) abandon()
+        // A lease that is still held may yet be revoked.
+        else if (handle.held) alarm = setAlarm(Math.min(untilMs, nowMs + handle.remainingMs), abandonWhenDue)
+        else if (Number.isFinite(untilMs)) alarm = setAlarm(untilMs, abandon)
+      }
       onAbort = () => {
         const abortedMs = timeline.now()
-        const onOverdue = (): void => {
-          this.#reportOverdue(lease, timeline.now() - abortedMs)
-          if (abandonsOverdue) abandon()
-          else if (Number.isFinite(settings.maxHoldMs)) alarm = setAlarm(receivedMs + settings.maxHoldMs, abandon)
-        }
-        alarm = setAlarm(abortedMs + drainMs, onOverdue)
+        alarm = setAlarm(abortedMs + drainMs, () => {
+          this.#reportOverdue(handle, timeline.now() - abortedMs, abandonsOverdue)
+          abandonWhenDue()
+        })
       }
     })
     // If `work` awaits a promise that never settles, the event loop may become empty. The process would then exit
@@ -176,14 +183,18 @@ export class BackgroundTask implements Task {
     }
   }
 
-  #reportOverdue({ key, token }: Lease, overdueMs: number): void {
+  #reportOverdue({ key, token, settings, isRevoked }: LeaseHandle, overdueMs: number, isAbandoned: boolean): void {
+    const consequence =
+      isAbandoned || isRevoked || Number.isFinite(settings.maxHoldMs)
+        ? 'When its lease has ended, this process goes on and leaves it running'
+        : 'Without maxHoldMs, this process waits for it without a limit'
     this.#host.context.events.report(
       { type: 'work-overdue', key, token, overdueMs },
       {
         code: 'HOLDFAST_WORK_OVERDUE',
         key,
         summary: `the work for ${JSON.stringify(key)} still runs ${describeDuration(overdueMs)} after its signal aborted`,
-        nextStep: 'Let it end when its signal aborts. Without maxHoldMs, this process waits for it without a limit',
+        nextStep: `Let it end when its signal aborts. ${consequence}`,
       },
     )
   }

@@ -43,11 +43,15 @@ it("list gives the held and the awaited keys under the client's prefix, in order
   expect(await keysOf(leases.list({ prefix: 'job:' }))).toEqual(['job:1', 'job:2'])
 })
 
-it('inspect and revoke time out if the store hangs', async () => {
+it.each([
+  [{}, 15_000],
+  [{ callTimeoutMs: 2_000 }, 2_000],
+])('with %j, inspect and revoke time out after %i ms if the store hangs', async (options, limitMs) => {
   const { clock, client, net } = setUp()
   net.hang()
-  const calls = [track(client().inspect('k')), track(client().revoke('k'))]
-  await clock.advance(2_000)
+  const leases = client(options)
+  const calls = [track(leases.inspect('k')), track(leases.revoke('k'))]
+  await clock.advance(limitMs)
   for (const call of calls) expect(call.error()).toMatchObject({ code: 'STORE_ERROR' })
 })
 

@@ -80,12 +80,10 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
     expect(results.filter(({ held }) => held)).toHaveLength(300)
   })
 
-  it('answers inspect and revoke once the client has seen a late answer', async () => {
+  it('accepts the late responses to inspect and revoke', async () => {
     const { clock, client, memory } = slowWorld()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'elsewhere', ttlMs: 600_000 })
     const leases = client()
-    await expect(clock.advanceUntil(leases.inspect('k'))).rejects.toBeInstanceOf(StoreError)
-    await clock.advance(delayAfterMs)
     expect((await clock.advanceUntil(leases.inspect('k'))).holders).toHaveLength(1)
     expect(await clock.advanceUntil(leases.revoke('k'))).toMatchObject([{ holder: 'elsewhere' }])
   })

@@ -1,6 +1,7 @@
 // Leader election: wait for a lease, run the application's function, release, and wait again until the task stops.
 
 import type { Lease } from '../../client/lease.js'
+import type { LeaseHandle } from '../../client/lease-handle.js'
 import type { LeaseOptions } from '../../client/options.js'
 import type { RetryPolicy } from '../../client/retry.js'
 import { checkFunction } from '../../core/checks.js'
@@ -8,6 +9,7 @@ import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { sleep } from '../../core/sleep.js'
 import { mayHaveBeenApplied } from '../../core/store-call.js'
+import type { Alarm } from '../../core/timers.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
 import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
 
@@ -62,7 +64,9 @@ export async function campaign(
     try {
       const lease = await host.client.acquire(task.key, waiting)
       const startedMs = timeline.now()
+      const termEnd = beforeMaxHold(host, lease, 1, () => (lease as LeaseHandle).close('maxHold'))
       if (!lease.signal.aborted) failure = await task.runWork(lease, () => work(lease), abandonsOverdue)
+      host.context.alarms.cancel(termEnd)
       termMs = timeline.now() - startedMs
       await lease.release()
     } catch (cause) {
@@ -79,6 +83,17 @@ export async function campaign(
     }
     await sleep(host.context.alarms, pauseMs, { signal: task.signal })
   }
+}
+
+/**
+ * A healthy term must end before `maxHoldMs`, which is meant for hung work. Each step of ending it gets `drainMs`, or a
+ * quarter of `maxHoldMs` if that is shorter. This function calls `fire` when `steps` such periods are left.
+ */
+export function beforeMaxHold(host: TaskHost, lease: Lease, steps: number, fire: () => void): Alarm | undefined {
+  const { maxHoldEndsMs, settings } = lease as LeaseHandle
+  if (!Number.isFinite(settings.maxHoldMs)) return undefined
+  const leftMs = steps * Math.min(host.drainMs, settings.maxHoldMs / 4)
+  return host.context.alarms.set(maxHoldEndsMs - leftMs, fire, false)
 }
 
 /**

@@ -4,7 +4,7 @@
 // If a call has not ended after `drainMs`, the move is cancelled. This process keeps the lease and starts a new term: a
 // period of serving with a fresh abort signal. One hung call therefore does not stop the partition from serving other
 // ids.
-import type { Lease } from '../../client/lease.js'
+import type { LeaseHandle } from '../../client/lease-handle.js'
 import { describeDuration } from '../../core/durations.js'
 import { sleep } from '../../core/sleep.js'
 import { PAUSE_MS_MAX } from '../backoff.js'
@@ -22,15 +22,16 @@ export class Ownership {
   readonly #calls = new Map<Promise<unknown>, (() => void) | undefined>()
   readonly #group: Group
   readonly #election: BackgroundTask
-  readonly #lease: Lease
+  readonly #lease: LeaseHandle
   #term: Term
   #isPrepared = false
+  #isRetiring = false
   /** When this process began to move the partition to another process. */
   #movingSinceMs: number | undefined
   /** Set when a move is cancelled because calls are still running. Cleared when those calls have ended. */
   #blocked: { readonly sinceMs: number; reportedMs: number } | undefined
 
-  constructor(group: Group, election: BackgroundTask, lease: Lease, partition: number) {
+  constructor(group: Group, election: BackgroundTask, lease: LeaseHandle, partition: number) {
     this.#group = group
     this.#election = election
     this.#lease = lease
@@ -39,7 +40,7 @@ export class Ownership {
 
   /** The lease object that the application sees. Undefined while the partition accepts no new calls. */
   get accepting(): Term | undefined {
-    return this.#isPrepared && !this.#term.signal.aborted ? this.#term : undefined
+    return this.#isPrepared && !this.#isRetiring && !this.#term.signal.aborted ? this.#term : undefined
   }
 
   /**
@@ -92,6 +93,13 @@ export class Ownership {
     else this.#term.end()
   }
 
+  /** Accepts no further calls, and ends the term when the running calls have finished by themselves. */
+  async retire(): Promise<void> {
+    this.#isRetiring = true
+    await this.#noCalls()
+    this.#lease.close('maxHold')
+  }
+
   async #serve(term: Term): Promise<Failure | undefined> {
     const { host, prepare, work } = this.#group
     try {
@@ -132,12 +140,13 @@ export class Ownership {
   }
 
   /**
-   * A call that ignores its abort signal blocks all later calls for the same id. If `forceMoves` or `maxHoldMs` is set,
-   * this method abandons such a call after `drainMs`, so that the next call can start.
+   * A call that ignores its abort signal blocks all later calls for the same id. With `forceMoves` or `maxHoldMs`, and
+   * after a `revoke`, this method abandons such a call after `drainMs`, so that the next call can start.
    */
   #abandonCalls(endedMs: number): void {
-    const { host, forceMoves, leaseOptions } = this.#group
-    if (this.#calls.size === 0 || !(forceMoves || Number.isFinite(host.settings(leaseOptions).maxHoldMs))) return
+    const { host, forceMoves } = this.#group
+    const { isRevoked, settings } = this.#lease
+    if (this.#calls.size === 0 || !(forceMoves || isRevoked || Number.isFinite(settings.maxHoldMs))) return
     const abandonAll = (): void => {
       for (const abandon of this.#calls.values()) abandon?.()
     }

@@ -7,8 +7,9 @@
 
 import { type Holder, inspect } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
+import type { LeaseHandle } from '../../client/lease-handle.js'
 import { sleep } from '../../core/sleep.js'
-import { campaign } from '../election/elect.js'
+import { beforeMaxHold, campaign } from '../election/elect.js'
 import { BackgroundTask } from '../task.js'
 import type { Group } from './group.js'
 import { Ownership } from './ownership.js'
@@ -24,6 +25,8 @@ const FREE_POLLS = 1.5
  * checks of that partition.
  */
 const HELD_POLLS = 5
+/** Between two terms, waiting calls check this often whether the next one has begun. */
+const NEXT_TERM_CHECK_MS = 20
 
 export class Partition {
   readonly number: number
@@ -31,6 +34,7 @@ export class Partition {
   #election: BackgroundTask | undefined
   #ownership: Ownership | undefined
   #handover: Promise<void> | undefined
+  #nextTerm: Promise<void> | undefined
   #role: 'assigned' | 'yielding' | 'leaving' = 'leaving'
   #isInspecting = false
   #ownToken: number | undefined
@@ -56,6 +60,11 @@ export class Partition {
    */
   get ownership(): Ownership | undefined {
     return this.#ownership
+  }
+
+  /** Defined while `maxHoldMs` makes this process change from one term to the next. New calls wait for it. */
+  get nextTerm(): Promise<void> | undefined {
+    return this.#nextTerm
   }
 
   /** Whether `prepare` or `work` has just failed. */
@@ -150,9 +159,25 @@ export class Partition {
   async #own(election: BackgroundTask, lease: Lease): Promise<void> {
     this.#ownToken = lease.token
     this.#lookup = undefined
-    this.#ownership = new Ownership(this.#group, election, lease, this.number)
-    await this.#ownership.run()
+    const { host } = this.#group
+    const ownership = new Ownership(this.#group, election, lease as LeaseHandle, this.number)
+    this.#ownership = ownership
+    const retirement = beforeMaxHold(host, lease, 2, () => {
+      void ownership.retire()
+      this.#nextTerm ??= this.#awaitNextTerm(election, (lease as LeaseHandle).maxHoldEndsMs + host.drainMs)
+    })
+    try {
+      await ownership.run()
+    } finally {
+      host.context.alarms.cancel(retirement)
+    }
     this.#ownedUntilMs = this.#now()
+  }
+
+  async #awaitNextTerm(election: BackgroundTask, untilMs: number): Promise<void> {
+    do await sleep(this.#group.host.context.alarms, NEXT_TERM_CHECK_MS, { signal: election.signal })
+    while (this.lease === undefined && !election.stopped && this.#now() < untilMs)
+    this.#nextTerm = undefined
   }
 
   async #moveIfAwaited(election: BackgroundTask, next: Holder): Promise<void> {

@@ -48,7 +48,8 @@ export class LocalPartitions implements KeyOwners {
   async run<T>(id: string | number, work: Call<T>): Promise<T> {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
-    const outcome = partition.lease && (await callAsOwner(partition, work, await this.#turns.take(String(id))))
+    const isServed = partition.lease ?? partition.nextTerm
+    const outcome = isServed && (await callAsOwner(partition, work, await this.#turns.take(String(id))))
     if (outcome === undefined) throw new NotOwnerError(this.#task.key, partition.number, await partition.otherOwner())
     if (outcome.is === 'threw') throw outcome.error
     return outcome.value as T
@@ -69,6 +70,7 @@ async function callAsOwner(
   work: Call<unknown>,
   endTurn: () => void,
 ): Promise<Outcome | undefined> {
+  if (partition.nextTerm !== undefined) await partition.nextTerm
   const { lease, ownership } = partition
   const call = lease && outcomeUnder(lease, work)
   if (call !== undefined) ownership?.track(call, endTurn)

@@ -172,9 +172,10 @@ it('with maxHoldMs, a hung leader is reported, and its process leads again', asy
   let terms = 0
   const { leases, process } = cluster.start()
   leases.elect('mailer', { maxHoldMs: 60_000 }, () => new Promise(() => terms++))
-  await cluster.advance(65_000)
+  await cluster.advance(55_000)
   expect(process.keepsAlive).toBe(true)
   expect(await cluster.until(() => terms === 2)).toBeCloseTo(6_000, -2)
+  expect(cluster.events('lost')).toMatchObject([{ reason: 'maxHold' }])
   expect(cluster.events('work-overdue')).toHaveLength(1)
 })
 
@@ -182,7 +183,7 @@ it('a hung leader that has lost its lease does not keep a closed process alive u
   const { leases, process } = cluster.start()
   leases.elect('mailer', { maxHoldMs: 3_600_000 }, () => new Promise(() => {}))
   await cluster.advance(100)
-  await cluster.store.revoke('mailer', { force: true })
+  await cluster.store.withdraw('mailer', (await cluster.store.inspect('mailer'))?.claim ?? '')
   await cluster.advance(60_000)
   await cluster.finish(leases.close())
   expect(process.keepsAlive).toBe(false)

@@ -143,12 +143,14 @@ it('after a forced move, calls behind the hung one are refused, and its id is se
 })
 
 it.each([
-  [{ maxHoldMs: 50_000 }, ['served']],
-  [{}, []],
-])('with %j, the calls for an id whose hung call has lost its lease end as %j', async (options, expected) => {
+  [{ maxHoldMs: 100_000 }, 'withdrawn', ['served']],
+  [{}, 'revoked', ['served']],
+  [{}, 'withdrawn', []],
+])('with %j, the calls for an id whose hung call had its lease %s end as %j', async (options, how, expected) => {
   const { partitions } = join(options)
   await hang(partitions)
-  await cluster.store.revoke('orders#1', { force: true })
+  if (how === 'revoked') await cluster.store.revoke('orders#1', { force: true })
+  else await cluster.store.withdraw('orders#1', partitions.leaseOf(idsOf(partitions, 1)[0])?.grant.claim ?? '')
   await cluster.until(() => partitions.owned.length === 1, 16_000)
   await cluster.until(() => partitions.owned.length === 2, 31_000)
   const results: string[] = []

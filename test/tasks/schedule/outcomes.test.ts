@@ -277,7 +277,7 @@ it('with maxHoldMs, a hung run is reported, and its process goes on with later r
 it('without maxHoldMs, a process starts no second run beside one that has lost its lease', async () => {
   worker(hangsOnce)
   await advanceTo(1.1)
-  await cluster.store.revoke('report', { force: true })
+  await cluster.store.withdraw('report', (await cluster.store.inspect('report'))?.claim ?? '')
   await advanceTo(4.5)
   expect([minutes(), cluster.events('work-overdue').length]).toEqual([[1], 1])
 })
