@@ -56,7 +56,10 @@ export function addSchedule(program: Command): void {
     )
     .option('--max-late <duration>', 'how late a run may start if no machine was up at its time (default: 1h)')
     .option('--restart-interrupted', 'start a run again if it was killed or stopped, unless it exited with 0')
-    .option('--finish-on-shutdown', 'let a run finish: pass on SIGINT or SIGTERM only when it comes a second time')
+    .option(
+      '--finish-on-shutdown',
+      'let a run finish: pass on SIGINT or SIGTERM only if it comes again over a second later',
+    )
     .addHelpText('after', HELP)
   withJobOptions(command).action(async () => {
     const options = command.opts<ScheduleFlags>()

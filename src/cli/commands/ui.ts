@@ -4,6 +4,7 @@ import { createLeases } from '../../index.js'
 import { dashboardOf } from '../../ui/create-ui.js'
 import { connectAs } from '../connect.js'
 import { usageError } from '../exit.js'
+import { onStopRequest } from '../stop-request.js'
 import { quote } from '../text.js'
 import { DEMO_THRESHOLDS, Demo } from '../ui/demo.js'
 import { listen } from '../ui/server.js'
@@ -34,9 +35,7 @@ export function addUi(program: Command): void {
     if (!/^\d+$/.test(options.port) || Number(options.port) > 65_535)
       throw usageError(`--port must be a number from 0 to 65535; got ${quote(options.port)}`)
     if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: leave out --store')
-    const stopped = new Promise((resolve) => {
-      for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, resolve)
-    })
+    const stopped = new Promise<void>(onStopRequest)
     const demo = options.demo ? new Demo() : undefined
     try {
       await serve(options, demo, stopped)

@@ -5,6 +5,7 @@ import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord } from '../../index.js'
 import { EXIT } from '../exit.js'
+import { onStopRequest } from '../stop-request.js'
 import { roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
@@ -29,7 +30,7 @@ export function addWatch(program: Command): void {
     checkKey(key)
     await withOpenStore(options, async (store) => {
       const stop = new AbortController()
-      for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => stop.abort())
+      onStopRequest(() => stop.abort())
       let before: string | undefined
       while (!stop.signal.aborted) {
         const record = await store.inspect(key)

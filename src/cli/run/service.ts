@@ -13,7 +13,7 @@ import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
 import { WaitingLine } from './waiting-line.js'
 
-/** How the command has ended. `isShutdown` means that a signal has asked holdfast to exit. */
+/** How the command has ended. `isShutdown` means that a request to exit has reached the command. */
 export interface Ended {
   readonly code: number
   readonly isShutdown: boolean
@@ -65,12 +65,16 @@ export async function serve(
       const stop = () => void task.stop().then(resolve, () => resolve())
       const task = startTask(leases, async (lease, env) => {
         isRunning = true
+        let isShutdown = false
         try {
           const code = await runner.run(lease, env)
-          return { code, isShutdown: ended.aborted }
+          isShutdown = runner.signals.haveDisturbed(code)
+          return { code, isShutdown }
         } finally {
           isRunning = false
-          if (ended.aborted) stop()
+          // A run whose lease's signal has aborted counts as interrupted. An undisturbed run has to end before that.
+          if (isShutdown) stop()
+          else if (ended.aborted) setImmediate(stop)
         }
       })
       ended.addEventListener('abort', () => {

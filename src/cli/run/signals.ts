@@ -2,6 +2,7 @@
 // does not get Ctrl-C and Ctrl-Z from the terminal.
 import { constants } from 'node:os'
 import { EXIT } from '../exit.js'
+import { ONE_REQUEST_MS } from '../stop-request.js'
 import { signalGroup } from './group.js'
 
 const FORWARDED = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const
@@ -14,9 +15,12 @@ const STOP_AFTER_MS = 100
 
 /** Forwards signals while a command runs. */
 export class Signals {
-  /** If set, the first signal that asks holdfast to exit is not passed on to a running command. */
+  /** If set, the first request to exit is not passed on to a running command. */
   letsCommandFinish = false
   readonly #ended = new AbortController()
+  /** The latest request to exit. `seen` has the signals that it came as. */
+  #request: { readonly untilMs: number; readonly isWithheld: boolean; readonly seen: Set<string> } | undefined
+  #hasPassedRequest = false
   #pgid: number | undefined
   #early: NodeJS.Signals[] = []
   #stopTimer: NodeJS.Timeout | undefined
@@ -35,6 +39,14 @@ export class Signals {
   }
 
   /**
+   * Whether a request to exit has reached the command, which ended with `code`. A service manager may have signalled
+   * the command directly.
+   */
+  haveDisturbed(code: number): boolean {
+    return this.#hasPassedRequest || (this.ended.aborted && code === exitCodeOf(this.ended.reason))
+  }
+
+  /**
    * Call this just before a command starts. It drops earlier signals, which were not meant for this command. Signals
    * that arrive during the start are queued until `forwardTo` is called.
    */
@@ -46,7 +58,7 @@ export class Signals {
   forwardTo(pgid: number, mayResume: () => boolean): void {
     this.#pgid = pgid
     this.#mayResume = mayResume
-    for (const signal of this.#early.splice(0)) this.#forward(signal)
+    for (const signal of this.#early.splice(0)) this.#pass(signal)
   }
 
   /**
@@ -58,10 +70,14 @@ export class Signals {
     clearTimeout(this.#stopTimer)
   }
 
-  /** Restores the default handling of signals. */
+  /** Restores the default handling of signals, once a copy of the latest request cannot arrive any more. */
   done(): void {
     this.groupGone()
-    for (const [signal, listener] of this.#installed.splice(0)) process.off(signal, listener)
+    const restore = (): void => {
+      for (const [signal, listener] of this.#installed.splice(0)) process.off(signal, listener)
+    }
+    if (this.#request === undefined) restore()
+    else setTimeout(restore, Math.max(1, this.#request.untilMs - performance.now())).unref()
   }
 
   #on(signal: NodeJS.Signals, listener: () => void): void {
@@ -70,10 +86,22 @@ export class Signals {
   }
 
   #forward(signal: NodeJS.Signals): void {
-    const isWithheld = this.letsCommandFinish && ENDING.has(signal) && !this.ended.aborted
-    if (!isWithheld && this.#pgid !== undefined) signalGroup(this.#pgid, signal)
-    else if (!isWithheld) this.#early.push(signal)
-    if (ENDING.has(signal)) this.#ended.abort(signal)
+    if (!ENDING.has(signal)) return void this.#pass(signal)
+    const nowMs = performance.now()
+    if (this.#request === undefined || nowMs >= this.#request.untilMs) {
+      const isWithheld = this.letsCommandFinish && !this.ended.aborted
+      this.#request = { untilMs: nowMs + ONE_REQUEST_MS, isWithheld, seen: new Set() }
+    }
+    // A different signal is no copy: the command may take SIGHUP as a reload, and exit only at SIGTERM.
+    if (!this.#request.isWithheld && !this.#request.seen.has(signal)) this.#pass(signal)
+    this.#request.seen.add(signal)
+    this.#ended.abort(signal)
+  }
+
+  #pass(signal: NodeJS.Signals): void {
+    if (this.#pgid === undefined) return void this.#early.push(signal)
+    this.#hasPassedRequest ||= ENDING.has(signal)
+    signalGroup(this.#pgid, signal)
   }
 
   /**

@@ -58,11 +58,12 @@ it.each([
   expect(await lastRun(at)).toMatchObject({ outcome })
 })
 
-it('with --finish-on-shutdown, a run does not get the first signal, and finishes', async () => {
+it('with --finish-on-shutdown, a run does not get a request that comes as two signals, and finishes', async () => {
   const at = place()
   const script = `trap 'echo usr2 >> log' USR2; ${UNTIL_GO}`
   const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', script)
   await started(at)
+  job.kill('SIGINT')
   job.kill('SIGTERM')
   job.kill('SIGUSR2')
   await started(at, 2)
@@ -72,14 +73,29 @@ it('with --finish-on-shutdown, a run does not get the first signal, and finishes
   expect([at.lines('log'), (await lastRun(at)).outcome]).toEqual([['start', 'usr2'], 'ok'])
 })
 
-it('with --finish-on-shutdown, a second signal ends the run', async () => {
+it('with --finish-on-shutdown, a later request ends the run', async () => {
   const at = place()
   const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', UNTIL_GO)
   await started(at)
-  job.kill('SIGTERM')
-  job.kill('SIGINT')
-  await job.ended
+  const requests = setInterval(() => job.kill('SIGTERM'), 300)
+  await job.ended.finally(() => clearInterval(requests))
   expect((await lastRun(at)).outcome).toBe('interrupted')
+})
+
+it('with --finish-on-shutdown, a run that fails by itself during the shutdown is failed, with its exit code', async () => {
+  const at = place()
+  const script = `trap 'echo usr2 >> log' USR2; ${UNTIL_GO}; exit 3`
+  const flags = ['--every', '200ms', '--finish-on-shutdown', '--restart-interrupted']
+  const job = at.start('schedule', 'k', ...flags, '--', 'sh', '-c', script)
+  await started(at)
+  job.kill('SIGINT')
+  job.kill('SIGUSR2')
+  await started(at, 2)
+  writeFileSync(at.file('go'), '')
+  const { code, stderr } = await job.ended
+  expect([code, (await lastRun(at)).outcome]).toEqual([0, 'failed'])
+  expect(stderr).toContain('COMMAND exited with 3')
+  expect(stderr).not.toContain('cut off')
 })
 
 it("the library's warning for a run that was given up is printed once", async () => {

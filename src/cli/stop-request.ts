@@ -1,0 +1,18 @@
+// One request to stop can arrive as two signals: Ctrl-C or a service manager signals the whole process group, and
+// `npm start` or `npx` passes its own copy on.
+
+/** Signals within this time of the first one belong to the same request. */
+export const ONE_REQUEST_MS = 1_000
+
+/** Calls `stop` at a request to stop. A second request ends the process, as if there were no handler. */
+export function onStopRequest(stop: () => void): void {
+  const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
+  const restoreDefault = (): void => {
+    for (const signal of signals) process.off(signal, listener)
+  }
+  const listener = (): void => {
+    setTimeout(restoreDefault, ONE_REQUEST_MS).unref()
+    stop()
+  }
+  for (const signal of signals) process.on(signal, listener)
+}
