@@ -4,7 +4,7 @@ import { ClosedError } from '../core/errors.js'
 import { Events } from '../core/events.js'
 import { getOrInsert } from '../core/maps.js'
 import { type Random, systemRandom } from '../core/random.js'
-import { addReadable, type Reading } from '../core/telemetry.js'
+import { addReadable, type Reading, type StoreReading } from '../core/telemetry.js'
 import { Connection } from './backend/connection.js'
 import type { Backend } from './backend/contract.js'
 import { MemoryCacheStore } from './backend/memory-store.js'
@@ -65,7 +65,7 @@ export class Context {
     const store: Backend = (options.store as Backend | undefined) ?? new MemoryCacheStore(clock, budget)
     this.time = new Time(clock)
     this.random = options.random ?? systemRandom
-    this.events = new Events(options.onEvent, clock)
+    this.events = new Events(options.onEvent, clock, options.keepWarnings)
     this.types = { ...options.types }
     this.verifyRate = options.verifyRate ?? 0
     this.isShared = options.store !== undefined
@@ -87,6 +87,10 @@ export class Context {
 
   *readings(): Iterable<Reading> {
     for (const { lagMs } of this.followers) yield { is: 'follow-lag', name: 'follow', ms: lagMs }
+  }
+
+  storeReading(): StoreReading | undefined {
+    return this.isShared && !this.isClosing ? { name: 'cache', isUp: this.connection.failure === undefined } : undefined
   }
 
   epochOf(namespace: string): Epoch {

@@ -13,6 +13,7 @@ export function checkCacheOptions(options: CacheOptions): void {
   checkOptions(options, [
     'store',
     'onEvent',
+    'keepWarnings',
     'storeTimeoutMs',
     'maxFallbackLoads',
     'maxMemoryBytes',

@@ -18,6 +18,8 @@ export interface CacheOptions {
   readonly store?: CacheStore
   /** Receives events from background work. Default: trouble is printed as a process warning. */
   readonly onEvent?: (event: CacheEvent) => void
+  /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
+  readonly keepWarnings?: boolean
   /** How long the store may take to answer before it counts as down. Default 500. */
   readonly storeTimeoutMs?: number
   /** How many loads this process runs at once while the store is down. 0: reads fail instead. Default 20. */

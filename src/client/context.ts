@@ -8,7 +8,7 @@ import { checkKey } from '../core/keys.js'
 import { claims, type Random, systemRandom } from '../core/random.js'
 import { RequestLimit } from '../core/request-limit.js'
 import { Caller } from '../core/store-call.js'
-import { addReadable, type Reading } from '../core/telemetry.js'
+import { addReadable, type Reading, type StoreReading } from '../core/telemetry.js'
 import { Timeline } from '../core/timeline.js'
 import { Alarms } from '../core/timers.js'
 import type { LeaseStore } from '../protocol/contract.js'
@@ -51,6 +51,7 @@ export class Context {
   closing = false
   /** `close()` has stopped waiting: the client retries nothing. */
   closed = false
+  readonly #health: StoreHealth
 
   constructor(options: ClientOptions) {
     const { store, prefix = '', clock = systemClock, random = systemRandom, onEvent } = options
@@ -68,13 +69,14 @@ export class Context {
     this.holder = holderLabel(options.holder)
     this.maxLocalWaiters = checkInteger('maxLocalWaiters', maxLocalWaiters)
     this.maxHandovers = checkInteger('maxHandovers', maxHandovers)
-    this.events = new Events(onEvent, clock)
+    this.events = new Events(onEvent, clock, options.keepWarnings)
     this.timeline = new Timeline(clock)
     const onError = (cause: unknown) => this.events.emit({ type: 'callback-failed', callback: 'timer', cause })
     this.alarms = new Alarms(clock, this.timeline, onError)
     this.random = random
     this.newClaim = claims(random, this.timeline)
-    this.caller = new Caller(this.alarms, this.timeline, new StoreHealth(store.name, this.events, this.timeline))
+    this.#health = new StoreHealth(store.name, this.events, this.timeline)
+    this.caller = new Caller(this.alarms, this.timeline, this.#health)
     this.acquires = new RequestLimit(this.timeline)
     this.releases = new RequestLimit(this.timeline)
     this.reads = new RequestLimit(this.timeline)
@@ -83,7 +85,13 @@ export class Context {
 
   *readings(): Iterable<Reading> {
     if (!this.stopping) for (const [name, kind] of this.taskKinds.all()) yield { is: 'task', name, kind }
-    for (const { key, endError } of this.held.all())
-      if (endError === undefined) yield { is: 'held', name: key, kind: this.taskKinds.kindOf(key) }
+    const nowMs = this.timeline.now()
+    for (const { key, endError, receivedMs } of this.held.all())
+      if (endError === undefined)
+        yield { is: 'held', name: key, kind: this.taskKinds.kindOf(key), ageMs: nowMs - receivedMs }
+  }
+
+  storeReading(): StoreReading | undefined {
+    return this.closing ? undefined : { name: this.store.name, isUp: this.#health.isUp }
   }
 }

@@ -4,7 +4,7 @@ import { checkBoolean, checkDuration, checkFunction } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
-import { telemetry } from '../core/telemetry.js'
+import { inLeaseSpan, telemetry } from '../core/telemetry.js'
 import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
 import type { LockClient, TryHeld, Work } from './api.js'
@@ -232,10 +232,13 @@ export class Client implements LockClient {
 async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>): Promise<T> {
   let outcome: Outcome
   try {
-    outcome = { is: 'returned', value: await work(lease as never) }
+    outcome = {
+      is: 'returned',
+      value: await inLeaseSpan('grants' in lease ? lease.grants[0] : lease.grant, work, lease as never),
+    }
   } catch (error) {
     outcome = { is: 'threw', error }
-    telemetry.observer?.workFailed('grants' in lease ? lease.grants : [lease.grant])
+    telemetry.observer?.workFailed('grants' in lease ? lease.grants : [lease.grant], error)
   }
   const lost = await lease.releaseAndCheck()
   if (lost !== undefined) {

@@ -9,6 +9,7 @@ import type { LeaseLostError, LostReason } from '../core/errors.js'
 export interface HeldLease {
   readonly key: string
   readonly endError: LeaseLostError | undefined
+  readonly receivedMs: number
   heldIndex: number
   close(): void
   lose(reason: LostReason): void

@@ -10,7 +10,7 @@ export function observedCallbacks(wait: ObservedWait, settings: LeaseSettings, c
     onHeld: (holder) => wait.heldBy(holder),
     resolve(result) {
       if (!isTaken(result)) wait.granted(result)
-      else if (settings.waitMs === 0) wait.dropped()
+      else if (settings.waitMs === 0) wait.dropped(true)
       else wait.gaveUp('LEASE_HELD')
       callbacks.resolve(result)
     },

@@ -91,6 +91,8 @@ export interface ClientOptions extends LeaseOptions {
   retry?: RetryPolicy | undefined
   /** Receives events. Errors that it throws are caught. */
   onEvent?: EventListener | undefined
+  /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
+  keepWarnings?: boolean | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
   /** How many local handovers of a key may happen in a row before other processes get a turn. Default 16. */
@@ -131,6 +133,7 @@ export const CLIENT_OPTIONS = [
   'prefix',
   'holder',
   'onEvent',
+  'keepWarnings',
   'maxLocalWaiters',
   'maxHandovers',
   'drainMs',

@@ -30,17 +30,30 @@ export function lostLease(error: LeaseLostError, renewalError: unknown): Trouble
 /** Shorter outages, such as a reconnect, are not worth a report. */
 const FAILING_MS = 5_000
 
+/** A store counts as down for at least this long after a failed call, unless it responds again. */
+const DOWN_MS_MIN = 60_000
+
 /** Reports a store whose calls have all failed for `FAILING_MS`, and again after each further such period. */
 export class StoreHealth implements CallObserver {
   readonly #storeName: string
   readonly #events: Events
   readonly #timeline: Timeline
-  #outage: { readonly sinceMs: number; reportedMs: number } | undefined
+  #outage: { readonly sinceMs: number; reportedMs: number; failedMs: number } | undefined
 
   constructor(storeName: string, events: Events, timeline: Timeline) {
     this.#storeName = storeName
     this.#events = events
     this.#timeline = timeline
+  }
+
+  /**
+   * An idle client cannot see that an outage has ended. So after the last failed call, the store counts as down only
+   * for as long again as the calls have been failing.
+   */
+  get isUp(): boolean {
+    if (this.#outage === undefined) return true
+    const { sinceMs, failedMs } = this.#outage
+    return this.#timeline.now() - failedMs > Math.max(DOWN_MS_MIN, failedMs - sinceMs)
   }
 
   answered(): void {
@@ -49,7 +62,8 @@ export class StoreHealth implements CallObserver {
 
   failed(cause: unknown, key: string): void {
     const nowMs = this.#timeline.now()
-    this.#outage ??= { sinceMs: nowMs, reportedMs: nowMs }
+    this.#outage ??= { sinceMs: nowMs, reportedMs: nowMs, failedMs: nowMs }
+    this.#outage.failedMs = nowMs
     if (nowMs - this.#outage.reportedMs < FAILING_MS) return
     this.#outage.reportedMs = nowMs
     const failingForMs = nowMs - this.#outage.sinceMs

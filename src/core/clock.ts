@@ -1,5 +1,6 @@
 // The only file of the library that reads a clock or sets a timer. All other code receives a Clock, so that tests and
 // the simulation can control time.
+import { untraced } from './telemetry.js'
 
 /** A timer that has been set. */
 export interface Timer {
@@ -39,7 +40,8 @@ export const systemClock: Clock = {
       handle = setTimeout(left > 0 ? arm : fn, part)
       if (!alive) unref(handle)
     }
-    arm()
+    // Polls and retries set their next timer from the previous one, and would stay in their first caller's trace.
+    untraced(arm)
     return {
       cancel: () => clearTimeout(handle),
       keepAlive(on) {

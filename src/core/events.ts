@@ -1,5 +1,6 @@
 // The events of a client. They go to `onEvent` and to the `node:diagnostics_channel` channel `holdfast:<type>`.
 // Types and fields are stable. An error in a listener never affects a lease.
+import { checkBoolean } from './checks.js'
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
 import { hidePasswordsIn } from './passwords.js'
@@ -101,10 +102,12 @@ function channelOf(type: string): Channel | undefined {
 export class Events<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
   readonly #clock: Clock
+  readonly #keepWarnings: boolean
 
-  constructor(onEvent: ((event: Event) => void) | undefined, clock: Clock = systemClock) {
+  constructor(onEvent: ((event: Event) => void) | undefined, clock: Clock = systemClock, keepWarnings = false) {
     this.#onEvent = onEvent
     this.#clock = clock
+    this.#keepWarnings = checkBoolean('keepWarnings', keepWarnings)
   }
 
   /** Whether events of this type have a listener. */
@@ -115,15 +118,25 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
   /** Emits an event that means trouble. Without a listener it prints a warning, so that trouble is never silent. */
   report(event: Event, trouble: Trouble): void {
     telemetry.observer?.trouble(event)
-    if (this.wanted(event.type)) this.emit(event)
-    else warn(this.#clock, trouble)
+    const isWanted = this.wanted(event.type)
+    if (!isWanted || this.#keepWarnings) warn(this.#clock, trouble)
+    if (isWanted) this.#deliver(event)
   }
 
   emit(event: Event): void {
+    telemetry.observer?.event?.(event)
+    this.#deliver(event)
+  }
+
+  #deliver(event: Event): void {
     if ('cause' in event) hidePasswordsIn(event.cause)
     publish(event)
     if (this.#onEvent === undefined) return
-    const failed = (cause: unknown) => publish({ type: 'callback-failed', callback: 'onEvent', cause })
+    const failed = (cause: unknown) => {
+      const failure = { type: 'callback-failed', callback: 'onEvent', cause }
+      telemetry.observer?.event?.(failure)
+      publish(failure)
+    }
     try {
       const returned: unknown = this.#onEvent(event)
       if (returned instanceof Promise) returned.catch(failed)

@@ -12,6 +12,12 @@ export interface ObservedLease {
   readonly grant: object
 }
 
+export interface ObservedRun {
+  readonly key: string
+  readonly token: number
+  readonly attempt: number
+}
+
 /** A call that waits for a lease. The wait ends with `granted`, `gaveUp` or `dropped`. */
 export interface ObservedWait {
   heldBy(holder: string): void
@@ -19,29 +25,66 @@ export interface ObservedWait {
   /** `code` is the code of the error that the caller receives. */
   gaveUp(code: string): void
   /**
-   * Ends the wait and leaves it out of the metrics. This happens when a caller tried only once and found the key held,
-   * or when a caller received the result of another caller's work and so needs no lease.
+   * Ends the wait and leaves it out of the metrics. This happens when a caller tried only once and found the key held
+   * (`isRefused`), or when a caller received the result of another caller's work and so needs no lease.
    */
-  dropped(): void
+  dropped(isRefused?: boolean): void
 }
 
+/**
+ * A process can load two versions of Holdfast, and the first `holdfast/otel` observes both. The optional members are
+ * missing from the observer of 0.3.
+ */
 export interface Observer {
   /** Called in the caller's async context. */
   waitBegan(key: string, kind: LeaseKind): ObservedWait
   /** `remainingShare`: how much of the ttl was left when the renewal succeeded or failed. */
   renewal(lease: ObservedLease, remainingShare: number, hasFailed: boolean): void
-  workFailed(grants: readonly object[]): void
+  /** Calls `work` inside the span of the lease that has this grant. */
+  runWork?<T>(grant: object | undefined, work: () => T): T
+  /** Calls the work of an idempotency key inside a span of its own. */
+  runOnce?<T>(run: ObservedRun, work: () => T): T
+  untraced?<T>(fn: () => T): T
+  workFailed(grants: readonly object[], error?: unknown): void
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void
   writeRefused(resource: string): void
-  /** Receives the events that mean trouble. */
+  /** Receives the events that have a warning. */
   trouble(event: { readonly type: string }): void
+  /** Receives all other events. */
+  event?(event: { readonly type: string }): void
 }
 
 /** A current measurement of a client or a cache. `name` is a key, the name of a task, or a namespace. */
 export type Reading =
-  | { readonly is: 'held' | 'task'; readonly name: string; readonly kind: LeaseKind }
-  | { readonly is: 'stats'; readonly name: string; readonly stats: Readonly<Record<CacheCounter, number>> }
+  | { readonly is: 'held'; readonly name: string; readonly kind: LeaseKind; readonly ageMs?: number }
+  | { readonly is: 'task'; readonly name: string; readonly kind: LeaseKind }
+  | HealthReading
+  | {
+      readonly is: 'stats'
+      readonly name: string
+      readonly stats: Readonly<Record<CacheCounter, number>>
+      /** How many of `stats.loads` have not ended yet. */
+      readonly runningLoads?: number
+    }
   | { readonly is: 'follow-lag' | 'unsaved-age'; readonly name: string; readonly ms: number }
+
+/** What the store says about a task of this process. `problems` has names such as `No leader`. */
+export interface HealthReading {
+  readonly is: 'health'
+  readonly name: string
+  readonly kind: LeaseKind
+  readonly problems: readonly string[]
+  readonly partitions?: number
+  readonly lastSuccessMs?: number | undefined
+  readonly failuresInARow?: number
+  readonly isPaused?: boolean
+}
+
+/** `name` is the name of a client's store, such as `redis`, or `cache` for the store of a cache. */
+export interface StoreReading {
+  readonly name: string
+  readonly isUp: boolean
+}
 
 export type CacheCounter =
   | 'memoryHits'
@@ -56,6 +99,7 @@ export type CacheCounter =
 /** A client or a cache. `readings()` is called each time metrics are collected. */
 export interface Readable {
   readings(): Iterable<Reading>
+  storeReading?(): StoreReading | undefined
 }
 
 interface Telemetry {
@@ -69,6 +113,18 @@ shared[SLOT] ??= { observer: undefined, readables: new Set() }
 
 /** A process has one such object, even if it has loaded the library both as ES modules and as CommonJS. */
 export const telemetry: Telemetry = shared[SLOT]
+
+/** Calls `fn` outside the caller's trace, so that the store commands of background work belong to no request. */
+export const untraced = <T>(fn: () => T): T =>
+  telemetry.observer?.untraced === undefined ? fn() : telemetry.observer.untraced(fn)
+
+/** Calls the application's function for a lease, inside the span of that lease. */
+export const inLeaseSpan = <Held, T>(grant: object | undefined, work: (lease: Held) => T, lease: Held): T =>
+  telemetry.observer?.runWork === undefined ? work(lease) : telemetry.observer.runWork(grant, () => work(lease))
+
+/** Calls the application's function for an idempotency key, inside a span. */
+export const inOnceSpan = <Run extends ObservedRun, T>(work: (run: Run) => T, run: Run): T =>
+  telemetry.observer?.runOnce === undefined ? work(run) : telemetry.observer.runOnce(run, () => work(run))
 
 let collected: FinalizationRegistry<WeakRef<Readable>> | undefined
 

@@ -17,6 +17,22 @@ export interface Alarm {
 const CHECK_EVERY_MS = 250
 const CHECK_EVERY_MS_MIN = 10
 
+interface AsyncScope {
+  runInAsyncScope<T>(fn: () => T): T
+}
+
+/** Loaded without an import, so that this file also runs on platforms without `node:async_hooks`. */
+const asyncHooks = (
+  globalThis as {
+    process?: { getBuiltinModule?(id: string): { AsyncResource: new (type: string) => AsyncScope } | undefined }
+  }
+).process?.getBuiltinModule?.('node:async_hooks')
+/**
+ * The real timer serves all callers, so it is set outside their async contexts. Otherwise a tracer would attribute
+ * every later renewal and poll to the request that happened to set the timer.
+ */
+const background: AsyncScope = asyncHooks ? new asyncHooks.AsyncResource('holdfast') : { runInAsyncScope: (fn) => fn() }
+
 export class Alarms {
   readonly #clock: Clock
   readonly #timeline: Timeline
@@ -121,7 +137,8 @@ export class Alarms {
     this.#timer?.cancel()
     this.#timerAtMs = Math.min(this.#timerAtMs, atMs)
     this.#timerSkippedMs = skippedMs
-    this.#timer = this.#clock.setTimer(Math.max(0, this.#timerAtMs - this.#timeline.now()), () => this.#tick())
+    const delayMs = Math.max(0, this.#timerAtMs - this.#timeline.now())
+    this.#timer = background.runInAsyncScope(() => this.#clock.setTimer(delayMs, () => this.#tick()))
     if (this.#keepAlive === 0) this.#timer.keepAlive(false)
   }
 

@@ -5,6 +5,7 @@
 import { checkFunction, checkMethods } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'
 import { systemRandom } from '../core/random.js'
+import { inOnceSpan } from '../core/telemetry.js'
 import { failureCodec } from './codec.js'
 import type { BeginRequest, Begun, StoredEnd, SyncTransactionRecords, TransactionRecords } from './contract.js'
 import { InProgressError, KeyReusedError, UnknownOutcomeError } from './errors.js'
@@ -80,7 +81,7 @@ function inSync<Transaction, T>(
   const request = requestOf(settings)
   const begun = inSyncTransaction.begin(tx, request)
   if (begun.is !== 'run') return replayOrThrow(begun, settings)
-  const value = work(infoOf(request.key, begun))
+  const value = inOnceSpan(work, infoOf(request.key, begun))
   if (typeof (value as { then?: unknown } | null)?.then === 'function') {
     throw new InvalidArgumentError(
       'work',
@@ -106,7 +107,7 @@ async function inAsync<Transaction, T>(
   const request = requestOf(settings)
   const begun = await records.inTransaction.begin(tx, request)
   if (begun.is !== 'run') return replayOrThrow(begun, settings)
-  const value = await work(infoOf(request.key, begun))
+  const value = await inOnceSpan(work, infoOf(request.key, begun))
   const end: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
   checkRecorded(await records.inTransaction.finish(tx, request, end, settings.retentionMs), request.key, begun.token)
   return value

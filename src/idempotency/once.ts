@@ -9,6 +9,7 @@ import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import { type CallContext, type CallOptions, mayHaveBeenApplied } from '../core/store-call.js'
+import { inOnceSpan } from '../core/telemetry.js'
 import type { BeginRequest, Begun, End, Records, RunId } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
 import {
@@ -220,7 +221,7 @@ class OneRun<T> {
     }
     let value: T
     try {
-      value = await work(run)
+      value = await inOnceSpan(work, run)
     } catch (error) {
       return await this.#recordFailure(error)
     }

@@ -3,20 +3,43 @@
 
 import type { Attributes } from '@opentelemetry/api'
 import { getOrInsert } from '../core/maps.js'
-import { type CacheCounter, type Reading, telemetry } from '../core/telemetry.js'
+import { type CacheCounter, type HealthReading, type Reading, telemetry } from '../core/telemetry.js'
 import type { Groups } from './groups.js'
 import type { ObservedName, Point } from './instruments.js'
+import { TROUBLES } from './troubles.js'
 
 const RESULTS = { memory: 'memoryHits', store: 'hits', stale: 'staleHits', miss: 'misses' } as const
+
+/** The value that a gauge has without a measurement. Counters are missing here, because they keep their value. */
+const IDLE: Partial<Record<ObservedName, number>> = {
+  held: 0,
+  oldestAge: 0,
+  active: 0,
+  problem: 0,
+  partitions: 0,
+  failures: 0,
+  paused: 0,
+  followLag: 0,
+  unsavedAge: 0,
+  storeUp: 1,
+}
+
+type CacheTotals = Readonly<Record<CacheCounter | 'returnedLoads', number>>
 
 /** Holds one value (a point) for each combination of metric and attributes. */
 export class Points {
   readonly #points = new Map<string, Point>()
 
-  /** Returns the point for this metric and these attributes. A missing point is created with the value 0. */
+  /** Returns the point for this metric and these attributes. A missing point is created with its idle value. */
   at(name: ObservedName, attributes: Attributes): Point {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
-    return getOrInsert(this.#points, id, () => ({ name, attributes, value: 0 }))
+    return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE[name] ?? 0 }))
+  }
+
+  /** Several measurements can belong to one point of a gauge. The highest one is kept. */
+  raise(name: ObservedName, attributes: Attributes, value: number): void {
+    const point = this.at(name, attributes)
+    point.value = Math.max(point.value, value)
   }
 
   all(): Iterable<Point> {
@@ -31,33 +54,37 @@ export class Collector {
    */
   readonly totals = new Points()
   readonly #groups: Groups
-  readonly #counted = new WeakMap<object, Record<CacheCounter, number>>()
+  readonly #counted = new WeakMap<object, CacheTotals>()
 
   constructor(groups: Groups) {
     this.#groups = groups
+    // Prometheus detects an increase by comparing two samples. It would miss the first event of a counter that first
+    // appeared with the value 1. So the counters of rare events are created in advance, at 0.
+    for (const type of TROUBLES) this.totals.at('troubles', { 'error.type': type })
   }
 
   /**
    * Returns all points. If a time series were left out, the OpenTelemetry SDK would repeat its last value: a released
-   * lease would still count as held. So a series without a current measurement is reported as 0.
+   * lease would still count as held. So a series without a current measurement is reported with its idle value.
    */
   collect(): Iterable<Point> {
-    for (const point of this.totals.all())
-      if (point.name === 'held' || point.name === 'followLag' || point.name === 'unsavedAge') point.value = 0
-    for (const reference of telemetry.readables)
-      for (const reading of reference.deref()?.readings() ?? []) this.#add(reading)
+    for (const point of this.totals.all()) point.value = IDLE[point.name] ?? point.value
+    for (const reference of telemetry.readables) {
+      const readable = reference.deref()
+      for (const reading of readable?.readings() ?? []) this.#add(reading)
+      const store = readable?.storeReading?.()
+      if (store !== undefined) this.totals.at('storeUp', { 'holdfast.store': store.name }).value *= Number(store.isUp)
+    }
     return this.totals.all()
   }
 
   #add(reading: Reading): void {
     const { totals } = this
-    if (reading.is === 'stats') this.#addStats(reading.name, reading.stats)
+    if (reading.is === 'stats') this.#addStats(reading.name, reading.stats, reading.runningLoads ?? 0)
+    else if (reading.is === 'health') this.#addHealth(reading)
     else if ('ms' in reading) {
-      const point = totals.at(
-        reading.is === 'follow-lag' ? 'followLag' : 'unsavedAge',
-        this.#groups.ofCache(reading.name),
-      )
-      point.value = Math.max(point.value, reading.ms / 1_000)
+      const name = reading.is === 'follow-lag' ? 'followLag' : 'unsavedAge'
+      totals.raise(name, this.#groups.ofCache(reading.name), reading.ms / 1_000)
     } else {
       const { is, name, kind } = reading
       const attributes = this.#groups.ofLease(name, kind)
@@ -65,24 +92,35 @@ export class Collector {
       // to announce their presence. That lease is not a partition, so it is not counted.
       const isMembership = kind === 'partition' && name.endsWith('#members')
       totals.at('held', attributes).value += is === 'held' && !isMembership ? 1 : 0
-      // Prometheus detects an increase by comparing two samples. If the counter first appeared with the value 1,
-      // Prometheus would miss the first skipped run. So each schedule's counters are created in advance, at 0.
+      if (is === 'task') totals.at('active', attributes).value++
+      else if (kind === 'lease') totals.raise('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
       if (kind === 'schedule')
         for (const because of ['too-late', 'still-running', 'store-failed'])
           totals.at('skips', { ...attributes, 'error.type': because })
     }
   }
 
+  #addHealth({ name, kind, problems, partitions, lastSuccessMs, failuresInARow, isPaused }: HealthReading): void {
+    const { totals } = this
+    const attributes = this.#groups.ofLease(name, kind)
+    for (const problem of problems) totals.raise('problem', { ...attributes, 'holdfast.problem': problem }, 1)
+    if (partitions !== undefined) totals.raise('partitions', attributes, partitions)
+    if (lastSuccessMs !== undefined) totals.raise('lastSuccess', attributes, lastSuccessMs / 1_000)
+    if (failuresInARow !== undefined) totals.raise('failures', attributes, failuresInARow)
+    if (isPaused !== undefined) totals.raise('paused', attributes, Number(isPaused))
+  }
+
   /** `stats` has the running totals of one cache namespace. Adds their increase since the previous collection. */
-  #addStats(namespace: string, stats: Readonly<Record<CacheCounter, number>>): void {
+  #addStats(namespace: string, stats: Readonly<Record<CacheCounter, number>>, runningLoads: number): void {
     const { totals } = this
     const before = this.#counted.get(stats)
-    this.#counted.set(stats, { ...stats })
-    const more = (counter: CacheCounter): number => stats[counter] - (before?.[counter] ?? 0)
+    const now = { ...stats, returnedLoads: stats.loads - runningLoads - stats.failedLoads }
+    this.#counted.set(stats, now)
+    const more = (counter: keyof CacheTotals): number => now[counter] - (before?.[counter] ?? 0)
     const group = this.#groups.ofCache(namespace)
     for (const [result, counter] of Object.entries(RESULTS))
       totals.at('requests', { ...group, 'holdfast.cache.result': result }).value += more(counter)
-    totals.at('loads', group).value += more('loads')
+    totals.at('loads', group).value += more('returnedLoads')
     totals.at('loads', { ...group, 'error.type': 'failed' }).value += more('failedLoads')
     totals.at('loads', { ...group, 'error.type': 'discarded' }).value += more('discardedLoads')
     totals.at('loadTime', group).value += more('loadMs') / 1_000

@@ -1,18 +1,20 @@
 // Clients and caches call this observer when something happens, such as a wait, a renewal or the end of a lease. The
 // observer turns those calls into OpenTelemetry metrics and spans.
-import { context, type MeterProvider, metrics, type Span, SpanStatusCode, trace } from '@opentelemetry/api'
+import { context, type MeterProvider, metrics, ROOT_CONTEXT } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
-import type { LeaseKind, ObservedLease, ObservedWait, Observer } from '../core/telemetry.js'
+import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, Observer } from '../core/telemetry.js'
 import { Collector } from './collect.js'
 import { Groups } from './groups.js'
 import { createInstruments, type Histograms } from './instruments.js'
+import { runOnce, Spans } from './spans.js'
+import { TROUBLES, WRITE_REJECTED } from './troubles.js'
 
 const PROVIDER_CHECK_MS = 1_000
 
 export class OtelObserver implements Observer {
   readonly #groups = new Groups()
   readonly #collector = new Collector(this.#groups)
-  readonly #holdSpans = new WeakMap<ObservedLease, Span>()
+  readonly #spans = new Spans()
   readonly #failedGrants = new WeakSet<object>()
   #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
 
@@ -32,8 +34,8 @@ export class OtelObserver implements Observer {
   waitBegan(key: string, kind: LeaseKind): ObservedWait {
     const attributes = this.#groups.ofLease(key, kind)
     const waiting = this.#collector.totals.at('waiting', attributes)
-    // The parent of the spans is captured here, in the caller's async context. Several callers can share one round trip
-    // to the store, so the answer may arrive in the context of another caller.
+    // Created with the first wait, so that Prometheus sees the counter at 0 before the first refusal.
+    const refusals = kind === 'lease' ? this.#collector.totals.at('refusals', attributes) : { value: 0 }
     const parent = context.active()
     const startMs = systemClock.monoMs()
     let previousHolder: string | undefined
@@ -43,25 +45,19 @@ export class OtelObserver implements Observer {
       if (!isOver) waiting.value--
       isOver = true
     }
-    // Only ordinary locks get spans and a recorded wait time. Elections, schedules and partitions get neither, because
-    // a standby process can wait for days.
+    // The wait time is recorded only for ordinary locks, because the standby process of a task can wait for days.
     const end = (lease: ObservedLease | undefined, error?: string): void => {
       finish()
+      if (kind === 'schedule' && lease !== undefined) this.#spans.scheduleGranted(lease)
       if (kind !== 'lease') return
+      if (error === 'LEASE_HELD') refusals.value++
       const waitedMs = systemClock.monoMs() - startMs
       this.#histograms().wait.record(waitedMs / 1_000, withError(attributes, error))
-      const tracer = trace.getTracer('holdfast')
-      const group = attributes['holdfast.group']
-      const named = { 'holdfast.key': key, 'holdfast.token': lease?.token }
-      const nowMs = systemClock.wallMs()
-      const ofWait = {
-        startTime: nowMs - waitedMs,
-        attributes: { ...named, 'holdfast.previous_holder': previousHolder },
-      }
-      markError(tracer.startSpan(`wait for ${group}`, ofWait, parent), error).end(nowMs)
-      if (lease === undefined) return
-      const span = tracer.startSpan(`hold ${group}`, { attributes: named }, parent)
-      if (span.isRecording()) this.#holdSpans.set(lease, span)
+      this.#spans.waitEnded(
+        { parent, key, group: attributes['holdfast.group'], waitedMs, previousHolder },
+        lease,
+        error,
+      )
     }
     return {
       heldBy(holder) {
@@ -69,8 +65,24 @@ export class OtelObserver implements Observer {
       },
       granted: (lease) => end(lease),
       gaveUp: (code) => end(undefined, code),
-      dropped: finish,
+      dropped(isRefused) {
+        if (isRefused) refusals.value++
+        finish()
+      },
     }
+  }
+
+  runWork<T>(grant: object | undefined, work: () => T): T {
+    const groupOf = ({ key, kind }: ObservedLease) => this.#groups.ofLease(key, kind)['holdfast.group']
+    return grant === undefined ? work() : this.#spans.runWork(grant, work, groupOf)
+  }
+
+  runOnce<T>(run: ObservedRun, work: () => T): T {
+    return runOnce(run, work)
+  }
+
+  untraced<T>(fn: () => T): T {
+    return context.active() === ROOT_CONTEXT ? fn() : context.with(ROOT_CONTEXT, fn)
   }
 
   renewal({ key, kind }: ObservedLease, remainingShare: number, hasFailed: boolean): void {
@@ -78,26 +90,35 @@ export class OtelObserver implements Observer {
     this.#histograms().renewal.record(remainingShare, attributes)
   }
 
-  workFailed(grants: readonly object[]): void {
-    for (const grant of grants) this.#failedGrants.add(grant)
+  workFailed(grants: readonly object[], error: unknown): void {
+    for (const grant of grants) {
+      this.#failedGrants.add(grant)
+      this.#spans.workFailed(grant, error)
+    }
   }
 
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void {
     const error = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
     this.#histograms().hold.record(heldMs / 1_000, withError(this.#groups.ofLease(lease.key, lease.kind), error))
-    const span = this.#holdSpans.get(lease)
-    if (span !== undefined) markError(span, error).end()
+    this.#spans.holdEnded(lease.grant, lostReason)
   }
 
   writeRefused(resource: string): void {
     this.#collector.totals.at('rejections', this.#groups.ofLease(String(resource), 'lease')).value++
+    this.trouble({ type: WRITE_REJECTED })
   }
 
   trouble(event: { readonly type: string }): void {
     const { totals } = this.#collector
     const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>
+    totals.at('troubles', { 'error.type': type }).value++
     if (type === 'run-skipped') totals.at('skips', withError(this.#groups.ofLease(key, 'schedule'), because)).value++
     if (type === 'stale-entry') totals.at('staleEntries', this.#groups.ofCache(namespace)).value++
+  }
+
+  event(event: { readonly type: string }): void {
+    // `lost` has no warning only if a lease with `renew: false` has expired as intended.
+    if (event.type !== 'lost' && TROUBLES.has(event.type)) this.trouble(event)
   }
 
   /**
@@ -114,7 +135,3 @@ export class OtelObserver implements Observer {
 
 const withError = <Attributes extends object>(attributes: Attributes, error: string | undefined): Attributes =>
   error === undefined ? attributes : { ...attributes, 'error.type': error }
-
-function markError(span: Span, error: string | undefined): Span {
-  return error === undefined ? span : span.setAttribute('error.type', error).setStatus({ code: SpanStatusCode.ERROR })
-}

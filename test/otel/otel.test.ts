@@ -5,11 +5,11 @@ import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base'
 import { afterEach, expect, it, vi } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
+import { deferred } from '../../src/core/deferred.js'
 import { addReadable, type Reading } from '../../src/core/telemetry.js'
 import { createLeases, StaleTokenError } from '../../src/index.js'
-import { Groups } from '../../src/otel/groups.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
-import { VirtualClock } from '../../src/testing/index.js'
+import { faultyStore, VirtualClock } from '../../src/testing/index.js'
 import { waitUntil } from '../servers/waiting.js'
 import { untilAborted } from '../tasks/cluster.js'
 
@@ -35,7 +35,10 @@ afterEach(() => {
 })
 
 /** The points of one group, by name and further attributes. A histogram gives its count, or its sum. */
-async function read(group: string, ofHistogram: 'count' | 'sum' = 'count'): Promise<Record<string, number>> {
+async function read(
+  group: string | undefined,
+  ofHistogram: 'count' | 'sum' = 'count',
+): Promise<Record<string, number>> {
   const points: Record<string, number> = {}
   const { resourceMetrics, errors } = await reader.collect()
   expect(errors).toEqual([])
@@ -74,7 +77,13 @@ it('waits and holds are counted by the first part of the key, with the reason of
   expect(await b.tryAcquire('invoice:1')).toBeNull()
   const refused = b.acquire('invoice:1', { waitMs: 20_000 }).catch(() => {})
   await clock.advance(1_000)
-  expect(await read('invoice')).toEqual({ 'lease.held': 1, 'lease.waiting': 1, 'lease.wait.duration': 1 })
+  expect(await read('invoice')).toEqual({
+    'lease.held': 1,
+    'lease.oldest.age': 1,
+    'lease.refusals': 1,
+    'lease.waiting': 1,
+    'lease.wait.duration': 1,
+  })
   await clock.advance(19_000)
   await refused
   await held.release()
@@ -91,6 +100,8 @@ it('waits and holds are counted by the first part of the key, with the reason of
   expect(new StaleTokenError('invoice:1', 1, 2).code).toBe('STALE_TOKEN')
   expect(await read('invoice')).toEqual({
     'lease.held': 0,
+    'lease.oldest.age': 0,
+    'lease.refusals': 2,
     'lease.waiting': 0,
     'lease.wait.duration': 6,
     'lease.wait.duration LEASE_HELD': 1,
@@ -145,7 +156,7 @@ it.each([
   expect(await read(is)).toEqual({ [gauge]: 0 })
 })
 
-it('tasks report 0 while they stand by, count their partitions and skipped runs, and make no spans', async () => {
+it('tasks report 0 while they stand by, count their partitions and skipped runs, and have spans only for runs', async () => {
   const { clock, client } = world()
   const [a, b] = [client('a'), client('b')]
   const blocker = await b.acquire('mailer:eu')
@@ -157,7 +168,11 @@ it('tasks report 0 while they stand by, count their partitions and skipped runs,
     throw new Error('no')
   })
   await clock.advance(1)
-  expect(await read('mailer:eu')).toEqual({ 'lease.held leader': 0, 'lease.waiting leader': 1 })
+  expect(await read('mailer:eu')).toMatchObject({
+    'lease.held leader': 0,
+    'lease.waiting leader': 1,
+    'task.active leader': 1,
+  })
   expect(await read('report')).toMatchObject({ 'schedule.skips schedule too-late': 0 })
   await blocker.release()
   await clock.advance(28_000)
@@ -167,7 +182,7 @@ it('tasks report 0 while they stand by, count their partitions and skipped runs,
     'schedule.skips schedule still-running': 1,
     'lease.hold.duration schedule failed': 1,
   })
-  expect(spans.getFinishedSpans().map(({ name }) => name)).toEqual(['hold mailer'])
+  expect(spans.getFinishedSpans().map(({ name }) => name)).toEqual(['hold mailer', 'run report'])
 })
 
 it('with 50 requests at once, each wait and each hold is a child of its own request', async () => {
@@ -200,11 +215,80 @@ it('trouble still prints its warning', async () => {
   expect(printed.mock.calls).toMatchObject([[expect.any(String), { code: 'HOLDFAST_LEASE_LOST' }]])
 })
 
-it('after 100 groups further keys count as other, but an election keeps its name', () => {
-  const groups = new Groups()
-  const names = Array.from({ length: 200 }, (_, i) => groups.ofLease(`user-${i}`, 'lease')['holdfast.group'])
-  expect(new Set(names).size).toBe(101)
-  expect(names.at(-1)).toBe('other')
-  expect(groups.ofLease('user-7:a', 'lease')['holdfast.group']).toBe('user-7')
-  expect(groups.ofLease('mailer', 'leader')['holdfast.group']).toBe('mailer')
+it.each([
+  [undefined, 0],
+  [true, 2],
+])('with onEvent and keepWarnings %s, a client and a cache print %i warnings', async (keepWarnings, count) => {
+  const printed = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+  const { clock, store } = world()
+  const types: string[] = []
+  const options = {
+    clock,
+    onEvent: ({ type }: { type: string }) => void types.push(type),
+    ...(keepWarnings && { keepWarnings }),
+  }
+  await createLeases({ store, ...options }).acquire('slow', { maxHoldMs: 1_000 })
+  await createCache(options)
+    .namespace('handlers', { load: (_: number) => () => {} })
+    .get(1)
+  await clock.advance(1_000)
+  expect(types).toEqual(expect.arrayContaining(['lost', 'not-cacheable']))
+  expect(printed).toHaveBeenCalledTimes(count)
+})
+
+it('keepWarnings must be a boolean', () => {
+  expect(() => createLeases({ store: memoryStore(), keepWarnings: 'yes' as never })).toThrow('keepWarnings')
+  expect(() => createCache({ keepWarnings: 'yes' as never })).toThrow('keepWarnings')
+})
+
+it('a load is counted once, when it ends', async () => {
+  const { promise, resolve } = deferred()
+  const users = createCache().namespace('users', {
+    load: (id: number) => (id === 1 ? id : promise.then(() => Promise.reject(new Error('no')))),
+  })
+  await users.get(1)
+  const failed = users.get(2).catch(() => {})
+  await waitUntil('the second load has begun', () => users.stats.loads === 2)
+  expect(await read('users')).toMatchObject({ 'cache.loads': 1, 'cache.loads failed': 0 })
+  resolve()
+  await failed
+  expect(await read('users')).toMatchObject({ 'cache.loads': 1, 'cache.loads failed': 1 })
+})
+
+it('events that mean trouble are counted from zero, with or without a warning, and intended expiry is not', async () => {
+  const clock = new VirtualClock()
+  const store = faultyStore(memoryStore({ clock }), { clock })
+  const leases = createLeases({ store, clock, onEvent() {} })
+  const before = await read(undefined)
+  expect(before).toMatchObject({ 'troubles save-failed': 0, 'troubles release-failed': 0 })
+  await leases.acquire('expires', { renew: false, ttlMs: 1_000 })
+  await leases.acquire('too-long', { maxHoldMs: 1_000 })
+  const lease = await leases.acquire('unreleased')
+  await clock.advance(2_000)
+  store.always('any', { dropBefore: 'error' })
+  await clock.advanceUntil(lease.release())
+  const after = await read(undefined)
+  expect(after).toMatchObject({ 'troubles lost': Number(before['troubles lost']) + 1, 'troubles release-failed': 1 })
+  expect(Object.keys(after)).not.toContain('troubles acquired')
+  await clock.advanceUntil(leases.close().catch(() => {}))
+})
+
+it('a store is down while calls fail, and is up again if it responds or the client stays idle', async () => {
+  const clock = new VirtualClock()
+  const store = faultyStore(memoryStore({ clock }), { clock })
+  const leases = createLeases({ store, clock, onEvent() {} })
+  const up = async () => (await read(undefined))[`store.up ${store.name}`]
+  const attempt = () => clock.advanceUntil(leases.tryHold('mailbox', () => {}).catch(() => {}))
+  expect(await up()).toBe(1)
+  store.always('any', { dropBefore: 'error' })
+  await attempt()
+  expect(await up()).toBe(0)
+  await clock.advance(300_000)
+  expect(await up()).toBe(1)
+  await attempt()
+  await clock.advance(200_000)
+  expect(await up()).toBe(0)
+  store.heal()
+  await attempt()
+  expect(await up()).toBe(1)
 })

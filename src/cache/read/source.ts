@@ -75,6 +75,7 @@ export class Source<Key extends CacheKey, Value> {
   /** Set if the namespace has a `verifyRate`. */
   verifier: { onHit(key: Key): void } | undefined
   readonly #context: Context
+  #runningLoads = 0
 
   constructor(context: Context, namespace: string, options: NamespaceOptions<Key, Value>) {
     this.#context = context
@@ -94,7 +95,7 @@ export class Source<Key extends CacheKey, Value> {
   }
 
   readings(): Reading[] {
-    return [{ is: 'stats', name: this.namespace, stats: this.stats }]
+    return [{ is: 'stats', name: this.namespace, stats: this.stats, runningLoads: this.#runningLoads }]
   }
 
   /** If the key is an object, it is copied, because the caller may change the object before the loader gets it. */
@@ -150,6 +151,7 @@ export class Source<Key extends CacheKey, Value> {
         loader.run(targets, controller.signal).then(resolve, fail)
       })
     this.stats.loads++
+    this.#runningLoads++
     try {
       return await (hasEventual ? runAsLoader(run) : run())
     } catch (error) {
@@ -157,6 +159,7 @@ export class Source<Key extends CacheKey, Value> {
       throw error
     } finally {
       timer.cancel()
+      this.#runningLoads--
       this.stats.loadMs += time.now() - startMs
     }
   }
