@@ -45,7 +45,7 @@ export interface Observer {
   /** Calls the work of an idempotency key inside a span of its own. */
   runOnce?<T>(run: ObservedRun, work: () => T): T
   untraced?<T>(fn: () => T): T
-  workFailed(grants: readonly object[], error?: unknown): void
+  workFailed(grants: readonly object[], error: unknown): void
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void
   writeRefused(resource: string): void
   /** Receives the events that have a warning. */

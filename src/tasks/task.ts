@@ -6,7 +6,7 @@ import type { Lease } from '../client/lease.js'
 import type { LeaseHandle } from '../client/lease-handle.js'
 import { describeDuration } from '../core/durations.js'
 import { ClosedError, DrainTimeoutError, LeaseLostError } from '../core/errors.js'
-import { telemetry } from '../core/telemetry.js'
+import { inLeaseSpan, telemetry, untraced } from '../core/telemetry.js'
 import type { Alarm } from '../core/timers.js'
 
 /** An election or a schedule that runs in the background. `leases.close()` stops it too. */
@@ -74,7 +74,7 @@ export class BackgroundTask implements Task {
     this.drainMs = host.drainMs
     host.tasks.add(this)
     this.done = Promise.resolve(this)
-      .then(loop)
+      .then((task) => untraced(() => loop(task)))
       .catch((cause) => this.reportFailure(cause))
       .finally(() => host.tasks.delete(this))
   }
@@ -169,11 +169,11 @@ export class BackgroundTask implements Task {
     else signal.addEventListener('abort', onAbort)
     this.#lease = lease
     try {
-      await Promise.race([work(), abandoned])
+      await Promise.race([inLeaseSpan(lease.grant, work, undefined), abandoned])
       return undefined
     } catch (cause) {
       if (isCausedByAbort(cause, signal)) return undefined
-      telemetry.observer?.workFailed([lease.grant])
+      telemetry.observer?.workFailed([lease.grant], cause)
       return { cause }
     } finally {
       this.#lease = undefined
