@@ -23,7 +23,7 @@ const DROPPED = 'an interrupted run is dropped'
 // biome-ignore format: a table with two lines for each mutation
 const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: string, find: string, replace: string][] = [
   ['waiting for the work', 'election', 'work overlaps',
-    'tasks/task.js', '[work(), abandoned]', '[void work().catch(() => {})]'],
+    'tasks/task.js', '[inLeaseSpan(lease.grant, work, undefined), abandoned]', '[void work().catch(() => {})]'],
   ['the release after a term', 'election', 'a candidate never leads',
     'tasks/election/elect.js', 'await lease.release()', ''],
   ['standing again', 'election', 'a candidate never leads',
