@@ -3,7 +3,7 @@ export type { AdmitOptions } from '../../fence/fence.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'
 export type { MysqlTransaction } from './driver/application.js'
-export type { MysqlConnection, MysqlPool, MysqlStatement } from './driver/client.js'
+export type { MysqlCallbackPool, MysqlConnection, MysqlPool, MysqlStatement } from './driver/client.js'
 export type { MysqlNames } from './driver/names.js'
 export type { MysqlFencePool, MysqlFencePoolConnection } from './driver/transaction.js'
 export {

@@ -4,7 +4,7 @@ import { sqlChanges } from '../../../cache/follow/sql-log.js'
 import type { ChangeSource } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { checkOptions } from '../../../core/options.js'
-import type { MysqlPool } from '../driver/client.js'
+import type { MysqlCallbackPool, MysqlPool } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { MysqlDriver } from '../driver/mysql2.js'
 import { identifier, NOW, textSql } from '../driver/names.js'
@@ -38,7 +38,7 @@ export interface MysqlChangesOptions {
  * await cache.follow(changes, { users: (row) => cache.invalidateTag(`user:${row.id}`) })
  * ```
  */
-export function mysqlChanges(pool: MysqlPool, options: MysqlChangesOptions = {}): ChangeSource {
+export function mysqlChanges(pool: MysqlPool | MysqlCallbackPool, options: MysqlChangesOptions = {}): ChangeSource {
   const driver = new MysqlDriver(pool, systemClock)
   checkOptions(options, ['table', 'columns'])
   const { table = 'holdfast_changes', columns = {} } = options

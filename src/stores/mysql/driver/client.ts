@@ -41,7 +41,16 @@ export interface MysqlPool {
   getConnection?(): unknown
 }
 
-const EXPECTED = "must be a pool of mysql2/promise: createPool of 'mysql2/promise'"
+/** A pool of mysql2's callback API, such as Drizzle's `db.$client` or the pool of Kysely's dialect. */
+export interface MysqlCallbackPool<Promised = MysqlPool> {
+  promise(): Promised
+}
+
+/** Returns the promise API of one of mysql2's callback objects, and any other value unchanged. */
+export const promised = <Promised>(client: Promised | MysqlCallbackPool<Promised>): Promised =>
+  hasMethods(Object(client), 'promise') ? (client as MysqlCallbackPool<Promised>).promise() : (client as Promised)
+
+const EXPECTED = "must be a pool of mysql2: createPool of 'mysql2/promise' or of 'mysql2'"
 
 /** Throws InvalidArgumentError for anything that is not a promise pool of mysql2. */
 export function checkPool(pool: unknown): asserts pool is MysqlPool {
@@ -50,7 +59,6 @@ export function checkPool(pool: unknown): asserts pool is MysqlPool {
   const refuse = (why: string): never => {
     throw new InvalidArgumentError('pool', pool, `${EXPECTED}; ${why}`)
   }
-  if (hasMethods(pool, 'promise')) refuse('this one has callbacks: give pool.promise(), or import mysql2/promise')
   if (hasMethods(pool, 'of', 'add')) refuse('this is a PoolCluster: give one pool, of the primary')
   if (hasMethods(pool, 'idleConnections', 'activeConnections'))
     refuse('this is a pool of the mariadb package: use mysql2')

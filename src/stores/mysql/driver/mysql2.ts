@@ -20,11 +20,13 @@ import {
   checkPool,
   connectionOf,
   IN_TRANSACTION,
+  type MysqlCallbackPool,
   type MysqlConnection,
   type MysqlPool,
   numberConnections,
   openedFromNow,
   PLAIN_ROWS,
+  promised,
   statusOf,
   textOf,
 } from './client.js'
@@ -46,8 +48,9 @@ export class MysqlDriver implements Driver<Answer> {
   readonly #clock: Clock
   #version: string | undefined
 
-  /** Throws InvalidArgumentError unless `pool` is a pool of `mysql2/promise`. */
-  constructor(pool: MysqlPool, clock: Clock) {
+  /** Throws InvalidArgumentError unless `given` is a pool of mysql2. */
+  constructor(given: MysqlPool | MysqlCallbackPool, clock: Clock) {
+    const pool = promised(given)
     checkPool(pool)
     numberConnections(pool)
     this.#pool = pool

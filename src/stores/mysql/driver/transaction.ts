@@ -3,6 +3,7 @@
 // statement.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
+import { type MysqlCallbackPool, promised } from './client.js'
 import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
 
 /** A connection of a pool of `mysql2/promise`. Declares only the methods that Holdfast calls. */
@@ -28,10 +29,10 @@ const IDLE_SECONDS_MAX = 30
  * without a fence check.
  */
 export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
-  pool: MysqlFencePool<Connection>,
+  pool: MysqlFencePool<Connection> | MysqlCallbackPool<MysqlFencePool<Connection>>,
   use: (connection: Connection) => Promise<T>,
 ): Promise<T> {
-  const connection = await connectionOf(pool)
+  const connection = await connectionOf(promised(pool))
   try {
     // The CAST is for MySQL, where this LEAST returns a decimal. `wait_timeout` accepts only an integer.
     await connection.query(
@@ -72,10 +73,11 @@ function connectionOf<Connection extends MysqlFencePoolConnection>(
   pool: MysqlFencePool<Connection>,
 ): Promise<Connection> {
   refuseOrmAsOpener('pool', pool)
-  // A pool with callbacks has the method `promise`. Such a pool is refused, because calling its `getConnection` without
-  // a callback would crash the process.
-  const taken: unknown =
-    typeof pool?.getConnection === 'function' && !('promise' in pool) ? pool.getConnection() : undefined
+  const taken: unknown = typeof pool?.getConnection === 'function' ? pool.getConnection() : undefined
   if (taken instanceof Promise) return taken
-  throw new InvalidArgumentError('pool', pool, "must be a pool of mysql2/promise: createPool of 'mysql2/promise'")
+  throw new InvalidArgumentError(
+    'pool',
+    pool,
+    "must be a pool of mysql2: createPool of 'mysql2/promise' or of 'mysql2'",
+  )
 }

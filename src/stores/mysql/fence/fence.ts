@@ -14,7 +14,7 @@ import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
 import { checkConnection, checkInTransaction } from '../driver/application.js'
 import { inspectMarked, markerSql } from '../driver/catalog.js'
-import { bytesOf, cellsOf, type Header } from '../driver/client.js'
+import { bytesOf, cellsOf, type Header, type MysqlCallbackPool, promised } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { identifier, type MysqlNames, namesOf, qualified } from '../driver/names.js'
 import { connectionThrough, joinOrm } from '../driver/orm.js'
@@ -80,7 +80,7 @@ export interface MysqlFence {
    * Creates the fence's table, through a pool or an ORM. Call it outside a transaction, since MySQL commits before it
    * creates a table.
    */
-  install(connection: MysqlFenceConnection | OrmObject): Promise<void>
+  install(connection: MysqlFenceConnection | MysqlCallbackPool<MysqlFenceConnection> | OrmObject): Promise<void>
   /**
    * Opens a transaction, checks the grant against the fence, runs `work`, and commits. Pass a list to check several
    * grants. Creates the fence's table if it is missing.
@@ -92,7 +92,7 @@ export interface MysqlFence {
    * The server ends a transaction that sends no statement for 30 seconds.
    */
   transaction<Connection extends MysqlFencePoolConnection, Result = undefined>(
-    pool: MysqlFencePool<Connection>,
+    pool: MysqlFencePool<Connection> | MysqlCallbackPool<MysqlFencePool<Connection>>,
     grant: Grant | readonly Grant[],
     work?: (tx: Connection) => Result | PromiseLike<Result>,
   ): Promise<Result>
@@ -238,7 +238,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         const expected = `must be ${orm.name} itself, not its transaction, which MySQL would commit to create a table`
         throw new InvalidArgumentError('connection', db, expected)
       }
-      await install(orm === undefined ? (db as MysqlFenceConnection) : connectionThrough(orm, db))
+      await install(orm === undefined ? promised(db as MysqlFenceConnection) : connectionThrough(orm, db))
     },
 
     async admit(tx, grant, options) {

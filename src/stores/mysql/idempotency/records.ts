@@ -27,7 +27,7 @@ import { ATTEMPTS_MAX, keptChangingError, rounded, STATE_OF } from '../../shared
 import { missingTablesError, type Schema } from '../../shared/sql/schema.js'
 import type { MysqlTransaction } from '../driver/application.js'
 import { inspectMarked } from '../driver/catalog.js'
-import { type Answer, bytesOf, type MysqlPool } from '../driver/client.js'
+import { type Answer, bytesOf, type MysqlCallbackPool, type MysqlPool } from '../driver/client.js'
 import { MysqlDriver } from '../driver/mysql2.js'
 import { ensureIndex, pruningOf } from './prune.js'
 import {
@@ -75,7 +75,7 @@ const INSTALL_WAIT_MS = 5_000
  * Idempotency records for `once` and `onceInTransaction`, in MySQL 8.0 or MariaDB 10.6, or newer. For
  * `onceInTransaction` the records have to be on the server that the transaction writes to.
  *
- * Throws InvalidArgumentError for invalid names, and unless the client is a pool of `mysql2/promise`.
+ * Throws InvalidArgumentError for invalid names, and unless the client is a pool of mysql2.
  *
  * @example
  * ```ts
@@ -85,7 +85,7 @@ const INSTALL_WAIT_MS = 5_000
  * const receipt = await once(records, options, () => charge(100))
  * ```
  */
-export function mysqlRecords(pool: MysqlPool, options: MysqlRecordsOptions = {}): MysqlRecords {
+export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: MysqlRecordsOptions = {}): MysqlRecords {
   checkOptions(options, RECORDS_OPTIONS)
   const { clock = systemClock, random, migrate = true, table: tableName = DEFAULT_TABLE } = options
   const driver = new MysqlDriver(pool, clock)

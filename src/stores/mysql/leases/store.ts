@@ -23,7 +23,7 @@ import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { lockedRenewalMs, type RowLocks, runSingle } from '../../shared/sql/batches.js'
 import { type SqlStoreOptions, sqlCapabilities } from '../../shared/sql/lease-store.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
-import { bytesOf, type MysqlPool, textOf } from '../driver/client.js'
+import { bytesOf, type MysqlCallbackPool, type MysqlPool, textOf } from '../driver/client.js'
 import { MysqlDriver } from '../driver/mysql2.js'
 import { type MysqlNames, NOW, namesOf, STORE_OPTIONS } from '../driver/names.js'
 import { batchesOf, type Claimed } from './batches.js'
@@ -88,7 +88,7 @@ const META_CHECK_ATTEMPT = 5
 /**
  * A store of leases in MySQL 8.0 or MariaDB 10.6, or newer, through the application's own pool.
  *
- * Throws InvalidArgumentError for invalid options, and unless the client is a pool of `mysql2/promise`.
+ * Throws InvalidArgumentError for invalid options, and unless the client is a pool of mysql2.
  *
  * @example
  * ```ts
@@ -97,7 +97,7 @@ const META_CHECK_ATTEMPT = 5
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * ```
  */
-export function mysqlStore(pool: MysqlPool, options: MysqlStoreOptions = {}): MysqlStore {
+export function mysqlStore(pool: MysqlPool | MysqlCallbackPool, options: MysqlStoreOptions = {}): MysqlStore {
   checkOptions(options, STORE_OPTIONS)
   const { clock = systemClock, random = systemRandom, migrate = true } = options
   const driver = new MysqlDriver(pool, clock)

@@ -4,11 +4,11 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Engine, type Orm, ormOf } from './orms.js'
 
 /** The error for a `tx` that is the ORM's main object, or a transaction that has ended. */
-export const outsideOrmTransaction = ({ name, opening }: Orm, tx: unknown): InvalidArgumentError =>
+export const outsideOrmTransaction = ({ name, opening, ambient }: Orm, tx: unknown): InvalidArgumentError =>
   new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction of ${name}, the tx of ${opening}: outside a transaction the check and your writes are separate steps, so the check protects nothing`,
+    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing`,
   )
 
 /** Returns the ORM that `tx` belongs to, if any. Throws InvalidArgumentError for an ORM outside a transaction. */

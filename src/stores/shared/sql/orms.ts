@@ -36,6 +36,8 @@ export interface Orm {
   readonly name: string
   /** The code that opens a transaction, for messages. */
   readonly opening: string
+  /** What to pass if the transaction is in the async context, so that the application has no `tx`. For messages. */
+  readonly ambient?: string
   /**
    * Set if the ORM accepts a statement on a transaction object after the transaction has ended. Such a statement runs
    * outside any transaction and is committed at once.
@@ -79,7 +81,9 @@ const drizzle: Orm = {
 const typeorm: Orm = {
   name: 'TypeORM',
   opening: 'dataSource.transaction(async (tx) => …)',
-  pool: { postgres: 'dataSource.driver.master', mysql: 'dataSource.driver.pool.promise()' },
+  ambient: 'under @Transactional(), dataSource.manager or txHost.tx',
+  // TypeORM's type `Driver` declares neither property.
+  pool: { postgres: "Reflect.get(dataSource.driver, 'master')", mysql: "Reflect.get(dataSource.driver, 'pool')" },
   recognizes: (object) =>
     hasMethods(object, 'query', 'createQueryBuilder') || hasMethods(object, 'query', 'startTransaction', 'hasTable'),
   isTransaction: (object) => (object.queryRunner ?? object).isTransactionActive === true,
@@ -93,6 +97,7 @@ const typeorm: Orm = {
 const sequelize: Orm = {
   name: 'Sequelize',
   opening: 'sequelize.transaction(async (tx) => …)',
+  ambient: "with CLS, namespace.get('transaction')",
   recognizes: (object) => hasMethods(object, 'afterCommit') || hasMethods(object, 'getDialect', 'query'),
   isTransaction: (object) => hasMethods(object, 'afterCommit'),
   async send(object, statement) {
@@ -105,6 +110,10 @@ const sequelize: Orm = {
       ...(values.length > 0 && { bind: [...values] }),
       type: statement.returnsRows ? 'SELECT' : 'BULKUPDATE',
       raw: true,
+      // These override the application's defaults, which would change the statement or the form of its result.
+      supportsSearchPath: false,
+      nest: false,
+      plain: false,
       useMaster: true,
     })
     return statement.returnsRows ? answer : { affectedRows: answer }

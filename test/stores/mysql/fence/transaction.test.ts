@@ -72,9 +72,10 @@ it('admit takes a list of grants, and admit and whileHeld refuse a grant with a 
   })
 })
 
-it('transaction refuses a pool with callbacks', async () => {
-  const refused = fence.transaction(bench.shared.pool as never, grantOf(fresh(), 'a'))
-  await expect(refused).rejects.toThrow(/must be a pool/i)
+it('install and transaction accept a pool with callbacks, and the function gets a connection with promises', async () => {
+  await fence.install(bench.shared.pool)
+  const [rows] = await fence.transaction(bench.shared.pool, grantOf(fresh(), 'a'), (tx) => tx.query('SELECT 1 AS one'))
+  expect(rows).toEqual([{ one: 1 }])
 })
 
 it('the function receives the connection of the library, with its type', () => {

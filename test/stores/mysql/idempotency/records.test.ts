@@ -1,5 +1,4 @@
 // Records in MariaDB under all cases, on a real server's clock; and what only MySQL and MariaDB can do to them.
-import { createPool as callbackPool } from 'mysql2'
 import type { Pool, PoolConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
@@ -220,9 +219,7 @@ describe('mysql records', () => {
   })
 
   it('refuse pools and names that are invalid', () => {
-    const callbacks = callbackPool({ host: '127.0.0.1', port: server.port })
-    expect(() => mysqlRecords(callbacks as never)).toThrow(/pool.promise\(\)/)
-    callbacks.end()
+    expect(() => mysqlRecords({} as never)).toThrow(/must be a pool/)
     for (const options of [{ table: '' }, { table: 'x'.repeat(65) }, { database: 'a ' }]) {
       expect(() => mysqlRecords(pool, options)).toThrow(/must be/)
     }

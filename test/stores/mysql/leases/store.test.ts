@@ -19,19 +19,19 @@ import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } f
 const bench = Bench.here()
 
 describe('arguments', () => {
-  it('anything but a promise pool of mysql2 is refused, with advice', async () => {
+  it('anything but a pool of mysql2 is refused, with advice', async () => {
     const at = { host: '127.0.0.1', port: bench.server.port, user: 'root', database: 'test' }
     const callbacks = createCallbackPool(at)
     const connection = await connect(at)
     const callbackConnection = createConnection(at)
     const cluster = (await import('mysql2/promise')).createPoolCluster()
     const cases: [unknown, RegExp][] = [
-      [callbacks, /has callbacks: give pool.promise\(\), or import mysql2\/promise/],
-      [callbackConnection, /has callbacks/],
+      [callbackConnection, /one connection/],
+      [(await import('mysql2')).createPoolCluster(), /PoolCluster/],
       [connection, /one connection/],
       [cluster, /PoolCluster/],
       [{ idleConnections() {}, activeConnections() {} }, /pool of the mariadb package: use mysql2/],
-      [undefined, /must be a pool of mysql2\/promise/],
+      [undefined, /must be a pool of mysql2:/],
       [{}, /no pool of mysql2 within it/],
       ['mysql://db', /must be a pool/],
     ]
@@ -40,6 +40,7 @@ describe('arguments', () => {
       expect(() => mysqlStore(pool as Pool)).toThrow(InvalidArgumentError)
     }
     await granted(bench.store({}, callbacks.promise() as unknown as Pool), fresh(), 'a')
+    await granted(mysqlStore(callbacks), fresh(), 'a')
     const wrapped: MysqlPool = { pool: bench.shared.pool }
     await granted(mysqlStore(wrapped), fresh(), 'a')
     callbacks.end()
