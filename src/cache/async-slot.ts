@@ -1,6 +1,6 @@
 // A slot holds a value that follows the caller through awaits and callbacks. All slots share one AsyncLocalStorage,
 // because before Node 24 each AsyncLocalStorage slows down every promise of the process and is never garbage collected.
-import { AsyncLocalStorage } from 'node:async_hooks'
+import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks'
 
 const storage = new AsyncLocalStorage<ReadonlyMap<object, unknown>>()
 
@@ -13,6 +13,11 @@ export class AsyncSlot<Value> {
     return storage.run(new Map(storage.getStore()).set(this, value), work)
   }
 }
+
+const noCaller = new AsyncResource('HoldfastCache')
+
+/** Runs `work` in an async context that belongs to no caller, so that an ORM finds no transaction in it. */
+export const detached = <Result>(work: () => Result): Result => noCaller.runInAsyncScope(work)
 
 const loaderStorage = new AsyncLocalStorage<{ isRunning: boolean }>()
 let runningLoaders = 0

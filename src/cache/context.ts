@@ -18,7 +18,7 @@ import { LoadLimit } from './read/load-limit.js'
 import type { SharedLoad } from './read/outcome.js'
 import { Time } from './time.js'
 import { report } from './trouble.js'
-import type { CacheEvent, CacheOptions, CacheTypes } from './types.js'
+import type { AmbientTransactions, CacheEvent, CacheOptions, CacheTypes } from './types.js'
 import { Invalidator } from './write/invalidator.js'
 import { Transactions } from './write/transactions.js'
 import { WriteLocks } from './write/write-locks.js'
@@ -32,6 +32,7 @@ export class Context {
   /** Distinguishes this cache's entries in a write-behind journal from the entries of other caches. */
   readonly storePrefix: string
   readonly types: CacheTypes
+  readonly ambientTransactions: AmbientTransactions | undefined
   /** Whether any namespace of this cache has the consistency 'eventual'. */
   hasEventual = false
   readonly connection: Connection
@@ -66,6 +67,7 @@ export class Context {
     this.time = new Time(clock)
     this.random = options.random ?? systemRandom
     this.events = new Events(options.onEvent, clock, options.keepWarnings)
+    this.ambientTransactions = options.ambientTransactions
     this.types = { ...options.types }
     this.verifyRate = options.verifyRate ?? 0
     this.isShared = options.store !== undefined

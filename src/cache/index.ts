@@ -4,6 +4,7 @@ export { createCache } from './create-cache.js'
 export { LoadTimeoutError, NotCacheableError } from './errors.js'
 export type { ChangedRow, ChangeHandlers, ChangeMessage, ChangeSource, Follower } from './follow/types.js'
 export type {
+  AmbientTransactions,
   Cache,
   CacheCodec,
   CacheEvent,

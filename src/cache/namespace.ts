@@ -184,9 +184,29 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
-    if (this.#context.transactions.isInside) return this.#reader.readInTransaction(targets, loader)
+    if (this.#context.transactions.isInside) return this.#readInTransaction(targets, loader)
     if (this.#context.freshness.isBehind()) return this.#reader.readUncached(targets, loader)
     return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
+  }
+
+  /** With `hitsInTransactions`, the namespace's own loader fills the missing entries after the transaction. */
+  async #readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const { hitsInTransactions, load, loadMany, owners } = this.#source.options
+    let misses = targets
+    try {
+      const answers = await this.#reader.readInTransaction(targets, loader)
+      misses = targets.filter((_, i) => answers[i]?.entry === undefined)
+      return answers
+    } finally {
+      // A failed load counts too: it may have waited in vain for a connection of the pool.
+      const fills = hitsInTransactions && (load ?? loadMany) !== undefined && owners === undefined
+      if (fills && misses.length > 0) this.#context.transactions.fillAtEnd(this.#fill, misses)
+    }
+  }
+
+  readonly #fill = async (keys: readonly CacheKey[]): Promise<void> => {
+    const { connection, freshness, isClosing } = this.#context
+    if (!isClosing && connection.failure === undefined && !freshness.isBehind()) await this.#reload(keys)
   }
 
   #changesOf(keys: Key | readonly Key[], reloads = false): Change[] {
@@ -205,6 +225,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   readonly #reload = async (keys: readonly CacheKey[]): Promise<void> => {
     const load = (batch: readonly Key[]) =>
       this.getMany(batch).catch((error) => {
+        if (this.#context.isClosing) return
         for (const key of batch) this.#source.reportFailure(key, error)
       })
     const batches = chunks(keys as readonly Key[], this.#source.options.loadMany === undefined ? 1 : BATCH_MAX)

@@ -19,6 +19,7 @@ export function checkCacheOptions(options: CacheOptions): void {
     'maxMemoryBytes',
     'types',
     'verifyRate',
+    'ambientTransactions',
     'clock',
     'random',
   ])
@@ -28,6 +29,10 @@ export function checkCacheOptions(options: CacheOptions): void {
   }
   checkVerifyRate(options.verifyRate)
   if (options.types !== undefined) checkTypes(options.types)
+  if (options.ambientTransactions !== undefined) {
+    checkFunction('ambientTransactions.current', options.ambientTransactions?.current)
+    checkFunction('ambientTransactions.onEnd', options.ambientTransactions.onEnd)
+  }
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
   if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {

@@ -33,10 +33,30 @@ export interface CacheOptions {
   readonly types?: CacheTypes
   /** The `verifyRate` of all namespaces that have a loader. Default 0. */
   readonly verifyRate?: number
+  /**
+   * Tells the cache about transactions that queries join through the async context, as under `@Transactional()`. The
+   * cache treats each one like a call of `cache.transaction`. Default: none.
+   */
+  readonly ambientTransactions?: AmbientTransactions
   /** For tests: a `VirtualClock`. Default: the clocks of this machine. */
   readonly clock?: Clock
   /** For tests: a `seededRandom`. Default: the generator of the platform. */
   readonly random?: Random
+}
+
+/** How the cache finds the application's transactions, and learns of their end. */
+// biome-ignore lint/suspicious/noExplicitAny: the transaction is an object of the application's ORM
+export interface AmbientTransactions<Transaction extends object = any> {
+  /**
+   * Returns an object that identifies the caller's open transaction, or undefined outside of one. Inside a savepoint,
+   * returns the object of the enclosing transaction. Every call of the cache calls this function.
+   */
+  current(): Transaction | null | undefined
+  /**
+   * Is called once for each transaction that uses the cache. Call `end` after the commit or rollback, also if that has
+   * failed. `end` resolves when the transaction's invalidations have been sent, and never rejects.
+   */
+  onEnd(transaction: Transaction, end: (isCommitted: boolean) => Promise<void>): void
 }
 
 /**
@@ -138,7 +158,7 @@ export interface NamespaceOptions<Key, Value> {
   readonly shapeVersion?: number | string
   /**
    * Lets reads inside `transaction` and `update` use cached values, except values that the transaction has invalidated.
-   * Default false.
+   * After the transaction, the namespace's own loader fills the entries that were missing. Default false.
    */
   readonly hitsInTransactions?: boolean
   /** The share of hits, from 0 to 1, that are loaded again to find forgotten invalidations. Default: the cache's. */

@@ -5,9 +5,28 @@
 // Scopes can be nested. An inner scope may be a separate transaction, which commits by itself. It may also be a
 // savepoint, which commits with the enclosing scope. The cache cannot tell the two apart. So it sends the invalidations
 // of an inner scope twice: when the inner scope ends, and when the enclosing scope ends.
-import { AsyncSlot } from '../async-slot.js'
+//
+// With the option `ambientTransactions`, a transaction that the application has opened is a scope too. That scope opens
+// at the transaction's first call of the cache, and ends when the application reports the end of the transaction.
+import type { Timer } from '../../core/clock.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import type { Events } from '../../core/events.js'
+import { groupBy } from '../../core/lists.js'
+import { getOrInsert } from '../../core/maps.js'
+import { AsyncSlot, detached } from '../async-slot.js'
+import type { Time } from '../time.js'
+import type { AmbientTransactions, CacheEvent, CacheKey } from '../types.js'
 import type { Change, Invalidator } from './invalidator.js'
 import type { Hold, WriteLocks } from './write-locks.js'
+
+/**
+ * The application may fail to report the end of a transaction. So an invalidation that has waited this long for that
+ * report is sent, and is sent again at the end.
+ */
+const OVERDUE_MS = 30_000
+
+/** Reads keys into the cache, and never rejects. */
+type Fill = (keys: readonly CacheKey[]) => Promise<void>
 
 /** The state that an outermost scope shares with all scopes inside it. */
 interface ScopeTree {
@@ -20,6 +39,8 @@ interface ScopeTree {
   readonly locks: Map<string, Promise<Hold[]>>
   readonly markers: Map<string, Promise<Hold[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
+  /** The keys to load after the last scope has ended, by entry name. */
+  readonly fills: Map<Fill, Map<string, CacheKey>>
 }
 
 interface Scope {
@@ -27,6 +48,9 @@ interface Scope {
   readonly tree: ScopeTree
   readonly changes: Map<string, Change>
   isOpen: boolean
+  /** The scope of the application's transaction: this scope itself, or the nearest one that encloses it. */
+  ambient: Scope | undefined
+  overdue?: Timer | undefined
 }
 
 type Collection = Pick<Scope, 'changes' | 'isOpen'>
@@ -34,12 +58,17 @@ type Collection = Pick<Scope, 'changes' | 'isOpen'>
 interface TransactionsContext {
   readonly invalidator: Invalidator
   readonly writeLocks: WriteLocks
+  readonly time: Time
+  readonly events: Events<CacheEvent>
+  readonly ambientTransactions: AmbientTransactions | undefined
 }
 
 export class Transactions {
   readonly #context: TransactionsContext
   readonly #current = new AsyncSlot<Scope>()
   readonly #collection = new AsyncSlot<Collection>()
+  /** The open scopes of the application's transactions. */
+  readonly #ambient = new WeakMap<object, Scope>()
   #openScopes = 0
 
   constructor(context: TransactionsContext) {
@@ -81,19 +110,17 @@ export class Transactions {
     else tree.atEnd.push(callback)
   }
 
+  /** Calls `fill` in the background when the outermost scope has ended and its invalidations have been sent. */
+  fillAtEnd(fill: Fill, targets: readonly { readonly name: string; readonly key: CacheKey }[]): void {
+    const tree = this.#scope()?.tree
+    if (tree === undefined) return void detached(() => fill(targets.map(({ key }) => key)))
+    const keys = getOrInsert(tree.fills, fill, () => new Map())
+    for (const { name, key } of targets) keys.set(name, key)
+  }
+
   async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
-    const parent = this.#scope()
-    const tree: ScopeTree = parent?.tree ?? {
-      openScopes: 0,
-      hasFailed: false,
-      invalidated: new Set(),
-      locks: new Map(),
-      markers: new Map(),
-      atEnd: [],
-    }
-    const scope: Scope = { parent, tree, changes: new Map(), isOpen: true }
-    tree.openScopes++
-    this.#openScopes++
+    const scope = this.#open(this.#scope())
+    const { tree } = scope
     try {
       // `work` may return a query builder, which runs its query only when it is awaited. The inner `await` makes that
       // query run inside the scope.
@@ -110,6 +137,7 @@ export class Transactions {
   async submit(changes: readonly Change[]): Promise<void> {
     const scope = this.#scope()
     for (const { invalidation } of changes) scope?.tree.invalidated.add(invalidation.name)
+    if (scope !== undefined && scope === scope.ambient) this.#watch(scope)
     if (scope !== undefined) return addTo(scope, changes)
     if (this.isCollecting) return addTo(this.#collection.get() as Collection, changes)
     await this.#context.invalidator.send(changes)
@@ -135,7 +163,78 @@ export class Transactions {
   }
 
   #scope(): Scope | undefined {
-    return this.#openScopes === 0 ? undefined : nearestOpen(this.#current.get())
+    const explicit = this.#openScopes === 0 ? undefined : nearestOpen(this.#current.get())
+    const transaction: unknown = this.#context.ambientTransactions?.current()
+    if (!transaction) return explicit
+    if (Object(transaction) !== transaction || transaction instanceof Promise) {
+      const expected = 'must be the object of the open transaction, or undefined, and not a promise'
+      throw new InvalidArgumentError('the result of ambientTransactions.current', transaction, expected)
+    }
+    const ambient = this.#ambient.get(transaction) ?? this.#join(transaction, explicit)
+    return ambient.isOpen && explicit?.ambient !== ambient ? ambient : explicit
+  }
+
+  #open(parent: Scope | undefined): Scope {
+    const tree: ScopeTree = parent?.tree ?? {
+      openScopes: 0,
+      hasFailed: false,
+      invalidated: new Set(),
+      locks: new Map(),
+      markers: new Map(),
+      atEnd: [],
+      fills: new Map(),
+    }
+    tree.openScopes++
+    this.#openScopes++
+    return { parent, tree, changes: new Map(), isOpen: true, ambient: parent?.ambient }
+  }
+
+  /** Opens the scope of one of the application's transactions. */
+  #join(transaction: object, parent: Scope | undefined): Scope {
+    const scope = this.#open(parent)
+    scope.ambient = scope
+    this.#ambient.set(transaction, scope)
+    let ending: Promise<void> | undefined
+    const end = (isCommitted: boolean): Promise<void> => {
+      if (!scope.isOpen) return Promise.resolve(ending)
+      // The object can be a pooled connection, which the next transaction uses again.
+      this.#ambient.delete(transaction)
+      scope.overdue?.cancel()
+      scope.tree.hasFailed ||= isCommitted !== true
+      // The caller's async context may still hold the finished transaction, which a reload must not use.
+      ending = detached(() => this.#end(scope))
+      return ending
+    }
+    try {
+      this.#context.ambientTransactions?.onEnd(transaction, end)
+    } catch (error) {
+      void end(true)
+      throw error
+    }
+    return scope
+  }
+
+  #watch(scope: Scope): void {
+    const { events, invalidator, time } = this.#context
+    scope.overdue ??= time.inBackground(OVERDUE_MS, () => {
+      scope.overdue = undefined
+      const changes = [...scope.changes.values()]
+      const cause = new Error(`the application has not reported the end of a transaction after ${OVERDUE_MS} ms`)
+      for (const [namespace, group] of groupBy(changes, (change) => change.namespace)) {
+        const keys = group.map(({ key }) => key).filter((key) => key !== undefined)
+        events.report(
+          { type: 'invalidation-delayed', namespace, keys, cause },
+          {
+            code: 'HOLDFAST_INVALIDATION_DELAYED',
+            key: 'ambientTransactions',
+            summary: 'invalidations are waiting for a transaction',
+            nextStep: 'Unless it is still running, check that ambientTransactions.onEnd calls end on every path',
+            cause,
+          },
+        )
+      }
+      void invalidator.send(changes)
+    })
   }
 
   async #end(scope: Scope): Promise<void> {
@@ -147,15 +246,18 @@ export class Transactions {
     const outer = nearestOpen(scope.parent)
     if (outer !== undefined) addTo(outer, changes)
     else if (tree.hasFailed) invalidator.repeatLater(changes)
+    if (outer !== undefined && outer === outer.ambient) this.#watch(outer)
 
     const holds: Hold[] = []
-    if (--tree.openScopes === 0) {
+    const isLast = --tree.openScopes === 0
+    if (isLast) {
       for (const callback of tree.atEnd) callback(tree.hasFailed)
       for (const acquiring of new Set([...tree.locks.values(), ...tree.markers.values()])) {
         for (const hold of await acquiring.catch(() => [])) holds.push(hold)
       }
     }
     await writeLocks.release(holds, changes, tree.hasFailed)
+    if (isLast) for (const [fill, keys] of tree.fills) void detached(() => fill([...keys.values()]))
     if (outer === undefined) await invalidator.reload(changes)
   }
 }
