@@ -1,0 +1,198 @@
+// Reports long waits for a lock in the application's transaction, and ends the transaction of a frozen earlier holder.
+// A waiter has only its own connection. So it waits in slices, and inspects the blocking transactions between them.
+import { checkFunction } from '../core/checks.js'
+import { type Clock, systemClock, type Timer } from '../core/clock.js'
+import { Events } from '../core/events.js'
+
+/** Why a call waits at a fence. */
+export type BlockReason = 'earlier-holder' | 'own-transaction' | 'not-permitted' | 'other-transaction'
+
+/** Something that happened at a fence. `key` is the resource, or the key of the lease or idempotency record. */
+export type FenceEvent =
+  /** A call has waited `blockedMs` for another transaction. Repeated every 5 seconds. */
+  | {
+      readonly type: 'fence-blocked'
+      readonly key: string
+      readonly blockedMs: number
+      readonly because: BlockReason
+      /** The server's ids of the blocking connections, as far as they are known. */
+      readonly connections: readonly number[]
+      readonly advice: string
+    }
+  /** The holder of `token` closed the connection of an earlier holder, whose transaction had been idle for `idleMs`. */
+  | {
+      readonly type: 'transaction-ended'
+      readonly key: string
+      readonly token: number
+      readonly connection: number
+      readonly idleMs: number
+    }
+
+/** Where a fence reports long waits. */
+export interface FenceEventOptions {
+  /** Receives the fence's events. Without a listener here or on `diagnostics_channel`, they are printed as warnings. */
+  readonly onEvent?: (event: FenceEvent) => void
+  /** Prints the warnings even if the events have a listener. Default false. */
+  readonly keepWarnings?: boolean
+}
+
+/** A transaction that blocks a waiter. */
+export interface Blocker {
+  readonly connection: number
+  /** Its token, compared with the waiter's. `unknown` if the transaction has not agreed to be ended. */
+  readonly token: 'lower' | 'same' | 'higher' | 'unknown'
+  /** Undefined if the database user may not see it. */
+  readonly idleMs: number | undefined
+}
+
+/** The lock on one resource, for one waiting transaction. */
+export interface SlicedLock<Found extends Blocker = Blocker> {
+  /** The application's own limit for a lock wait, or Infinity. */
+  readonly limitMs: number
+  /** Waits at most `waitMs` for the lock. If the last slice times out, it rejects with the error of the database. */
+  take(waitMs: number, isLast: boolean): Promise<boolean>
+  blockers(): Promise<readonly Found[]>
+  /** Closes the connection, unless it has run a statement since `blockers` saw it. */
+  end(blocker: Found): Promise<'ended' | 'changed' | 'denied'>
+}
+
+/** How long the transaction of an earlier holder must have been idle before a waiter ends it. */
+export const IDLE_LIMIT_MS = 30_000
+const REPORT_EVERY_MS = 5_000
+/** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
+const SHORT_SLICE_MS = 2_000
+const LONG_SLICE_MS = 20_000
+
+const ADVICE: Readonly<Record<BlockReason, string>> = {
+  'earlier-holder': 'An earlier holder has a transaction open. Holdfast ends it once it has been idle for 30 seconds',
+  'own-transaction':
+    "The holder waits for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction first",
+  'not-permitted':
+    'This database user may not end that transaction. End it by hand, or let all holders connect as the same user',
+  'other-transaction': 'Holdfast does not end that transaction. If its process is frozen, close its connection by hand',
+}
+
+/** What a waiter last learned about its blockers. */
+interface Findings {
+  because: BlockReason
+  connections: readonly number[]
+}
+
+export class FenceWaits {
+  readonly #events: Events<FenceEvent>
+  readonly #clock: Clock
+
+  constructor({ onEvent, keepWarnings }: FenceEventOptions = {}, clock: Clock = systemClock) {
+    if (onEvent !== undefined) checkFunction('onEvent', onEvent)
+    this.#events = new Events(onEvent, clock, keepWarnings)
+    this.#clock = clock
+  }
+
+  /** Runs `wait`, and reports it every 5 seconds. `wait` may call `acquire`, which adds the blockers to the reports. */
+  async watch<T>(
+    key: string,
+    wait: (acquire: <Found extends Blocker>(token: number, lock: SlicedLock<Found>) => Promise<void>) => PromiseLike<T>,
+  ): Promise<T> {
+    const sinceMs = this.#clock.monoMs()
+    const findings: Findings = { because: 'other-transaction', connections: [] }
+    const report = () => this.#reportWait(key, Math.round(this.#clock.monoMs() - sinceMs), findings)
+    let timer: Timer
+    const arm = (): void => {
+      timer = this.#clock.setTimer(REPORT_EVERY_MS, () => {
+        arm()
+        report()
+      })
+      timer.keepAlive(false)
+    }
+    const disarm = (): void => timer.cancel()
+    arm()
+    try {
+      return await wait((token, lock) => this.#acquire(key, token, lock, findings, report))
+    } finally {
+      disarm()
+    }
+  }
+
+  async #acquire<Found extends Blocker>(
+    key: string,
+    token: number,
+    lock: SlicedLock<Found>,
+    findings: Findings,
+    report: () => void,
+  ): Promise<void> {
+    const sinceMs = this.#clock.monoMs()
+    const waitedMs = () => this.#clock.monoMs() - sinceMs
+    let reported: BlockReason | undefined
+    // Even with a short limit, the waiter inspects its blockers once. So a caller that retries gets in eventually.
+    if (await lock.take(Math.min(SHORT_SLICE_MS, lock.limitMs / 2), false)) return
+    while (true) {
+      const blockers: Blocker[] = []
+      for (const blocker of await lock.blockers()) {
+        const outcome = blocker.token === 'lower' && isOverdue(blocker) ? await lock.end(blocker) : undefined
+        if (outcome === 'ended') this.#reportEnd(key, token, blocker)
+        else blockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
+      }
+      findings.because = reasonOf(blockers)
+      findings.connections = blockers.map(({ connection }) => connection)
+      // These waits do not resolve by themselves, and the application's limit may expire before the first report.
+      const isStuck =
+        findings.because === 'own-transaction'
+          ? waitedMs() >= SHORT_SLICE_MS
+          : findings.because === 'not-permitted' || blockers.some((one) => one.token === 'unknown' && isOverdue(one))
+      if (isStuck && reported !== findings.because) {
+        reported = findings.because
+        report()
+      }
+      const [sliceMs, leftMs] = [nextSliceMs(blockers), Math.max(1, lock.limitMs - waitedMs())]
+      if (await lock.take(Math.min(sliceMs, leftMs), leftMs <= sliceMs)) return
+    }
+  }
+
+  #reportWait(key: string, blockedMs: number, { because, connections }: Findings): void {
+    const advice = ADVICE[because]
+    const blocker = connections.length > 0 ? `connection ${connections.join(' or ')}` : 'another connection'
+    this.#events.report(
+      { type: 'fence-blocked', key, blockedMs, because, connections, advice },
+      {
+        code: 'HOLDFAST_FENCE_BLOCKED',
+        key: `${because} ${key}`,
+        summary: `a transaction has waited ${Math.round(blockedMs / 1000)} s for ${JSON.stringify(key)}, which is locked by ${blocker}`,
+        nextStep: advice,
+      },
+    )
+  }
+
+  #reportEnd(key: string, token: number, { connection, idleMs = 0 }: Blocker): void {
+    this.#events.report(
+      { type: 'transaction-ended', key, token, connection, idleMs },
+      {
+        code: 'HOLDFAST_TRANSACTION_ENDED',
+        key,
+        summary: `connection ${connection} was closed: it blocked ${JSON.stringify(key)} with a stale token, in a transaction that was idle for ${Math.round(idleMs / 1000)} s`,
+        nextStep: 'Its writes were rolled back. Find out why the earlier holder froze or hung',
+      },
+    )
+  }
+}
+
+const isOverdue = ({ idleMs = 0 }: Blocker): boolean => idleMs >= IDLE_LIMIT_MS
+
+function reasonOf(blockers: readonly Blocker[]): BlockReason {
+  const has = (token: Blocker['token']) => blockers.some((blocker) => blocker.token === token)
+  if (blockers.some(({ token, idleMs }) => token === 'lower' && idleMs === undefined)) return 'not-permitted'
+  if (has('unknown')) return 'other-transaction'
+  if (has('lower')) return 'earlier-holder'
+  return has('same') ? 'own-transaction' : 'other-transaction'
+}
+
+/**
+ * A waiter loses its place in the server's queue after each slice. So a new holder waits in long slices, until the next
+ * blocker can be overdue. Other waiters use short slices: if their process freezes, they must leave the queue before
+ * its first transaction is ended. Otherwise each of them would get the lock, and block it for another 30 seconds.
+ */
+function nextSliceMs(blockers: readonly Blocker[]): number {
+  const earlier = blockers.filter(({ token }) => token === 'lower' || token === 'unknown')
+  if (earlier.length === 0) return SHORT_SLICE_MS
+  const dueInMs = earlier.map(({ idleMs = 0 }) => (idleMs < IDLE_LIMIT_MS ? IDLE_LIMIT_MS - idleMs : REPORT_EVERY_MS))
+  return Math.min(LONG_SLICE_MS, Math.max(250, Math.min(...dueInMs)))
+}
