@@ -1,10 +1,40 @@
 # Prometheus alerts for holdfast/otel. docs/guides/operations.md says what to do about each.
 # The OpenTelemetry Collector adds _seconds to names, and the exporter for Node does not. The rules match both.
+# holdfast_task_problem has the problems that the page and `holdfast check` show. The rules look back two minutes, so
+# that a restart does not resolve an alert. The clauses with "unless ... holdfast_task_active" cover Holdfast 0.3.
 groups:
   - name: holdfast
     rules:
+      - alert: HoldfastStoreDown
+        expr: |
+          min by (job, namespace, holdfast_store) (holdfast_store_up{holdfast_store!="cache"}) == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Store down: {{ $labels.holdfast_store }}"
+          runbook: docs/guides/operations.md#store-down
+
+      # A process reported the task in the last day, and none does now. A schedule that was last seen paused is left out.
+      - alert: HoldfastNoWorker
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_active[1d])) > 0
+          unless max by (job, namespace, holdfast_group) (holdfast_task_active) > 0
+          unless last_over_time((max by (job, namespace, holdfast_group) (holdfast_schedule_paused))[1d:1m]) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No worker: {{ $labels.holdfast_group }}"
+          runbook: docs/guides/operations.md#no-worker
+
       - alert: HoldfastNoLeader
-        expr: sum by (holdfast_group) (holdfast_lease_held{holdfast_kind="leader"}) < 1
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="No leader"}[2m])) > 0
+          or (
+            sum by (job, namespace, holdfast_group) (holdfast_lease_held{holdfast_kind="leader"}) < 1
+            unless on (job, namespace, holdfast_group) holdfast_task_active
+          )
         for: 5m
         labels:
           severity: critical
@@ -12,15 +42,36 @@ groups:
           summary: "No leader: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#no-leader
 
-      # More than 5 % of the callers give up, or callers wait and none is served.
+      - alert: HoldfastNoOwner
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="No owner"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No owner: {{ $labels.holdfast_group }}"
+          runbook: docs/guides/operations.md#no-owner
+
+      # A lock is over five minutes old while callers of its group are refused or keep waiting. If the holder has no
+      # metrics: more than 5 % of the callers give up, or callers wait and none is served.
       - alert: HoldfastKeyStuck
         expr: |
-          sum by (holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count", error_type="LEASE_HELD"}[5m]))
-            > 0.05 * sum by (holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count"}[5m]))
-          or (
-            sum by (holdfast_group) (holdfast_lease_waiting{holdfast_kind="lease"}) > 0
-            unless sum by (holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count", error_type=""}[5m])) > 0
+          (
+            (
+              max by (job, namespace, holdfast_group) ({__name__=~"holdfast_lease_oldest_age(_seconds)?"}) > 300
+              and (
+                sum by (job, namespace, holdfast_group) (increase(holdfast_lease_refusals_total[5m])) > 0
+                or sum by (job, namespace, holdfast_group) (min_over_time(holdfast_lease_waiting{holdfast_kind="lease"}[5m])) > 0
+              )
+            )
+            or sum by (job, namespace, holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count", error_type="LEASE_HELD"}[5m]))
+              > 0.05 * sum by (job, namespace, holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count"}[5m]))
+            or (
+              sum by (job, namespace, holdfast_group) (holdfast_lease_waiting{holdfast_kind="lease"}) > 0
+              unless sum by (job, namespace, holdfast_group) (rate({__name__=~"holdfast_lease_wait_duration(_seconds)?_count", error_type=""}[5m])) > 0
+            )
           )
+          unless on (job, namespace) holdfast_store_up{holdfast_store!="cache"} == 0
         for: 10m
         labels:
           severity: critical
@@ -28,13 +79,26 @@ groups:
           summary: "Key stuck: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#key-stuck
 
+      - alert: HoldfastRunFailed
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="Run failed"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Run failed: {{ $labels.holdfast_group }}"
+          runbook: docs/guides/operations.md#run-failed
+
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
       - alert: HoldfastRunMissed
         expr: |
-          sum by (holdfast_group) (
+          max by (job, namespace, holdfast_group) (holdfast_task_problem{holdfast_problem="Run missed"}) > 0
+          or sum by (job, namespace, holdfast_group) (
             increase(holdfast_schedule_skips_total{error_type="too-late"}[1h]) > 0
             or (holdfast_schedule_skips_total{error_type="too-late"} unless holdfast_schedule_skips_total offset 1h)
           ) > 0
+          unless max by (job, namespace, holdfast_group) (holdfast_schedule_paused) == 1
+        for: 3m
         labels:
           severity: warning
         annotations:
@@ -43,7 +107,11 @@ groups:
 
       - alert: HoldfastLeaderKeepsChanging
         expr: |
-          sum by (holdfast_group) (increase({__name__=~"holdfast_lease_hold_duration(_seconds)?_count", holdfast_kind="leader"}[15m])) > 5
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="Leader keeps changing"}[5m])) > 0
+          or (
+            sum by (job, namespace, holdfast_group) (increase({__name__=~"holdfast_lease_hold_duration(_seconds)?_count", holdfast_kind="leader"}[15m])) > 5
+            unless on (job, namespace, holdfast_group) max_over_time(holdfast_task_active[15m])
+          )
         labels:
           severity: warning
         annotations:
@@ -51,9 +119,33 @@ groups:
           runbook: docs/guides/operations.md#leader-keeps-changing
 
       - alert: HoldfastRenewalsLate
-        expr: sum by (holdfast_group) (increase(holdfast_lease_renewal_remaining_bucket{le="0.25"}[10m])) > 3
+        expr: |
+          sum by (job, namespace, holdfast_group) (increase(holdfast_lease_renewal_remaining_bucket{le="0.25"}[10m])) > 3
         labels:
           severity: warning
         annotations:
           summary: "Renewals late: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#renewals-late
+
+      - alert: HoldfastCacheDown
+        expr: |
+          min by (job, namespace) (holdfast_store_up{holdfast_store="cache"}) == 0
+          or sum by (job, namespace) (increase(holdfast_troubles_total{error_type="store-full"}[2m])) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cache down"
+          runbook: docs/guides/operations.md#cache-down
+
+      # Write-behind cannot save, or a follower does not get the changes of the database.
+      - alert: HoldfastCacheBehind
+        expr: |
+          max by (job, namespace) ({__name__=~"holdfast_cache_(follow_lag|unsaved_age)(_seconds)?"}) > 300
+          or sum by (job, namespace) (increase(holdfast_troubles_total{error_type=~"save-failed|follow-failed"}[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cache behind"
+          runbook: docs/guides/operations.md#cache-behind

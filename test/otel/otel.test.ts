@@ -1,4 +1,5 @@
 // The metrics and spans of `holdfast/otel`, read with the SDK of OpenTelemetry.
+import { readFileSync } from 'node:fs'
 import { context, metrics, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
@@ -8,6 +9,7 @@ import { createCache } from '../../src/cache/index.js'
 import { deferred } from '../../src/core/deferred.js'
 import { addReadable, type Reading } from '../../src/core/telemetry.js'
 import { createLeases, StaleTokenError } from '../../src/index.js'
+import { TROUBLES } from '../../src/otel/troubles.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { faultyStore, VirtualClock } from '../../src/testing/index.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -271,6 +273,24 @@ it('events that mean trouble are counted from zero, with or without a warning, a
   expect(after).toMatchObject({ 'troubles lost': Number(before['troubles lost']) + 1, 'troubles release-failed': 1 })
   expect(Object.keys(after)).not.toContain('troubles acquired')
   await clock.advanceUntil(leases.close().catch(() => {}))
+})
+
+it('every event of the reference is counted, except the five that mean no trouble', () => {
+  const types = ['events', 'cache'].flatMap((page) => {
+    const text = readFileSync(new URL(`../../docs/reference/${page}.md`, import.meta.url), 'utf8')
+    const [table = ''] = text.slice(text.indexOf('| `type` |')).split('\n\n')
+    return table
+      .split('\n')
+      .slice(2)
+      .flatMap((row) => row.split('|')[1]?.match(/[a-z][a-z-]+/g) ?? [])
+  })
+  expect(types.filter((type) => !TROUBLES.has(type))).toEqual([
+    'acquired',
+    'waiting',
+    'renewed',
+    'released',
+    'store-up',
+  ])
 })
 
 it('a store is down while calls fail, and is up again if it responds or the client stays idle', async () => {

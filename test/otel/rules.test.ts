@@ -1,85 +1,103 @@
-// `promtool test rules` on the alerts as they are shipped, with series of one sample a minute.
-import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
-import { expect, it, onTestFinished } from 'vitest'
-import { programPath } from '../servers/programs.js'
+// `promtool` evaluates the alerts as they are shipped, on series of one sample a minute.
+import { readFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { PROBLEM_NAMES } from '../../src/tasks/health/problems.js'
+import { firing, RULES, type Series } from './promtool.js'
 
-const RULES = fileURLToPath(new URL('../../monitoring/alerts.yaml', import.meta.url))
-const ALERTS = {
-  HoldfastNoLeader: ['No leader', 'critical'],
-  HoldfastKeyStuck: ['Key stuck', 'critical'],
-  HoldfastRunMissed: ['Run missed', 'warning'],
-  HoldfastLeaderKeepsChanging: ['Leader keeps changing', 'warning'],
-  HoldfastRenewalsLate: ['Renewals late', 'warning'],
-} as const
+const problem = (name: string): string => `task_problem{holdfast_problem="${name}"`
 
-/** At `minute`, only the alert `fires` is firing. `$` in a name stands for the unit that the Collector adds. */
-const CASES: { minute: number; fires?: keyof typeof ALERTS; series: Record<string, string> }[] = [
-  {
-    minute: 20,
-    series: {
-      'lease_held{holdfast_kind="leader",instance="a"': '1x10 0x10',
-      'lease_held{holdfast_kind="leader",instance="b"': '0x11 1x10',
-      'lease_waiting{holdfast_kind="leader"': '1x20',
-      'lease_waiting{holdfast_kind="lease"': '3x20',
-      'lease_wait_duration$_count{holdfast_kind="lease"': '0+100x20',
-      'lease_wait_duration$_count{error_type="LEASE_HELD"': '0+4x20',
-      'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 5x10',
-      'lease_hold_duration$_count{holdfast_kind="lease"': '0+100x20',
-      'lease_renewal_remaining_bucket{le="0.25"': '0x15 2x5',
-      'schedule_skips_total{error_type="too-late"': '0x20',
-      'schedule_skips_total{error_type="still-running"': '0+1x20',
-    },
-  },
-  { minute: 6, series: { 'lease_held{holdfast_kind="leader"': '1x2 0x10' } },
-  { minute: 9, fires: 'HoldfastNoLeader', series: { 'lease_held{holdfast_kind="leader"': '1x2 0x10' } },
-  {
-    minute: 15,
-    fires: 'HoldfastKeyStuck',
-    series: {
-      'lease_wait_duration$_count{holdfast_kind="lease"': '0+100x20',
-      'lease_wait_duration$_count{error_type="LEASE_HELD"': '0+6x20',
-    },
-  },
-  { minute: 15, fires: 'HoldfastKeyStuck', series: { 'lease_waiting{holdfast_kind="lease"': '1x20' } },
-  { minute: 75, fires: 'HoldfastRunMissed', series: { 'schedule_skips_total{error_type="too-late"': '0x70 1x10' } },
-  { minute: 5, fires: 'HoldfastRunMissed', series: { 'schedule_skips_total{error_type="too-late"': '1x80' } },
-  { minute: 75, series: { 'schedule_skips_total{error_type="too-late"': '1x80' } },
-  {
-    minute: 15,
-    fires: 'HoldfastLeaderKeepsChanging',
-    series: { 'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 6x10' },
-  },
-  { minute: 15, fires: 'HoldfastRenewalsLate', series: { 'lease_renewal_remaining_bucket{le="0.25"': '0x10 4x10' } },
+/**
+ * At `minute`, the alert `fires` is firing, and no other. `$` in a name stands for the unit that the Collector adds.
+ * The cases without `task_active` are also what Holdfast 0.3 reports.
+ */
+// biome-ignore format: a table
+const CASES: [situation: string, minute: number, fires: string | undefined, series: Series][] = [
+  ['a busy and healthy service', 20, undefined, {
+    'lease_held{holdfast_kind="leader",instance="a"': '1x10 0x10',
+    'lease_held{holdfast_kind="leader",instance="b"': '0x11 1x10',
+    'lease_waiting{holdfast_kind="leader"': '1x20',
+    'lease_waiting{holdfast_kind="lease"': '3x20',
+    'lease_wait_duration$_count{holdfast_kind="lease"': '0+100x20',
+    'lease_wait_duration$_count{error_type="LEASE_HELD"': '0+4x20',
+    'lease_refusals_total{holdfast_kind="lease"': '0+4x20',
+    'lease_oldest_age${holdfast_kind="lease"': '20x20',
+    'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 5x10',
+    'lease_hold_duration$_count{holdfast_kind="lease"': '0+100x20',
+    'lease_renewal_remaining_bucket{le="0.25"': '0x15 2x5',
+    'schedule_skips_total{error_type="too-late"': '0x20',
+    'schedule_skips_total{error_type="still-running"': '0+1x20',
+  }],
+  ['no leader for three minutes', 6, undefined, { 'lease_held{holdfast_kind="leader"': '1x2 0x10' }],
+  ['no leader for six minutes', 9, 'NoLeader', { 'lease_held{holdfast_kind="leader"': '1x2 0x10' }],
+  ['the leader is in another job', 20, undefined, { 'lease_held{holdfast_kind="leader"': '0x20', 'task_active{instance="a"': '1x20' }],
+  ['the store shows no leader', 9, 'NoLeader', { [problem('No leader')]: '1x10' }],
+  ['the store shows no owner', 9, 'NoOwner', { [problem('No owner')]: '1x10' }],
+  ['the only worker is gone', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 stale' }],
+  ['the task was stopped', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 0x10' }],
+  ['a deploy replaces the worker', 20, undefined, { 'task_active{instance="a"': '1x10 stale', 'task_active{instance="b"': '_x13 1x10' }],
+  ['the worker of a paused schedule is gone', 20, undefined, { 'task_active{instance="a"': '1x10 stale', 'schedule_paused{instance="a"': '0x5 1x4 stale' }],
+  ['the worker of a resumed schedule is gone', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 stale', 'schedule_paused{instance="a"': '1x5 0x4 stale' }],
+  ['over 5 % of the callers give up', 15, 'KeyStuck', {
+    'lease_wait_duration$_count{holdfast_kind="lease"': '0+100x20',
+    'lease_wait_duration$_count{error_type="LEASE_HELD"': '0+6x20',
+  }],
+  ['callers wait and none is served', 15, 'KeyStuck', { 'lease_waiting{holdfast_kind="lease"': '1x20' }],
+  ['an old lock refuses callers', 20, 'KeyStuck', { 'lease_oldest_age${instance="a"': '0+60x20', 'lease_refusals_total{instance="b"': '0+1x20' }],
+  ['an old lock keeps a caller waiting while other keys are served', 20, 'KeyStuck', {
+    'lease_oldest_age${holdfast_kind="lease"': '0+60x20',
+    'lease_waiting{holdfast_kind="lease"': '1x20',
+    'lease_wait_duration$_count{holdfast_kind="lease"': '0+100x20',
+  }],
+  ['an old lock refused one caller', 20, undefined, { 'lease_oldest_age${instance="a"': '0+60x20', 'lease_refusals_total{instance="b"': '0 1x20' }],
+  ['callers wait for a store that is down', 20, 'StoreDown', { 'lease_waiting{holdfast_kind="lease"': '1x20', 'store_up{holdfast_store="redis"': '0x20' }],
+  ['the store was down for two minutes', 4, undefined, { 'store_up{holdfast_store="redis"': '1x2 0x5' }],
+  ['a job fails, and its worker restarts', 10, 'RunFailed', { [`${problem('Run failed')},instance="a"`]: '1x8 stale', [`${problem('Run failed')},instance="b"`]: '_x10 1' }],
+  ['one run failed, and the next succeeded', 4, undefined, { [problem('Run failed')]: '0 1 0x5' }],
+  ['a run is overdue', 5, 'RunMissed', { [problem('Run missed')]: '1x5' }],
+  ['a run was skipped', 75, 'RunMissed', { 'schedule_skips_total{error_type="too-late"': '0x70 1x10' }],
+  ['a new process reports a skipped run', 5, 'RunMissed', { 'schedule_skips_total{error_type="too-late"': '1x80' }],
+  ['a run was skipped over an hour ago', 75, undefined, { 'schedule_skips_total{error_type="too-late"': '1x80' }],
+  ['a run was skipped before a pause', 5, undefined, { 'schedule_skips_total{error_type="too-late"': '1x5', 'schedule_paused{instance="a"': '1x5' }],
+  ['six terms have ended', 15, 'LeaderKeepsChanging', { 'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 6x10' }],
+  ['six terms have ended as intended', 15, undefined, { 'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 6x10', 'task_active{instance="a"': '1x20' }],
+  ['the store shows many changes', 5, 'LeaderKeepsChanging', { [problem('Leader keeps changing')]: '1x5' }],
+  ['renewals are late', 15, 'RenewalsLate', { 'lease_renewal_remaining_bucket{le="0.25"': '0x10 4x10' }],
+  ["the cache's store is down", 5, 'CacheDown', { 'store_up{holdfast_store="cache"': '0x5' }],
+  ["the cache's store is full", 5, 'CacheDown', { 'troubles_total{error_type="store-full"': '0+9x5' }],
+  ['write-behind cannot save', 15, 'CacheBehind', { 'troubles_total{error_type="save-failed"': '0+1x15' }],
+  ['a follower hangs', 20, 'CacheBehind', { 'cache_follow_lag${instance="a"': '0+60x20', 'cache_unsaved_age${instance="a"': '0x20' }],
 ]
 
-const anchorOf = (problem: string): string => problem.toLowerCase().replaceAll(' ', '-')
-
-it.each(['', '_seconds'])('each problem fires its alert and no other, with the unit "%s" in names', (unit) => {
-  const tests = CASES.map(({ minute, fires, series }) => ({
-    interval: '1m',
-    input_series: Object.entries(series).map(([name, values]) => ({
-      series: `holdfast_${name.replace('$', unit)},holdfast_group="mail"}`,
-      values,
-    })),
-    alert_rule_test: Object.entries(ALERTS).map(([alertname, [problem, severity]]) => {
-      const annotations = { summary: `${problem}: mail`, runbook: `docs/guides/operations.md#${anchorOf(problem)}` }
-      const alert = { exp_labels: { holdfast_group: 'mail', severity }, exp_annotations: annotations }
-      return { alertname, eval_time: `${minute}m`, exp_alerts: alertname === fires ? [alert] : [] }
-    }),
-  }))
-  const folder = mkdtempSync(join(tmpdir(), 'holdfast-rules-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
-  const file = join(folder, 'test.yaml')
-  writeFileSync(file, JSON.stringify({ rule_files: [RULES], tests }))
-  const { status, stdout, stderr } = spawnSync(programPath('promtool'), ['test', 'rules', file], { encoding: 'utf8' })
-  expect(status, stdout + stderr).toBe(0)
+/**
+ * All cases of one minute are evaluated together, with equal group names. The cases differ only in `label`, so a rule
+ * that drops this label mixes them up.
+ */
+it.each([
+  ['', 'job'],
+  ['_seconds', 'namespace'],
+])('each problem fires its alert and no other, with the unit "%s" in names and one %s for each', (unit, label) => {
+  for (const minute of new Set(CASES.map(([, at]) => at))) {
+    const cases = CASES.filter(([, at]) => at === minute)
+    const series = cases.flatMap(([situation, , , own]) =>
+      Object.entries(own).map(([name, values]) => [
+        `holdfast_${name.replace('$', unit)},holdfast_group="mail",${label}="${situation}"}`,
+        values,
+      ]),
+    )
+    const fired = firing(Object.fromEntries(series), minute).map((alert) => `${alert[label]}: ${alert.alertname}`)
+    const expected = cases.flatMap(([situation, , fires]) => (fires ? [`${situation}: Holdfast${fires}`] : []))
+    expect(fired.sort()).toEqual(expected.sort())
+  }
 })
 
-it('the guide has a section for each alert', () => {
+it('every problem has an alert, and every alert links to its section of the guide', () => {
   const guide = readFileSync(new URL('../../docs/guides/operations.md', import.meta.url), 'utf8')
-  for (const [problem] of Object.values(ALERTS)) expect(guide).toContain(`### ${problem}\n`)
+  const rules = readFileSync(RULES, 'utf8')
+  const alerts = Array.from(rules.matchAll(/summary: "([^:"]+).*\n +runbook: docs\/guides\/operations.md#(.*)/g))
+  expect(alerts).toHaveLength(rules.split('- alert:').length - 1)
+  expect(alerts.map(([, name]) => name)).toEqual(expect.arrayContaining([...PROBLEM_NAMES]))
+  for (const [, name = '', anchor] of alerts) {
+    expect(guide).toContain(`### ${name}\n`)
+    expect(anchor).toBe(name.toLowerCase().replaceAll(' ', '-'))
+  }
 })
