@@ -306,7 +306,8 @@ describe('load on a server that cannot serve', () => {
     const moments = (name: string) => new Set(timesOf(name).map((times) => Math.floor((times[7] ?? 0) / 25))).size
     expect(moments('spread')).toBeGreaterThan(7)
     expect(moments('naive')).toBeLessThan(5)
-    await leases.close()
+    // A wait that ended with a request in flight is withdrawn. The replica rejects that until `drainMs` has passed.
+    await clock.advanceUntil(leases.close())
     client.disconnect()
     await server.stop()
   })
