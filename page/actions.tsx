@@ -1,63 +1,120 @@
-// The buttons that stop a holder or free a key. Both name the token that the user saw.
-import { useRef, useState } from 'preact/hooks'
-import type { KeyView } from '../src/ui/views.js'
-import { duration } from '../src/ui/words.js'
+// The buttons of a key. Those that stop a holder or free a key name the token that the user saw.
+import type { ComponentChildren } from 'preact'
+import { useEffect, useRef, useState } from 'preact/hooks'
+import { duration } from '../src/tasks/health/words.js'
+import type { KeyView, LeaseAction, TaskAction } from '../src/ui/views.js'
 import { shown } from './format.js'
 import { act, messageOf } from './server.js'
 
-const DONE = {
-  stop: 'The holder is asked to stop. It learns of that at its next renewal.',
-  free: 'The key was freed.',
+type Action = LeaseAction | TaskAction
+
+const CHANGED_HANDS = 'Nothing was done: the key has changed hands meanwhile.'
+
+const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
+  stop: ['The holder is asked to stop. It learns of that at its next renewal.', CHANGED_HANDS],
+  free: ['The key was freed.', CHANGED_HANDS],
+  runNow: [
+    'A run is requested. A process starts it within 30 seconds, or after the current run.',
+    'A run was already requested.',
+  ],
+  pause: ['The schedule is paused. A run that has started continues.', 'The schedule was already paused.'],
+  resume: ['The schedule is resumed.', 'The schedule was not paused.'],
+  forget: ['Its records were deleted.', 'It has no records.'],
 }
 
+/** A question is about the holder at the time when it was asked. */
+type Question = { action: 'free'; token: number; ttlMs: number; holder: string } | { action: 'forget' }
+
 export function Actions({ view: { row, lease }, onResult }: { view: KeyView; onResult(text: string): void }) {
-  const dialog = useRef<HTMLDialogElement>(null)
-  const [typed, setTyped] = useState('')
-  /** The dialog is about the holder at the time when it was opened. */
-  const [target, setTarget] = useState({ token: 0, ttlMs: 0, holder: '' })
-  const run = (action: 'stop' | 'free', token: number) =>
-    act(action, row.key, token)
-      .then((isDone) => (isDone ? DONE[action] : 'Nothing was done: the key has changed hands meanwhile.'), messageOf)
+  const [question, setQuestion] = useState<Question>()
+  const { key, kind, holders, schedule, partitions } = row
+  const run = (action: Action, token?: number) => {
+    if (action === 'forget') onResult('Checking that no process uses it. This can take half a minute.')
+    void act(action, key, token)
+      .then((isDone) => RESULTS[action][isDone ? 0 : 1], messageOf)
       .then(onResult)
-  const open = (token: number, ttlMs: number) => {
-    setTarget({ token, ttlMs, holder: row.holders.map(({ holder }) => holder).join(', ') })
-    setTyped('')
-    dialog.current?.showModal()
   }
-  const free = (event: Event) => {
-    event.preventDefault()
-    dialog.current?.close()
-    void run('free', target.token)
-  }
+  const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
+    <button type="button" class={isBad ? 'is-bad' : ''} disabled={isDisabled} onClick={onClick}>
+      {text}
+    </button>
+  )
+  const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
+  const holder = holders.map(({ holder }) => holder).join(', ')
+  const dialog = { name: key, onClose: () => setQuestion(undefined) }
   return (
     <div class="actions">
-      <button type="button" disabled={!lease} onClick={() => lease && run('stop', lease.token)}>
-        Ask to stop
-      </button>
-      <button type="button" class="is-bad" disabled={!lease} onClick={() => lease && open(lease.token, lease.ttlMs)}>
-        Free now…
-      </button>
-      <dialog ref={dialog} aria-labelledby="question">
-        <form onSubmit={free}>
-          <h2 id="question">Free {shown(row.key)} now?</h2>
-          <p>
-            {shown(target.holder)} may still be working. Until it notices (up to {duration(target.ttlMs)}), two
-            processes can work at the same time. Only writes with a fence are safe.
-          </p>
-          <label>
-            Type the key to confirm
-            <input value={typed} autocomplete="off" onInput={({ currentTarget }) => setTyped(currentTarget.value)} />
-          </label>
-          <div class="actions">
-            <button type="button" onClick={() => dialog.current?.close()}>
-              Cancel
-            </button>
-            <button type="submit" class="is-bad" disabled={typed !== shown(row.key)}>
-              Free the key
-            </button>
-          </div>
-        </form>
-      </dialog>
+      {schedule && button('Run now', () => run('runNow'), { isDisabled: schedule.requestedMs !== undefined })}
+      {schedule &&
+        (schedule.pausedMs === undefined ? button('Pause', () => run('pause')) : button('Resume', () => run('resume')))}
+      {kind !== 'partition' && (
+        <>
+          {button('Ask to stop', () => lease && run('stop', lease.token), { isDisabled: !lease })}
+          {button('Free now…', () => lease && setQuestion({ action: 'free', ...lease, holder }), {
+            isDisabled: !lease,
+            isBad: true,
+          })}
+        </>
+      )}
+      {kind !== 'lease' &&
+        button('Forget…', () => setQuestion({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
+      {question?.action === 'free' && (
+        <Confirm
+          {...dialog}
+          title={`Free ${shown(key)} now?`}
+          verb="Free the key"
+          onYes={() => run('free', question.token)}
+        >
+          {shown(question.holder)} may still be working. Until it notices (up to {duration(question.ttlMs)}), two
+          processes can work at the same time. Only writes with a fence are safe.
+        </Confirm>
+      )}
+      {question?.action === 'forget' && (
+        <Confirm {...dialog} title={`Forget ${shown(key)}?`} verb="Delete its records" onYes={() => run('forget')}>
+          Do this after you have removed it from the code. Its history is deleted, and so is a pause. Nothing is deleted
+          while a process still uses it.
+        </Confirm>
+      )}
     </div>
+  )
+}
+
+interface ConfirmProps {
+  name: string
+  title: string
+  verb: string
+  children: ComponentChildren
+  onYes(): void
+  onClose(): void
+}
+
+function Confirm({ name, title, verb, children, onYes, onClose }: ConfirmProps) {
+  const dialog = useRef<HTMLDialogElement>(null)
+  const [typed, setTyped] = useState('')
+  useEffect(() => dialog.current?.showModal(), [])
+  const submit = (event: Event) => {
+    event.preventDefault()
+    dialog.current?.close()
+    onYes()
+  }
+  return (
+    <dialog ref={dialog} aria-labelledby="question" onClose={onClose}>
+      <form onSubmit={submit}>
+        <h2 id="question">{title}</h2>
+        <p>{children}</p>
+        <label>
+          Type the key to confirm
+          <input value={typed} autocomplete="off" onInput={({ currentTarget }) => setTyped(currentTarget.value)} />
+        </label>
+        <div class="actions">
+          <button type="button" onClick={() => dialog.current?.close()}>
+            Cancel
+          </button>
+          <button type="submit" class="is-bad" disabled={typed !== shown(name)}>
+            {verb}
+          </button>
+        </div>
+      </form>
+    </dialog>
   )
 }

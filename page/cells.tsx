@@ -1,9 +1,10 @@
 // How a schedule and a partitioned job are summed up, in the list and on their own page.
-import type { LastRun, Partitions, Schedule } from '../src/ui/views.js'
-import { duration } from '../src/ui/words.js'
+import type { RunFacts } from '../src/tasks/health/facts.js'
+import { duration } from '../src/tasks/health/words.js'
+import type { Partitions, Schedule } from '../src/ui/views.js'
 import { colourOf, moment, shown } from './format.js'
 
-const OUTCOMES: Record<LastRun['outcome'], string> = {
+const OUTCOMES: Record<RunFacts['outcome'], string> = {
   running: 'running',
   ok: 'ok',
   failed: 'failed',
@@ -11,25 +12,39 @@ const OUTCOMES: Record<LastRun['outcome'], string> = {
   'given-up': 'given up',
 }
 
-export function LastRunText({ run, nowMs }: { run: LastRun | undefined; nowMs: number }) {
+export function LastRunText({ run, nowMs }: { run: RunFacts | undefined; nowMs: number }) {
   if (run === undefined) return <span class="quiet">none recorded</span>
-  const isGood = run.outcome === 'ok' || run.outcome === 'running'
   return (
     <>
-      {moment(run.startMs, nowMs)} <span class={isGood ? 'tag is-good' : 'tag is-bad'}>{OUTCOMES[run.outcome]}</span>
+      {moment(run.startMs, nowMs)} <Outcome run={run} />
     </>
   )
 }
 
-export function tookText(run: LastRun | undefined, nowMs: number): string {
+export function Outcome({ run: { outcome, isShutdown } }: { run: RunFacts }) {
+  const colour = outcome === 'ok' || outcome === 'running' ? 'is-good' : isShutdown ? '' : 'is-bad'
+  return <span class={`tag ${colour}`}>{OUTCOMES[outcome]}</span>
+}
+
+export function tookText(run: RunFacts | undefined, nowMs: number): string {
   const ms = run?.outcome === 'running' ? nowMs - run.startMs : run?.durationMs
   return ms === undefined ? '' : ms < 1_000 && run?.outcome !== 'running' ? `${Math.round(ms)} ms` : duration(ms)
 }
 
 /** A time that has only just passed is `due`: the page may not have seen its run yet. */
-export function NextRunText({ schedule: { nextMs }, nowMs }: { schedule: Schedule; nowMs: number }) {
+export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: number }) {
+  const { nextMs, pausedMs, requestedMs } = schedule
+  const paused = pausedMs !== undefined && <span class="tag">paused for {duration(nowMs - pausedMs)}</span>
+  if (requestedMs !== undefined) {
+    return (
+      <>
+        <span class="tag">requested, waiting for {duration(nowMs - requestedMs)}</span> {paused}
+      </>
+    )
+  }
+  if (paused) return paused
   if (nextMs === undefined) return <span class="quiet">not known</span>
-  if (nowMs - nextMs > 10_000) return <span class="warning">missed: {moment(nextMs, nowMs)}</span>
+  if (nowMs - nextMs > 10_000) return <>due since {moment(nextMs, nowMs)}</>
   return (
     <>
       {moment(nextMs, nowMs)}{' '}
@@ -38,7 +53,7 @@ export function NextRunText({ schedule: { nextMs }, nowMs }: { schedule: Schedul
   )
 }
 
-export function Shares({ partitions: { owners, moving } }: { partitions: Partitions }) {
+export function Shares({ partitions: { owners, unowned } }: { partitions: Partitions }) {
   const text = owners.map(({ holder, partitions }) => `${shown(holder)} has ${partitions.length}`).join(', ')
   return (
     <div class="shares" role="img" aria-label={text || 'no owners'}>
@@ -47,9 +62,9 @@ export function Shares({ partitions: { owners, moving } }: { partitions: Partiti
           {shown(holder).replace(/:\d+$/, '')} <b>{partitions.length}</b>
         </span>
       ))}
-      {moving.length > 0 && (
-        <span class="is-moving" style={{ flexGrow: moving.length }}>
-          moving <b>{moving.length}</b>
+      {unowned.length > 0 && (
+        <span class="is-unowned" style={{ flexGrow: unowned.length }}>
+          no owner <b>{unowned.length}</b>
         </span>
       )}
     </div>

@@ -1,14 +1,15 @@
 // The parts that both views have: the header, the state of the connection, and the problems.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
-import type { Problem, ProblemName, Status } from '../src/ui/views.js'
-import { duration } from '../src/ui/words.js'
+import type { Problem, ProblemName } from '../src/tasks/health/problems.js'
+import { duration } from '../src/tasks/health/words.js'
+import type { Status } from '../src/ui/views.js'
 import { colourOf, linkTo, shown } from './format.js'
 import type { Polled } from './server.js'
 
 export function Frame({ polled, children }: { polled: Polled<Status>; children: ComponentChildren }) {
   const { view, failure, nowMs } = polled
-  const trouble = failure ?? (view?.error && `The store does not answer: ${view.error}`)
+  const trouble = failure ?? view?.error
   return (
     <>
       <header>
@@ -22,9 +23,9 @@ export function Frame({ polled, children }: { polled: Polled<Status>; children: 
         </div>
       </header>
       <main>
-        {trouble && (
+        {failure && (
           <p class="notice is-bad" role="alert">
-            {shown(trouble)}
+            {shown(failure)}
           </p>
         )}
         {children}
@@ -55,18 +56,25 @@ function ageText(polledMs: number | undefined, nowMs: number): string {
 export const Process = ({ name }: { name: string }) => <span class={`process ${colourOf(name)}`}>{shown(name)}</span>
 
 const ADVICE: Record<ProblemName, string> = {
+  'Store down': 'The page shows what it read last. Check the server and the credentials with "holdfast doctor".',
   'Key stuck':
     'The holder is alive and does not finish. Its log tells what it waits for. Ask it to stop, here or with ' +
     '"holdfast revoke", and restart it if it keeps working. The option maxHoldMs prevents this.',
   'No leader':
-    'No process is a candidate, or the function fails in all of them. Check that the processes run, and look for ' +
-    'HOLDFAST_WORK_FAILED in their logs.',
+    'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
+    'removed the election from the code, forget it, here or with "holdfast forget".',
+  'No owner':
+    'No process takes part, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
+    'removed the partitions from the code, forget them, here or with "holdfast forget".',
+  'Run failed':
+    'Fix the error, and then run the job again, here or with "holdfast run-now". The log of the process has the stack ' +
+    'trace. The problem stays until a run succeeds.',
   'Run missed':
-    'If a run failed, the error is in the log of its process. If none started, no process with this schedule is up, ' +
-    'or the previous run is still going.',
+    'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
+    'have removed the schedule from the code, forget it, here or with "holdfast forget".',
   'Leader keeps changing':
-    'Read the column "Ended". Released: the function returned or threw, and the log of that process has the error. ' +
-    'Stopped renewing: the process crashed, was frozen, or lost the store.',
+    'The last terms say why. Returned or failed: the function ends too early. Died or lost its lease: the process ' +
+    'crashed, was frozen, or lost the store. The changes of a deploy are not counted.',
   'Renewals late':
     'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
     'store. Until that is fixed, a longer ttlMs avoids losses.',
@@ -80,7 +88,7 @@ export function Problems({ problems, more = 0, isOfKey = false }: ProblemsProps)
       <ul>
         {problems.map(({ name, key, detail }) => (
           <li key={name + key}>
-            {isOfKey ? (
+            {isOfKey || key === '' ? (
               <div class="problem is-explained">
                 <strong class="warning">{name}</strong>
                 <span>

@@ -1,14 +1,15 @@
 // One key: its state, its timeline, and a table of its holders.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
+import { counted, duration } from '../src/tasks/health/words.js'
 import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../src/ui/views.js'
-import { counted, duration } from '../src/ui/words.js'
 import { Actions } from './actions.js'
-import { LastRunText, NextRunText, tookText } from './cells.js'
+import { LastRunText, NextRunText } from './cells.js'
 import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
+import { Past } from './past.js'
 import { usePolled } from './server.js'
-import { groupPartitions, type TermGroup, Timeline } from './timeline.js'
+import { groupPartitions, rangeOf, type TermGroup, Timeline } from './timeline.js'
 
 const TERMS_SHOWN = 200
 /** A shorter time without a holder is within the error of polling. */
@@ -50,15 +51,17 @@ export function KeyPage({ name }: { name: string }) {
         </h1>
         {view && isKindKnown && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
         {view?.row.isStopping && <span class="tag is-bad">asked to stop</span>}
-        {view?.hasActions && view.row.kind !== 'partition' && (
-          <Actions view={view} onResult={(text) => setResult({ text, count: result.count + 1 })} />
+        {view?.hasActions && (
+          <Actions view={view} onResult={(text) => setResult(({ count }) => ({ text, count: count + 1 }))} />
         )}
       </div>
       <div role="status">{result.text && <p class="notice">{shown(result.text)}</p>}</div>
+      {view?.error !== undefined && <Problems problems={[{ name: 'Store down', key: '', detail: view.error }]} />}
       {view?.polledMs !== undefined && (
         <>
           <Problems problems={view.row.problems} isOfKey />
           <Facts view={view} nowMs={nowMs} />
+          {view.task && <Past task={view.task} nowMs={nowMs} />}
           <section class="card" aria-label="History">
             <div class="tools">
               <h2>History</h2>
@@ -71,8 +74,10 @@ export function KeyPage({ name }: { name: string }) {
               </div>
             </div>
             {terms.length === 0 && <p class="empty">No holder was seen in this time.</p>}
-            {terms.length > 0 && <Timeline terms={terms} range={{ nowMs, rangeMs, sinceMs: view.sinceMs }} />}
-            {allTerms.length > 0 && <Terms terms={allTerms} nowMs={nowMs} hasGaps={view.row.kind === 'leader'} />}
+            {terms.length > 0 && <Timeline terms={terms} range={rangeOf(view, nowMs, rangeMs)} />}
+            {allTerms.length > 0 && view.row.kind !== 'schedule' && (
+              <Terms terms={allTerms} nowMs={nowMs} hasGaps={view.row.kind === 'leader'} />
+            )}
             <p class="more">The history begins at {moment(view.sinceMs, nowMs)}.</p>
           </section>
         </>
@@ -100,7 +105,7 @@ const Fact = ({ name, children }: { name: ComponentChildren; children: Component
   </div>
 )
 
-function Facts({ view: { row, lease, lastHolder }, nowMs }: { view: KeyView; nowMs: number }) {
+function Facts({ view: { row, task, lease, lastHolder }, nowMs }: { view: KeyView; nowMs: number }) {
   const { kind, holders, waiting, schedule, partitions } = row
   const processes = (names: readonly string[], count = names.length) => (
     <>
@@ -118,14 +123,25 @@ function Facts({ view: { row, lease, lastHolder }, nowMs }: { view: KeyView; now
           {numberRanges(partitions)}
         </Fact>
       ))}
-      {partitions && <Fact name="Moving">{numberRanges(partitions.moving) || <span class="quiet">none</span>}</Fact>}
-      {schedule && (
+      {partitions && <Fact name="No owner">{numberRanges(partitions.unowned) || <span class="quiet">none</span>}</Fact>}
+      {schedule && task?.kind === 'schedule' && (
         <>
+          {task.pattern !== undefined && (
+            <Fact name="Schedule">
+              {shown(task.pattern)} <span class="quiet">{shown(task.timezone ?? '')}</span>
+            </Fact>
+          )}
           <Fact name="Last run">
             <LastRunText run={schedule.lastRun} nowMs={nowMs} />
           </Fact>
-          {schedule.lastRun && <Fact name="On">{processes([schedule.lastRun.holder])}</Fact>}
-          {schedule.lastRun && <Fact name="Took">{tookText(schedule.lastRun, nowMs) || 'not known'}</Fact>}
+          <Fact name="Last success">
+            {task.lastSuccessMs === undefined ? (
+              <span class="quiet">none recorded</span>
+            ) : (
+              moment(task.lastSuccessMs, nowMs)
+            )}
+          </Fact>
+          {task.failuresInARow > 0 && <Fact name="Failures in a row">{task.failuresInARow}</Fact>}
           <Fact name="Next run">
             <NextRunText schedule={schedule} nowMs={nowMs} />
           </Fact>
@@ -168,7 +184,8 @@ function Terms({ terms, nowMs, hasGaps }: { terms: readonly TermGroup[]; nowMs: 
       <td>{ended}</td>
     </tr>
   )
-  const lines = terms.slice(-TERMS_SHOWN).flatMap(({ holder, token, partition, partitions, startMs, end }, i, all) => {
+  const lines = terms.slice(-TERMS_SHOWN).flatMap((term, i, all) => {
+    const { holder, token, partition, partitions, startMs, unrenewedMs, end } = term
     const [text, explanation] = end === undefined ? ['', ''] : ENDINGS[end.how]
     const who = (
       <>
@@ -177,7 +194,10 @@ function Terms({ terms, nowMs, hasGaps }: { terms: readonly TermGroup[]; nowMs: 
     )
     const ended =
       end === undefined ? (
-        <span class="tag is-good">current</span>
+        <>
+          <span class="tag is-good">current</span>{' '}
+          {unrenewedMs !== undefined && <span class="quiet">(went {duration(unrenewedMs)} without a renewal)</span>}
+        </>
       ) : (
         <>
           <span class={end.how === 'stopped-renewing' ? 'warning' : ''}>{text}</span>{' '}

@@ -1,12 +1,12 @@
 // The list of all keys, with the problems on top.
 import { useEffect, useRef, useState } from 'preact/hooks'
+import { counted, duration } from '../src/tasks/health/words.js'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
-import { counted, duration } from '../src/ui/words.js'
 import { LastRunText, NextRunText, Shares, tookText } from './cells.js'
 import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
 import { usePolled } from './server.js'
-import { type Range, Track } from './timeline.js'
+import { type Range, rangeOf, Track } from './timeline.js'
 
 type Filter = { readonly search: string; readonly kind: string }
 
@@ -25,7 +25,8 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   }, [view?.problemCount])
   const total = Object.values(view?.counts ?? {}).reduce((sum, count) => sum + count, 0)
   const isPartial = view?.polledMs === undefined
-  if (view === undefined || (isPartial && total === 0)) return <Frame polled={polled}>{null}</Frame>
+  if (view === undefined || (isPartial && total === 0 && view.error === undefined))
+    return <Frame polled={polled}>{null}</Frame>
   const search = filter.search.trim()
   const tabs = TABS.filter(([kind]) => kind === filter.kind || (view.counts[kind] > 0 && view.counts[kind] < total))
   const tab = (kind: string, name: string, count: number) => (
@@ -56,10 +57,18 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
           )}
         </div>
         {view.rows.length > 0 ? (
-          <Table rows={view.rows} range={{ ...view, nowMs }} isOfSchedules={filter.kind === 'schedule'} />
+          <Table
+            rows={view.rows}
+            range={rangeOf(view, nowMs, view.rangeMs)}
+            isOfSchedules={filter.kind === 'schedule'}
+          />
         ) : (
           <p class="empty">
-            {search ? 'No key or process with this name was seen. ' : 'No key is held at the moment.'}
+            {search
+              ? 'No key or process with this name was seen. '
+              : view.error
+                ? 'No key is known.'
+                : 'No key is held at the moment.'}
             {search && <a href={linkTo(search)}>Look up {shown(search)} in the store</a>}
           </p>
         )}
@@ -157,7 +166,8 @@ function Cells({ row, range }: CellsProps) {
       <td>
         {schedule ? (
           <>
-            <span class="quiet">next</span> <NextRunText schedule={schedule} nowMs={nowMs} />
+            {(schedule.pausedMs ?? schedule.requestedMs) === undefined && <span class="quiet">next </span>}
+            <NextRunText schedule={schedule} nowMs={nowMs} />
           </>
         ) : (
           waitingText(row, nowMs)

@@ -1,14 +1,18 @@
 // The page's requests to its server.
 import { useEffect, useLayoutEffect, useState } from 'preact/hooks'
-import { ACTION_HEADER, type Status } from '../src/ui/views.js'
+import { ACTION_HEADER, type LeaseAction, type Status, type TaskAction } from '../src/ui/views.js'
 
 const POLL_MS = 2_000
 /** The interval while the server reads the store for the first time. */
 const FIRST_POLL_MS = 500
 const TIMEOUT_MS = 15_000
+/** Before a schedule is forgotten, the server waits for half a minute for a process that still has it. */
+const ACTION_TIMEOUT_MS = 90_000
 
 async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}): Promise<Answer> {
-  const response = await fetch(`?${new URLSearchParams(query)}`, { ...init, signal: AbortSignal.timeout(TIMEOUT_MS) })
+  // `fetch` rejects a relative URL if the page's own address has a user and a password.
+  const url = `${location.origin}${location.pathname}?${new URLSearchParams(query)}`
+  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS), ...init })
   const type = response.headers.get('content-type') ?? ''
   if (response.ok && type.startsWith('application/json')) return response.json()
   if (type.startsWith('text/plain')) throw new Error(await response.text())
@@ -16,11 +20,11 @@ async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}
 }
 
 export const messageOf = (error: unknown): string =>
-  error instanceof Error && error.name === 'Error' ? error.message : 'The server does not answer.'
+  error instanceof Error && error.name === 'Error' ? error.message : 'The server does not respond.'
 
-/** Returns false if the key has changed hands. */
-export async function act(action: 'stop' | 'free', key: string, token: number): Promise<boolean> {
-  const init = { method: 'POST', headers: { [ACTION_HEADER]: action } }
+/** Returns false if there was nothing to do. */
+export async function act(action: LeaseAction | TaskAction, key: string, token = 0): Promise<boolean> {
+  const init = { method: 'POST', headers: { [ACTION_HEADER]: action }, signal: AbortSignal.timeout(ACTION_TIMEOUT_MS) }
   return (await ask<{ isDone: boolean }>({ key, token: String(token) }, init)).isDone
 }
 

@@ -1,5 +1,5 @@
 // Bars that show which process held a key when. Screen readers skip them, because a table says the same.
-import type { Term } from '../src/ui/views.js'
+import type { Status, Term } from '../src/ui/views.js'
 import { colourOf, shown, timeOfDay } from './format.js'
 import { Process } from './frame.js'
 
@@ -14,6 +14,15 @@ export interface Range {
   readonly rangeMs: number
   /** The page knows nothing of the time before, except how long the first holders had held their keys. */
   readonly sinceMs: number
+  /** The page knows nothing of the time after. It is `nowMs`, unless the polls fail or lag behind. */
+  readonly untilMs: number
+}
+
+const CURRENT_MS = 5_000
+
+export function rangeOf({ sinceMs, polledMs = sinceMs, error }: Status, nowMs: number, rangeMs: number): Range {
+  const isCurrent = error === undefined && nowMs - polledMs < CURRENT_MS
+  return { nowMs, rangeMs, sinceMs, untilMs: isCurrent ? nowMs : polledMs }
 }
 
 const percent = ({ nowMs, rangeMs }: Range, ms: number): number =>
@@ -55,8 +64,9 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: Range }
   return (
     <div class="track" aria-hidden="true">
       <span class="unknown" style={{ width: `${percent(range, range.sinceMs)}%` }} />
+      <span class="unknown is-recent" style={{ width: `${100 - percent(range, range.untilMs)}%` }} />
       {bars.map(({ term: { holder, token, partition, startMs, end }, lane }) => {
-        const [from, to] = [percent(range, startMs), percent(range, end?.atMs ?? range.nowMs)]
+        const [from, to] = [percent(range, startMs), percent(range, end?.atMs ?? range.untilMs)]
         return (
           <span
             key={`${partition} ${token}`}

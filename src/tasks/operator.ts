@@ -18,7 +18,7 @@ import { PROGRESS_SUFFIX } from './schedule/progress.js'
 const ANSWER_MS = CONTROL_POLL_MS + 5_000
 const ANSWER_POLL_MS = 1_000
 /** The record that makes a task visible comes last, so that a `forget` that failed halfway can be repeated. */
-const SUFFIXES = [CONTROL_SUFFIX, TERMS_SUFFIX, PROGRESS_SUFFIX, '#plan']
+export const REGISTER_SUFFIXES: readonly string[] = [CONTROL_SUFFIX, TERMS_SUFFIX, PROGRESS_SUFFIX, '#plan']
 
 export class Operator {
   readonly #host: ClientInternals
@@ -51,7 +51,7 @@ export class Operator {
     await this.#begin(name)
     if (context.taskKinds.kindOf(name) !== 'lease') throw inUse(name, context.holder)
     const records = new Map<string, LeaseRecord>()
-    for (const key of SUFFIXES.map((suffix) => name + suffix)) {
+    for (const key of REGISTER_SUFFIXES.map((suffix) => name + suffix)) {
       const record = await this.#read(key)
       if (record?.state === 'held' && isRegister(key, record)) records.set(key, record)
     }
@@ -60,7 +60,7 @@ export class Operator {
       const control = await this.#askForUsers(name)
       if (control !== undefined) records.set(name + CONTROL_SUFFIX, control)
     }
-    for (const key of SUFFIXES.map((suffix) => name + suffix)) {
+    for (const key of REGISTER_SUFFIXES.map((suffix) => name + suffix)) {
       const record = records.get(key)
       // A write since the record was read can only come from a process that uses the task.
       if (record && !(await this.#register(key).delete(record, this.#patience()))) throw inUse(name, 'another process')

@@ -4,8 +4,8 @@ import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import { checkBoolean } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
+import { THRESHOLDS } from '../tasks/health/problems.js'
 import { Dashboard, type DashboardOptions } from './dashboard.js'
-import { THRESHOLDS } from './problems.js'
 import { type Answer, route } from './routes.js'
 
 const LINGER_MS = 3_600_000
@@ -14,7 +14,7 @@ const LINGER_MS = 3_600_000
 export interface UiOptions {
   /** The client whose store and prefix the page shows. */
   readonly leases: LockClient
-  /** Adds buttons to stop holders and to free keys. Default false. */
+  /** Adds buttons to stop holders, free keys, run or pause schedules, and forget tasks. Default false. */
   readonly actions?: boolean | undefined
 }
 

@@ -1,18 +1,25 @@
-// Builds the data of the dashboard page from the latest poll of the store. It also carries out the two actions that the
-// page offers: stopping a holder and freeing a key.
+// Builds the data of the dashboard page from the latest poll of the store, and carries out the page's actions.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
+import { getOrInsert } from '../core/maps.js'
 import { hidePasswords } from '../core/passwords.js'
 import type { Json } from '../protocol/contract.js'
+import type { Facts } from '../tasks/health/facts.js'
+import { type Problem, problemsOf, type Thresholds } from '../tasks/health/problems.js'
+import { isRegister } from '../tasks/health/records.js'
+import { Operator, REGISTER_SUFFIXES } from '../tasks/operator.js'
+import { CONTROL_SUFFIX } from '../tasks/schedule/control.js'
 import { Poller } from './poller.js'
-import type { Thresholds } from './problems.js'
-import { allRows, isRegister, kindOf, rowOf, type Snapshot, termsOf } from './rows.js'
-import { type KeyView, type ListView, type Row, rangeFor, type Status } from './views.js'
+import { allRows, rowOf, type Snapshot, taskOf, termsOf } from './rows.js'
+import { type KeyView, type ListView, type Row, rangeFor, type Status, type TaskAction } from './views.js'
 
 const ROWS_MAX = 100
 const PROBLEMS_MAX = 20
 const TERMS_PER_ROW_MAX = 40
 const TERMS_PER_KEY_MAX = 2_000
-const SECRET_FIELD = /passw|secret|^pwd$|^claim$|authorization|api_?key/i
+const SECRET_FIELD =
+  /passw|passphrase|secret|^(pwd|pass|claim|auth|sid)$|authorization|cookie|credential|bearer|jwt|(api|access|private|signing).?key|session.?(id|key)?$/i
+/** A number in such a field is a fencing token or a count, and is shown. */
+const TOKEN_FIELD = /token/i
 
 export interface DashboardOptions {
   readonly leases: LockClient
@@ -28,11 +35,13 @@ export interface DashboardOptions {
 export class Dashboard {
   readonly options: DashboardOptions
   readonly poller: Poller
-  #rows: (ReturnType<typeof allRows> & { readonly polledMs: number | undefined }) | undefined
+  readonly #operator: Operator
+  #rows: (ReturnType<typeof allRows> & { readonly facts: Facts | undefined }) | undefined
 
   constructor(options: DashboardOptions) {
     this.options = options
     this.poller = new Poller(options.internals.context, options.lingerMs)
+    this.#operator = new Operator(options.internals)
   }
 
   /**
@@ -44,13 +53,13 @@ export class Dashboard {
     await poller.visit()
     const status = this.#status()
     const snapshot = this.#snapshot(status)
-    if (this.#rows?.polledMs === undefined || this.#rows.polledMs !== poller.polledMs)
-      this.#rows = { ...allRows(snapshot), polledMs: poller.polledMs }
+    if (this.#rows?.facts === undefined || this.#rows.facts !== poller.facts)
+      this.#rows = { ...allRows(snapshot), facts: poller.facts }
     const { current, ended } = this.#rows
 
     const counts = { lease: 0, leader: 0, schedule: 0, partition: 0 }
     for (const row of current) counts[row.kind]++
-    const problems = current.flatMap((row) => row.problems)
+    const problems = this.#problems()
     const text = search.trim().toLowerCase()
     const has = (name: string): boolean => name.toLowerCase().includes(text)
     const found = current.filter(
@@ -79,16 +88,18 @@ export class Dashboard {
     await poller.visit()
     // A lock or an election has one key, which can be read again on its own. A schedule or a partitioned job has
     // several keys. Reading only one of them again would mix new data with old, so these rows rely on the last listing.
-    const isOneKey = ['lease', 'leader'].includes(kindOf(this.#snapshot(this.#status()), key))
+    const isOneKey = ['lease', 'leader'].includes(rowOf(this.#snapshot(this.#status()), key).kind)
     const inspected = isOneKey ? await poller.refresh(key) : undefined
     const status = this.#status()
-    const row = rowOf(this.#snapshot(status), key)
+    const snapshot = this.#snapshot(status)
+    const row = rowOf(snapshot, key)
     const { record, seenMs = 0, terms = [] } = poller.history.keys.get(key) ?? {}
     const oldest = record?.state === 'held' ? (record.holders?.[0] ?? record) : undefined
     return {
       ...status,
       polledMs: status.polledMs && Math.max(status.polledMs, seenMs),
       row: { ...row, terms: termsOf(poller.history, row, 0, TERMS_PER_KEY_MAX) },
+      task: taskOf(snapshot, key),
       lease: record &&
         oldest && {
           token: oldest.token,
@@ -97,7 +108,7 @@ export class Dashboard {
           meta: oldest.meta === null ? undefined : withoutSecrets(oldest.meta),
         },
       lastHolder: row.holders.length > 0 ? undefined : inspected?.holder || terms.at(-1)?.holder,
-      hasActions: this.options.hasActions && !isRegister(poller.history, key),
+      hasActions: this.options.hasActions && !isRegister(key, record),
     }
   }
 
@@ -107,7 +118,7 @@ export class Dashboard {
     options.internals.checkKey(key)
     const record = await poller.inspect(key)
     if (record?.state !== 'held' || (record.holders?.[0] ?? record).token !== token) return false
-    if (isRegister(poller.history, key)) return false
+    if (isRegister(key, record)) return false
     const terms = poller.history.keys.get(key)?.openTerms ?? []
     await options.leases.revoke(key, { force })
     for (const term of terms) term.isRevoked = true
@@ -116,16 +127,33 @@ export class Dashboard {
     return true
   }
 
+  /** Returns false if there was nothing to do. */
+  async act(action: TaskAction, name: string): Promise<boolean> {
+    const { poller } = this
+    const isDone = await this.#operator[action](name)
+    // Read the task's records again, so that the page shows the effect before the next listing.
+    const registers = REGISTER_SUFFIXES.map((suffix) => name + suffix)
+    const changed = action === 'forget' ? registers : [name + CONTROL_SUFFIX]
+    await Promise.allSettled(changed.map((key) => poller.inspect(key)))
+    this.#rows = undefined
+    return isDone
+  }
+
   #status(): Status {
-    const { polledMs, sinceMs = 0, error } = this.poller
-    return { store: this.options.storeName, nowMs: this.poller.now(), polledMs, sinceMs, error }
+    const { polledMs, sinceMs = 0, facts } = this.poller
+    return { store: this.options.storeName, nowMs: this.poller.now(), polledMs, sinceMs, error: facts?.storeError }
+  }
+
+  #problems(): Problem[] {
+    const { facts } = this.poller
+    return facts === undefined ? [] : problemsOf(facts, this.options.thresholds)
   }
 
   #snapshot({ polledMs, sinceMs }: Status): Snapshot {
-    const { internals, thresholds } = this.options
-    const { store, taskKinds: tasks } = internals.context
-    const { history } = this.poller
-    return { history, tasks, hasQueues: store.capabilities.fair, nowMs: polledMs ?? sinceMs, sinceMs, thresholds }
+    const problems = new Map<string, Problem[]>()
+    for (const problem of this.#problems()) getOrInsert(problems, problem.key, () => []).push(problem)
+    const hasQueues = this.options.internals.context.store.capabilities.fair
+    return { history: this.poller.history, hasQueues, nowMs: polledMs ?? sinceMs, problems }
   }
 }
 
@@ -134,8 +162,11 @@ function processesOf({ holders, waiting, partitions, schedule }: Row): string[] 
   return [...named.map(({ holder }) => holder), ...(waiting?.holders ?? [])]
 }
 
+const isSecret = (name: string, value: unknown): boolean =>
+  SECRET_FIELD.test(name) || (TOKEN_FIELD.test(name) && typeof value !== 'number')
+
 function withoutSecrets(meta: Json): string {
   const hide = (name: string, value: unknown): unknown =>
-    SECRET_FIELD.test(name) ? '***' : typeof value === 'string' ? hidePasswords(value) : value
+    isSecret(name, value) ? '***' : typeof value === 'string' ? hidePasswords(value) : value
   return JSON.stringify(meta, hide, 2)
 }

@@ -1,8 +1,8 @@
 // The history that the dashboard shows: the latest record of each key, and its terms. Here, a term is the time for
 // which one holder had the key. A store does not say how a lease ended. The ending is inferred from the last poll that
 // saw the lease and the first poll that did not.
-import { isLeaderClaim } from '../client/task-kinds.js'
 import type { LeaseRecord } from '../protocol/contract.js'
+import { LATE_SHARE } from '../tasks/health/records.js'
 import type { Ending, Term } from './views.js'
 
 const KEPT_MS = 86_400_000
@@ -13,11 +13,6 @@ const TERMS_MAX = 50_000
  * disappears around its expiry time, the history assumes that the lease expired and was not released.
  */
 const OVERDUE_SHARE = 0.4
-/**
- * If less than this fraction of the ttl is left, the page reports the problem "Renewals late". The alert of that name
- * in monitoring/alerts.yaml uses the same fraction.
- */
-const LATE_SHARE = 0.25
 /**
  * The largest error that is expected in `remainingMs`. etcd reports only whole seconds. NATS and Kubernetes report no
  * expiry at all. With these two, the client counts the ttl from the poll that first saw a renewal, and that poll comes
@@ -39,18 +34,13 @@ export interface SeenTerm extends Term {
    */
   isRenewed: boolean
   isRevoked: boolean
-  /**
-   * `atMs` is the most recent poll that found a renewal late. `unrenewedMs` is how long the lease had gone without a
-   * renewal at that poll.
-   */
-  late?: { readonly atMs: number; readonly unrenewedMs: number }
+  unrenewedMs?: number
 }
 
 export class KeyHistory {
   /** Undefined if the last poll did not list the key. */
   record: LeaseRecord | undefined
   seenMs = Number.NEGATIVE_INFINITY
-  isLeader = false
   /** Oldest first. */
   terms: SeenTerm[] = []
   #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
@@ -94,10 +84,10 @@ export class KeyHistory {
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
-        if (term.isRenewed && remainingMs < ttlMs * LATE_SHARE) term.late = { atMs, unrenewedMs: ttlMs - remainingMs }
+        if (term.isRenewed && remainingMs < ttlMs * LATE_SHARE)
+          term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
       }
       this.#changes = changes
-      this.isLeader = isLeaderClaim(record.claim)
     }
     this.#seeWaiters(record?.waiters ?? [], atMs)
     this.record = record
@@ -148,6 +138,9 @@ function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs:
 /** The histories of all keys. The keys are stored without the client's prefix. */
 export class History {
   readonly keys = new Map<string, KeyHistory>()
+
+  /** Returns the latest record of a key. */
+  readonly recordOf = (key: string): LeaseRecord | undefined => this.keys.get(key)?.record
 
   see(key: string, record: LeaseRecord | undefined, atMs: number): void {
     if (record !== undefined && !this.keys.has(key)) this.keys.set(key, new KeyHistory())

@@ -1,13 +1,13 @@
 // Polls the store for the dashboard page. Each poll is a listing of all keys. All browsers share the same polls, so
 // more browsers do not put more load on the store.
 import type { Context } from '../client/context.js'
-import { describeCauses } from '../core/causes.js'
 import { deferred } from '../core/deferred.js'
-import { hidePasswords } from '../core/passwords.js'
 import { singleFlight } from '../core/single-flight.js'
 import { sleep } from '../core/sleep.js'
 import type { Alarm } from '../core/timers.js'
 import type { LeaseRecord } from '../protocol/contract.js'
+import type { Facts } from '../tasks/health/facts.js'
+import { FactsReader, factsOfFailure } from '../tasks/health/reader.js'
 import { History } from './history.js'
 
 const POLL_MS = 1_000
@@ -19,7 +19,6 @@ const WATCHED_MS = 10_000
  * its time on listings.
  */
 const PAUSE_FACTOR = 19
-const LIST_TIMEOUT_MS = 120_000
 const CALL_TIMEOUT_MS = 5_000
 /** A browser's request waits at most this long for the store. After that, it is answered with the data read so far. */
 const WAIT_MS = 2_000
@@ -33,7 +32,9 @@ export class Poller {
   readonly history = new History()
   sinceMs: number | undefined
   polledMs: number | undefined
-  error: string | undefined
+  /** The result of the latest poll that has ended. */
+  facts: Facts | undefined
+  readonly #reader: FactsReader
   readonly #context: Context
   readonly #lingerMs: number
   /**
@@ -55,6 +56,7 @@ export class Poller {
   /** Polling starts with the first visit, and stops `lingerMs` after the last. */
   constructor(context: Context, lingerMs: number) {
     this.#context = context
+    this.#reader = new FactsReader(context)
     this.#lingerMs = lingerMs
   }
 
@@ -105,23 +107,18 @@ export class Poller {
   }
 
   readonly #poll = singleFlight(async (): Promise<void> => {
-    const { alarms, caller, timeline } = this.#context
+    const { alarms, timeline } = this.#context
     alarms.cancel(this.#alarm)
     if (this.#context.closing) {
-      this.error = 'the client is closed'
+      this.facts = factsOfFailure('the client is closed', this.now())
       return
     }
     const startMs = timeline.now()
-    try {
-      await caller.run('a listing', LIST_TIMEOUT_MS, () => this.#list())
-      this.error = undefined
-    } catch (error) {
-      this.error = hidePasswords(describeCauses(error))
-    }
+    this.facts = await this.#list().catch((error: unknown) => factsOfFailure(error, this.now()))
     const endMs = timeline.now()
     // The duration of a listing serves as a measure of the store's size. A failed listing may have waited for a
     // timeout, so its duration is not recorded.
-    if (this.error === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
+    if (this.facts.storeError === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
     this.#dueMs = endMs + Math.max(POLL_MS, PAUSE_FACTOR * Math.min(...this.#durationsMs))
     const unvisitedMs = endMs - this.#visitedMs
     if (unvisitedMs > this.#lingerMs) return
@@ -129,18 +126,18 @@ export class Poller {
     this.#alarm = alarms.set(nextMs, () => void this.#poll(), false)
   })
 
-  async #list(): Promise<void> {
-    const { store, prefix } = this.#context
+  async #list(): Promise<Facts> {
     const startMs = this.now()
     const listed = new Set<string>()
-    for await (const record of store.list({ prefix })) {
-      const key = record.key.slice(prefix.length)
-      if (key === '') continue
-      listed.add(key)
-      this.history.see(key, record, this.now())
-      if (listed.size === FIRST_KEYS) this.#firstWait.resolve()
-    }
+    const facts = await this.#reader.read({
+      onRecord: (record) => {
+        listed.add(record.key)
+        this.history.see(record.key, record, this.now())
+        if (listed.size === FIRST_KEYS) this.#firstWait.resolve()
+      },
+    })
     this.history.finishListing(listed, startMs)
     this.polledMs = startMs
+    return facts
   }
 }

@@ -1,11 +1,11 @@
 // Answers the HTTP requests of the dashboard page. Requests for files, data and actions all go to the same path, and
 // the query string says what is wanted. So an application can mount the page under any path.
 import { describeCauses } from '../core/causes.js'
-import { InvalidArgumentError } from '../core/errors.js'
+import { InvalidArgumentError, LeaseHeldError } from '../core/errors.js'
 import { hidePasswords } from '../core/passwords.js'
 import { ICON, SCRIPT, STYLE } from './assets.js'
 import type { Dashboard } from './dashboard.js'
-import { ACTION_HEADER } from './views.js'
+import { ACTION_HEADER, type TaskAction } from './views.js'
 
 export interface Call {
   readonly method: string
@@ -61,7 +61,8 @@ export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
     const file = FILES.get(query.get('file'))
     return file === undefined ? refusal(404, 'There is no such file.') : answer(200, ...file)
   } catch (error) {
-    return refusal(error instanceof InvalidArgumentError ? 400 : 503, hidePasswords(describeCauses(error)))
+    const status = error instanceof InvalidArgumentError ? 400 : error instanceof LeaseHeldError ? 409 : 503
+    return refusal(status, hidePasswords(describeCauses(error)))
   }
 }
 
@@ -77,11 +78,18 @@ async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Pr
   if (!dashboard.options.hasActions) return refusal(403, 'This page only shows. Its actions are switched off.')
   const action = call.header(ACTION_HEADER)
   if (action === undefined || isFromOtherSite(call))
-    return refusal(403, 'The request comes from another site, or a proxy has changed its Host header.')
+    return refusal(
+      403,
+      'The request comes from another site, or a proxy has changed its Host header and has set no X-Forwarded-Host.',
+    )
+  const key = query.get('key') ?? ''
+  if (isTaskAction(action)) return json(200, { isDone: await dashboard.act(action, key) })
   if (action !== 'stop' && action !== 'free') return refusal(400, 'There is no such action.')
-  const isDone = await dashboard.revoke(query.get('key') ?? '', Number(query.get('token')), action === 'free')
+  const isDone = await dashboard.revoke(key, Number(query.get('token')), action === 'free')
   return json(200, { isDone })
 }
+
+const isTaskAction = (name: string): name is TaskAction => ['runNow', 'pause', 'resume', 'forget'].includes(name)
 
 /**
  * Detects a cross-site request by its Sec-Fetch-Site header. Browsers send that header only over HTTPS or to localhost.

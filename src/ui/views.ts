@@ -1,6 +1,8 @@
 // The data that the server sends to the dashboard page. It never includes a lease's claim, because any client that
 // knows the claim can release the lease. Points in time are milliseconds since 1970, by the server's clock.
 import type { LeaseKind } from '../core/telemetry.js'
+import type { RunFacts, TaskFacts } from '../tasks/health/facts.js'
+import type { Problem } from '../tasks/health/problems.js'
 
 export type Kind = LeaseKind
 
@@ -19,16 +21,10 @@ export interface Term {
   /** A holder can come and go between two polls. This counts such unseen holders since the previous term. */
   readonly unseen: number
   readonly partition?: number
+  /** The longest time without a renewal, if a renewal was seen to be late. */
+  readonly unrenewedMs?: number | undefined
   /** Absent while the key is held. */
   readonly end?: { readonly atMs: number; readonly how: Ending } | undefined
-}
-
-export type ProblemName = 'Key stuck' | 'No leader' | 'Run missed' | 'Leader keeps changing' | 'Renewals late'
-
-export interface Problem {
-  readonly name: ProblemName
-  readonly key: string
-  readonly detail: string
 }
 
 export interface Waiting {
@@ -38,23 +34,19 @@ export interface Waiting {
   readonly holders: readonly string[]
 }
 
-export interface LastRun {
-  readonly startMs: number
-  readonly durationMs: number | undefined
-  readonly holder: string
-  readonly outcome: 'running' | 'ok' | 'failed' | 'interrupted' | 'given-up'
-}
-
 export interface Schedule {
-  readonly lastRun: LastRun | undefined
+  readonly lastRun: RunFacts | undefined
   readonly nextMs: number | undefined
+  readonly pausedMs: number | undefined
+  /** The time of a request for a run that has not started yet. */
+  readonly requestedMs: number | undefined
 }
 
 export interface Partitions {
   readonly count: number
   readonly owners: readonly { readonly holder: string; readonly partitions: readonly number[] }[]
   /** The partitions without an owner. */
-  readonly moving: readonly number[]
+  readonly unowned: readonly number[]
 }
 
 /** A lock, an election, a schedule or a partitioned job. */
@@ -104,6 +96,8 @@ export interface ListView extends Status {
 
 export interface KeyView extends Status {
   readonly row: RowWithTerms
+  /** What the store has recorded about the task, such as a schedule's runs. Undefined for a lock. */
+  readonly task: TaskFacts | undefined
   /** The lease of the oldest holder. A request to stop the holder or free the key must include this lease's token. */
   readonly lease: LeaseView | undefined
   /** If the key is free, the name of its most recent holder. */
@@ -118,6 +112,10 @@ export interface LeaseView {
   /** As JSON. */
   readonly meta: string | undefined
 }
+
+/** The actions on the holder of a key. Their requests name the holder's token. */
+export type LeaseAction = 'stop' | 'free'
+export type TaskAction = 'runNow' | 'pause' | 'resume' | 'forget'
 
 /** A request for an action must have this header. That prevents CSRF, because an HTML form cannot set headers. */
 export const ACTION_HEADER = 'x-holdfast-action'

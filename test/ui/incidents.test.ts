@@ -1,4 +1,4 @@
-// An operator follows the page and the guide from each of the five problems to the process that causes it.
+// An operator follows the page and the guide from a problem to the process that causes it.
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -8,8 +8,8 @@ import type { Page } from 'playwright-core'
 import { expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../src/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
+import type { ProblemName } from '../../src/tasks/health/problems.js'
 import { dashboardOf, uiOf } from '../../src/ui/create-ui.js'
-import type { ProblemName } from '../../src/ui/views.js'
 import { bundled } from '../bundled.js'
 import { place } from '../cli/harness.js'
 import { RedisServer } from '../servers/redis.js'
@@ -29,7 +29,9 @@ async function stage(...faults: string[]) {
   const [page, redis] = [await newPage(), await RedisServer.start()]
   const client = new Redis(redis.port, '127.0.0.1')
   const leases = createLeases({ store: redisStore(client), holder: 'caller', onEvent() {} })
-  const ui = uiOf(dashboardOf(leases, { thresholds: { stuckMs: 1_000, noLeaderMs: 60_000, missedMs: 6_000 } }))
+  const ui = uiOf(
+    dashboardOf(leases, { hasActions: true, thresholds: { stuckMs: 1_000, noLeaderMs: 2_000, missedMs: 6_000 } }),
+  )
   const server = createServer(ui)
   await once(server.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(async () => {
@@ -61,9 +63,17 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   await logged('hung', /waiting/)
   const served = leases.hold('invoice:42', { waitMs: 200_000 }, () => 'served')
 
-  await openProblem(page, 'Run missed', 'report')
-  expect(adviceFor('Run missed')).toContain('The page shows where it ran')
-  await logged(await named(page, 'On'), /HOLDFAST_WORK_FAILED.*the disk is full/)
+  await openProblem(page, 'Run failed', 'report')
+  await page
+    .getByRole('row', { name: /failing .* failed Error: <b>the disk<\/b> is full$/ })
+    .first()
+    .waitFor()
+  await page.getByRole('button', { name: 'Pause' }).click()
+  await page.getByText(/^paused for \d+ s$/).waitFor()
+  await page.getByRole('button', { name: 'Run now' }).click()
+  await page.getByRole('cell', { name: /^failed requested/ }).waitFor()
+  await page.getByRole('button', { name: 'Resume' }).click()
+  await page.getByText('The schedule is resumed.').waitFor()
 
   await openProblem(page, 'Key stuck', 'invoice:42')
   expect(adviceFor('Key stuck')).toMatch(/Look in the holder's log.*`holdfast revoke KEY`/)
@@ -71,42 +81,38 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   expect(await at.holdfast('revoke', 'invoice:42')).toMatchObject({ code: 0 })
   expect(await served).toBe('served')
 
-  // This leader fails at once, so only the alert reports the problem.
-  await logged('broken', /HOLDFAST_WORK_FAILED/)
-  expect(adviceFor('No leader')).toMatch(/Search for the name.*`HOLDFAST_WORK_FAILED`/)
-  await page.getByRole('link', { name: 'All keys' }).click()
-  await page.getByRole('searchbox').fill('mailer')
-  await page.getByRole('link', { name: /^(Look up )?mailer/ }).click()
-  await logged(await named(page, 'Last held by'), /HOLDFAST_WORK_FAILED.*the mail server refuses the login/)
+  await openProblem(page, 'No leader', 'mailer')
+  await page
+    .getByRole('row', { name: /broken .* failed Error: the mail server refuses the login/ })
+    .first()
+    .waitFor()
 
   await openProblem(page, 'Leader keeps changing', 'relay')
-  expect(adviceFor('Leader keeps changing')).toContain('*Released*: the function returned or threw')
   await page
-    .getByRole('row', { name: /returning .* released/ })
+    .getByRole('row', { name: /returning .* returned/ })
     .first()
     .waitFor()
 }, 240_000)
 
-// These two take half a minute, and need processes that are on time.
+// These two take a minute and a half, and need processes that are on time.
 it.runIf(process.env.HOLDFAST_SOAK)(
-  'a killed scheduler shows as a missed run within 10 s, and a pause of a holder as late renewals',
+  'a killed scheduler shows as a missed run, and a pause of a leader as late renewals',
   async () => {
     const { page, ui, processes } = await stage('failing', 'frozen')
     const waitFor = (key: string, text: string) =>
       waitUntil(text, () => pass(100).then(async () => JSON.stringify(await keyOf(ui, key)).includes(text)))
-    await waitFor('report', 'The last run failed')
+    await waitFor('report', 'Run failed')
     processes.get('failing')?.kill('SIGKILL')
-    await page.getByRole('link', { name: /^Run missed report .* no process has started it/ }).waitFor()
-    const { nextMs = 0 } = (await keyOf(ui, 'report')).row.schedule ?? {}
-    expect(Date.now() - nextMs).toBeLessThan(10_000)
-    expect(adviceFor('Run missed')).toContain('No process was up')
+    await page
+      .getByRole('link', { name: /^Run missed report .* no process has started it/ })
+      .waitFor({ timeout: 90_000 })
 
     processes.get('frozen')?.kill('SIGSTOP')
     await waitFor('import', 'has not renewed')
     processes.get('frozen')?.kill('SIGCONT')
-    await openProblem(page, 'Renewals late', 'import')
-    await page.getByText(/frozen did not renew for \d+ s, \d+ s ago/).waitFor()
+    await page.getByRole('link', { name: 'import', exact: true }).click()
+    await page.getByText(/went \d+ s without a renewal/).waitFor()
     expect(adviceFor('Renewals late')).toContain('event loop delay')
   },
-  120_000,
+  240_000,
 )

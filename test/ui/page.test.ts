@@ -110,6 +110,13 @@ it.each(Object.entries(MOUNTS))(
   },
 )
 
+it('it works at an address with a user and a password', async () => {
+  const [page, leases] = [await newPage(), leasesOn()]
+  await leases.acquire('report')
+  await page.goto(`http://admin:secret@127.0.0.1:${await serve(createUi({ leases }))}`)
+  await page.getByRole('link', { name: 'report' }).waitFor()
+})
+
 it('rows keep their places under the pointer, and a page without actions has no buttons for them', async () => {
   const page = await newPage()
   const leases = leasesOn()
@@ -167,14 +174,14 @@ it('the timeline shows a frozen and a killed leader as stopped renewing, and a t
   expect(Math.max(...errorsMs.map(Math.abs))).toBeLessThan(process.env.HOLDFAST_SOAK ? 1_000 : 3_000)
 }, 120_000)
 
-it('in a rolling restart of five processes, no standby is stuck and each partition has one owner or is moving', async () => {
+it('in a rolling restart of five processes, no standby is stuck and each partition has one owner or none', async () => {
   const ui = createUi({ leases: leasesOn() })
   const start = await holders(30_000, 'partitions')
   const isOwner = async (name: string) => {
     await pass(100)
     const { rows, problems } = await listOf(ui)
-    const { owners = [], moving = [] } = rows.find(({ key }) => key === 'orders')?.partitions ?? {}
-    const numbers = [...owners.flatMap(({ partitions }) => partitions), ...moving]
+    const { owners = [], unowned = [] } = rows.find(({ key }) => key === 'orders')?.partitions ?? {}
+    const numbers = [...owners.flatMap(({ partitions }) => partitions), ...unowned]
     if (numbers.length > 0) expect(numbers.sort()).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9])
     expect(problems).toEqual([])
     return owners.some(({ holder }) => holder === name) && rows

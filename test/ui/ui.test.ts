@@ -2,10 +2,10 @@
 import { describe, expect, it, vi } from 'vitest'
 import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
+import { duration } from '../../src/tasks/health/words.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { History } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
-import { duration } from '../../src/ui/words.js'
 import { untilAborted } from '../tasks/cluster.js'
 import { ask, keyOf, listOf } from './answers.js'
 
@@ -57,7 +57,7 @@ describe('the history', () => {
     await released.release()
     await a.revoke('revoked')
     b.crash()
-    expect(await watch(40_000)).toEqual(['Renewals late crashed'])
+    expect(await watch(40_000)).toEqual([])
     const all = await Promise.all(['released', 'crashed', 'revoked', 'once', 'kept'].map(endings))
     expect(all).toEqual([['released'], ['stopped-renewing'], ['revoked'], ['expired'], ['expired']])
   })
@@ -124,17 +124,17 @@ describe('problems', () => {
     expect((await listOf(ui)).counts).toEqual({ lease: 2, leader: 1, schedule: 0, partition: 0 })
   })
 
-  it('an election has no leader after a minute, also if the page has never seen one', async () => {
-    const { client, watch, own, pause, ui } = world()
+  it('an election has no leader after a minute, and one whose leaders return keeps changing', async () => {
+    const { client, watch, pause, ui } = world()
     const task = client('a').elect('mailer', { meta: 'address' }, untilAborted)
     await watch(4_000)
     expect((await keyOf(ui, 'mailer')).lease?.meta).toBe('"address"')
     await task.stop()
     expect(await watch(56_000)).toEqual([])
     expect(await watch(6_000)).toEqual(['No leader mailer'])
-    own.elect('broken', () => Promise.reject(new Error('no')))
+    client('c').elect('broken', () => Promise.reject(new Error('no')))
     client('b').elect('flapping', () => pause(5_000))
-    expect(await watch(50_000)).toEqual(expect.arrayContaining(['No leader broken', 'Leader keeps changing flapping']))
+    expect(await watch(70_000)).toEqual(expect.arrayContaining(['No leader broken', 'Leader keeps changing flapping']))
   })
 
   it('partitions that have had no owner for a minute are counted', async () => {
@@ -144,8 +144,8 @@ describe('problems', () => {
     await watch(20_000)
     a.crash()
     await watch(100_000)
-    const detail = expect.stringMatching(/^No owner for \d+ s: 4 of 4 partitions\.$/)
-    expect((await listOf(ui)).problems).toContainEqual({ name: 'No leader', key: 'orders', detail })
+    const detail = 'No owner: 4 of 4 partitions. No process takes part.'
+    expect((await listOf(ui)).problems).toContainEqual({ name: 'No owner', key: 'orders', detail })
   })
 
   it('a free key that no listing has shown names its last holder, with one inspection for 50 browsers', async () => {
@@ -156,27 +156,18 @@ describe('problems', () => {
     expect(inspect).toHaveBeenCalledTimes(1)
   })
 
-  it('a late renewal stays a problem for 10 minutes after the holder has recovered', async () => {
-    const { store, watch, ui } = world()
-    const lease = { key: 'shop/import', claim: 'c', holder: 'a', ttlMs: 30_000 }
-    await store.acquire(lease)
-    const renewAfter = async (ms: number) => {
-      const problems = await watch(ms)
-      await store.renew([lease])
-      return problems
-    }
-    expect(await renewAfter(20_000)).toEqual([])
-    await watch(26_000)
-    expect((await listOf(ui)).problems).toMatchObject([{ detail: 'a has not renewed for 26 s. Its ttl is 30 s.' }])
-    for (let i = 0; i < 30; i++) await renewAfter(i === 0 ? 0 : 20_000)
-    expect((await listOf(ui)).problems).toMatchObject([
-      { name: 'Renewals late', detail: 'a did not renew for 26 s, 9 min ago. Its ttl is 30 s.' },
-    ])
-    await renewAfter(20_000)
-    expect(await renewAfter(20_000)).toEqual([])
+  it("a leader's late renewal is a problem while it lasts, and stays in the history of any key", async () => {
+    const { client, watch, ui } = world()
+    const a = client('a')
+    a.elect('mailer', untilAborted)
+    await a.acquire('import')
+    expect(await watch(20_000)).toEqual([])
+    a.crash()
+    expect(await watch(20_000)).toEqual(['Renewals late mailer'])
+    expect((await keyOf(ui, 'import')).row.terms[0]?.unrenewedMs).toBeGreaterThan(22_500)
   })
 
-  it('a schedule shows its last and next run, and a missed one within 10 s', async () => {
+  it('a schedule shows its last and next run, and a missed one after a minute', async () => {
     const { client, watch, ui, pause } = world()
     const a = client('a')
     a.schedule('report', 60_000, () => pause(3_000))
@@ -186,7 +177,7 @@ describe('problems', () => {
       { key: 'report', kind: 'schedule', schedule: { lastRun: { holder: 'a', durationMs: 3_000, outcome: 'ok' } } },
     ])
     a.crash()
-    expect(await watch((rows[0]?.schedule?.nextMs ?? 0) - nowMs + 8_000)).toEqual(['Run missed report'])
+    expect(await watch((rows[0]?.schedule?.nextMs ?? 0) - nowMs + 64_000)).toEqual(['Run missed report'])
   })
 
   it('a run that fails, hangs or is cut off is named', async () => {
@@ -200,11 +191,29 @@ describe('problems', () => {
     })
     const details = async () => (await listOf(ui)).problems.map(({ key, detail }) => `${key}: ${detail}`)
     await watch(100_000)
-    expect(await details()).toEqual(['dies: The last run was cut off on b.', 'fails: The last run failed on a.'])
-    await watch(30_000)
-    expect((await details()).at(-1)).toMatch(
-      /^hangs: A run was due \d+ s ago, but the previous run is still going on a/,
+    expect(await details()).toEqual([
+      expect.stringMatching(/^dies: The last run was cut off on b/),
+      'fails: The last run failed on a: Error: no',
+    ])
+    await watch(90_000)
+    expect(await details()).toContainEqual(
+      expect.stringMatching(/^hangs: A run was due \d+ s ago, but the previous run is still going on a/),
     )
+    const { task } = await keyOf(ui, 'fails')
+    expect(task).toMatchObject({ failuresInARow: 3, runs: Array(3).fill({ outcome: 'failed', error: 'Error: no' }) })
+  })
+
+  it('a store that does not respond is the only problem within 10 s, and the rows stay', async () => {
+    const { client, watch, ui, list, inspect, clock } = world()
+    await client('a').acquire('key')
+    await watch(2_000)
+    inspect.mockImplementation(() => new Promise(() => {}))
+    list.mockImplementation(async function* () {
+      yield await new Promise<never>(() => {})
+    })
+    await clock.advance(10_000)
+    const view = await clock.advanceUntil(listOf(ui))
+    expect(view).toMatchObject({ problems: [{ name: 'Store down' }], rows: [{ key: 'key' }] })
   })
 })
 
@@ -333,6 +342,46 @@ describe('protection', () => {
     expect((await keyOf(ui, 'key')).hasActions).toBe(actions)
   })
 
+  it.each([
+    ['without actions', false, {}],
+    ['from another site', true, { 'sec-fetch-site': 'cross-site' }],
+  ])('a request to run, pause or forget %s changes nothing', async (_, actions, more) => {
+    const { client, ui, watch } = world(actions)
+    client('a').schedule('report', 3_600_000, () => {})
+    await watch(2_000)
+    for (const action of ['runNow', 'pause', 'resume', 'forget']) {
+      const headers = { 'x-holdfast-action': action, ...more }
+      expect((await ask(ui, { key: 'report' }, { method: 'POST', headers })).status).toBe(403)
+    }
+    await watch(2_000)
+    expect(Object.keys((await keyOf(ui, 'report')).row.schedule ?? {})).toEqual(['nextMs'])
+  })
+
+  it('a schedule is paused, run and resumed, and forgotten only when no process has it', async () => {
+    const { client, ui, watch, clock } = world(true)
+    const post = async (action: string, key = 'report') => {
+      const init = { method: 'POST', headers: { 'x-holdfast-action': action } }
+      const response = await clock.advanceUntil(ask(ui, { key }, init))
+      return response.ok ? response.json() : response.status
+    }
+    const shown = async () => (await listOf(ui)).rows[0]?.schedule
+    const task = client('a').schedule('report', 3_600_000, () => {})
+    await watch(2_000)
+    expect([await post('pause'), await post('pause')]).toEqual([{ isDone: true }, { isDone: false }])
+    expect(await shown()).toHaveProperty('pausedMs')
+    await post('runNow')
+    expect(await shown()).toHaveProperty('requestedMs')
+    expect(await watch(30_000)).toEqual([])
+    await post('resume')
+    expect(await shown()).toEqual({
+      nextMs: expect.any(Number),
+      lastRun: expect.objectContaining({ isRequested: true }),
+    })
+    expect([await post('forget'), await post('pause', 'other')]).toEqual([409, 400])
+    await task.stop()
+    expect([await post('forget'), await shown()]).toEqual([{ isDone: true }, undefined])
+  })
+
   it('an action concerns only the holder that the user saw, and never the record of a schedule', async () => {
     const { client, ui, own, store, watch } = world(true)
     const a = client('a')
@@ -358,10 +407,18 @@ describe('protection', () => {
 
   it('no claim and no password reaches the browser, and no data reaches another site', async () => {
     const { client, ui, list, clock } = world()
-    const meta = { url: 'postgres://app:hunter2@db/app', login: { password: 'hunter2' } }
+    const meta = {
+      url: 'postgres://app:hunter2@db/app',
+      login: { password: 'hunter2' },
+      accessToken: 'hunter2',
+      'Set-Cookie': ['hunter2'],
+      session_id: 'hunter2',
+      fencingToken: 4711,
+    }
     const leases = await Promise.all(['a', 'b'].map((name) => client(name).acquire('key', { meta, limit: 2 })))
     const answers = JSON.stringify([await listOf(ui), await keyOf(ui, 'key')])
     expect(answers).toContain('postgres://app:***@db/app')
+    expect(answers).toContain('4711')
     for (const secret of ['hunter2', ...leases.map(({ grant }) => grant.claim)]) expect(answers).not.toContain(secret)
     list.mockImplementation(() => {
       throw new StoreError('cannot reach redis://:hunter2@db', { outcome: 'none' })

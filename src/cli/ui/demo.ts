@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { THRESHOLDS, type Thresholds } from '../../ui/problems.js'
+import { THRESHOLDS, type Thresholds } from '../../tasks/health/problems.js'
 import { sqliteUrl } from '../stores/sqlite/url.js'
 
 export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }

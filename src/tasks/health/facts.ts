@@ -1,5 +1,5 @@
 // What the store knows about tasks and locks, as plain data. Times are milliseconds since 1970.
-import type { RunOutcome } from '../../client/inspect.js'
+// The page's browser code uses these types too, so this file imports nothing.
 
 /** The input of `problemsOf`. */
 export interface Facts {
@@ -42,7 +42,7 @@ export interface RunFacts {
   /** Undefined while the run is going, and if its process died. */
   readonly durationMs: number | undefined
   readonly holder: string
-  readonly outcome: RunOutcome | 'running'
+  readonly outcome: 'running' | 'ok' | 'failed' | 'interrupted' | 'given-up'
   /** The class and the first line of the error, or why the run was interrupted. */
   readonly error: string | undefined
   /** An operator asked for this run. */

@@ -14,7 +14,7 @@ import { ENTRIES_MAX, timeOrNone } from './stored-text.js'
 export type Records = (key: string) => LeaseRecord | null | undefined
 
 /** A holder renews when half of its TTL is left. The alert "Renewals late" uses the same share. */
-const LATE_SHARE = 0.25
+export const LATE_SHARE = 0.25
 
 export const CRASHED = 'its process died, or could not record the end'
 

@@ -35,8 +35,10 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   const url = await waitUntil('it listens', () => /http:\S+/.exec(demo.stdout())?.[0])
   await page.goto(url)
   const problems = page.getByRole('region', { name: 'Problems' })
-  await problems.getByRole('link', { name: /Key stuck invoice:42 .*none served.* worker-1:\d+ has had it/ }).waitFor()
-  await problems.getByRole('link', { name: /Run missed send-reminders The last run failed on worker-1/ }).waitFor()
+  await problems.getByRole('link', { name: /Key stuck invoice:42 worker-1:\d+ has held it/ }).waitFor()
+  await problems
+    .getByRole('link', { name: /Run failed send-reminders .*failed on worker-1.*the mail server/ })
+    .waitFor()
   const mailer = page.getByRole('row', { name: /mailer Leader/ })
   await mailer.locator('.term:not(.is-held)').first().waitFor()
   await page.getByRole('row', { name: /orders Partitions .* 12 partitions/ }).waitFor()
@@ -56,6 +58,10 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
     .first()
     .waitFor()
   await checkLooks(page, 'key')
+
+  await page.goto(`${url}#key=send-reminders`)
+  await page.getByRole('region', { name: 'Last runs' }).waitFor()
+  await checkLooks(page, 'schedule')
 
   await page.goto(`${url}#key=orders`)
   await page

@@ -17,7 +17,7 @@ const FAULTS: Record<string, () => unknown> = {
   hung: () => leases.hold('invoice:42', hang('waiting for the bank')).catch(() => {}),
   broken: () => leases.elect('mailer', () => Promise.reject(new Error('the mail server refuses the login'))),
   returning: () => leases.elect('relay', () => pass(1_050)),
-  failing: () => leases.schedule('report', 1_000, () => Promise.reject(new Error('the disk is full'))),
-  frozen: () => leases.hold('import', { ttlMs: 20_000 }, hang('importing')),
+  failing: () => leases.schedule('report', 1_000, () => Promise.reject(new Error('<b>the disk</b> is full'))),
+  frozen: () => leases.elect('import', { ttlMs: 20_000 }, hang('importing')),
 }
 await FAULTS[holder]?.()
