@@ -38,7 +38,9 @@ export class StoreHealth implements CallObserver {
   readonly #storeName: string
   readonly #events: Events
   readonly #timeline: Timeline
-  #outage: { readonly sinceMs: number; reportedMs: number; failedMs: number } | undefined
+  #outage: { readonly sinceMs: number; reportedMs: number } | undefined
+  /** Unlike `#outage`, this includes calls that name no key, such as the reads of a schedule. */
+  #failing: { readonly sinceMs: number; readonly failedMs: number } | undefined
 
   constructor(storeName: string, events: Events, timeline: Timeline) {
     this.#storeName = storeName
@@ -51,19 +53,21 @@ export class StoreHealth implements CallObserver {
    * for as long again as the calls have been failing.
    */
   get isUp(): boolean {
-    if (this.#outage === undefined) return true
-    const { sinceMs, failedMs } = this.#outage
+    if (this.#failing === undefined) return true
+    const { sinceMs, failedMs } = this.#failing
     return this.#timeline.now() - failedMs > Math.max(DOWN_MS_MIN, failedMs - sinceMs)
   }
 
   answered(): void {
     this.#outage = undefined
+    this.#failing = undefined
   }
 
-  failed(cause: unknown, key: string): void {
+  failed(cause: unknown, key: string | undefined): void {
     const nowMs = this.#timeline.now()
-    this.#outage ??= { sinceMs: nowMs, reportedMs: nowMs, failedMs: nowMs }
-    this.#outage.failedMs = nowMs
+    this.#failing = { sinceMs: this.#failing?.sinceMs ?? nowMs, failedMs: nowMs }
+    if (key === undefined) return
+    this.#outage ??= { sinceMs: nowMs, reportedMs: nowMs }
     if (nowMs - this.#outage.reportedMs < FAILING_MS) return
     this.#outage.reportedMs = nowMs
     const failingForMs = nowMs - this.#outage.sinceMs

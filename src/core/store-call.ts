@@ -26,8 +26,7 @@ export const giveUpMsOf = (call: CallOptions | undefined): number | undefined =>
 /** Is notified when a call of a `Caller` succeeds or fails. */
 export interface CallObserver {
   answered(): void
-  /** Called only for calls that name their `key`. */
-  failed(error: HoldfastError, key: string): void
+  failed(error: HoldfastError, key: string | undefined): void
 }
 
 export interface RunOptions<T> {
@@ -230,7 +229,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     this.reject(error)
     if (runsOn) limit?.overdue(this)
     else limit?.failed(this)
-    if (key !== undefined) this.#shared.observer?.failed(error, key)
+    this.#shared.observer?.failed(error, key)
   }
 }
 
