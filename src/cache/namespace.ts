@@ -2,7 +2,7 @@
 import { checkBoolean, checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { chunks, listOf } from '../core/lists.js'
-import { checkOptions } from '../core/options.js'
+import { checkOptions, isPlainObject } from '../core/options.js'
 import { BATCH_MAX } from './backend/connection.js'
 import type { Context } from './context.js'
 import { LocalReader } from './local/local-reader.js'
@@ -47,28 +47,35 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   }
 
   // This method is not async, so that a hit in memory allocates no promise.
-  get(key: Key, load?: Load<Key, Value>, options?: GetOptions): Promise<Value> {
-    if (options !== undefined) return this.#getUntilAborted(key, load, options)
+  get(key: Key, load?: Load<Key, Value> | GetOptions, options?: GetOptions): Promise<Value> {
+    if (options !== undefined) return untilAborted(options, () => this.get(key, load))
+    if (isOptions(load)) return untilAborted(load, () => this.get(key))
     try {
       this.#context.checkOpen()
       const { transactions, freshness } = this.#context
       const local = transactions.isInside || freshness.isBehind() ? undefined : this.#local?.get(key)
-      return local ?? this.#read([this.#source.target(key)], this.#source.loaderForOne(load)).then(firstValue)
+      return (
+        local ??
+        this.#read([this.#source.target(key)], this.#source.loaderForOne(load as Load<Key, Value>)).then(firstValue)
+      )
     } catch (error) {
       return Promise.reject(error)
     }
   }
 
-  async getMany(keys: readonly Key[]): Promise<Value[]> {
-    this.#context.checkOpen()
-    if (!Array.isArray(keys)) throw new InvalidArgumentError('keys', keys, 'must be an array')
-    const loader = this.#source.loaderForMany()
-    const targets = [...keys].map((key) => this.#source.target(key))
-    const values: Value[] = []
-    for (const part of chunks(targets, BATCH_MAX)) {
-      for (const { value } of await this.#read(part, loader)) values.push(value)
-    }
-    return values
+  getMany(keys: readonly Key[], options: GetOptions = {}): Promise<Value[]> {
+    return untilAborted(options, async () => {
+      this.#context.checkOpen()
+      if (!Array.isArray(keys)) throw new InvalidArgumentError('keys', keys, 'must be an array')
+      const loader = this.#source.loaderForMany()
+      const targets = [...keys].map((key) => this.#source.target(key))
+      const values: Value[] = []
+      for (const part of chunks(targets, BATCH_MAX)) {
+        options.signal?.throwIfAborted()
+        for (const { value } of await this.#read(part, loader)) values.push(value)
+      }
+      return values
+    })
   }
 
   async invalidate(keys: Key | readonly Key[], options: { readonly reload?: boolean } = {}): Promise<void> {
@@ -151,20 +158,6 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     })
   }
 
-  #getUntilAborted(key: Key, load: Load<Key, Value> | undefined, options: GetOptions): Promise<Value> {
-    return new Promise((resolve, reject) => {
-      checkOptions(options, ['signal'])
-      const { signal } = options
-      if (signal !== undefined) checkFunction('signal.throwIfAborted', signal?.throwIfAborted)
-      signal?.throwIfAborted()
-      const abort = () => reject(signal?.reason)
-      signal?.addEventListener('abort', abort)
-      void this.get(key, load)
-        .then(resolve, reject)
-        .then(() => signal?.removeEventListener('abort', abort))
-    })
-  }
-
   async #update<Result>(
     keys: Key | readonly Key[],
     write: (context: WriteContext) => PromiseLike<Result>,
@@ -185,7 +178,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
     if (this.#context.transactions.isInside) return this.#readInTransaction(targets, loader)
-    if (this.#context.freshness.isBehind()) return this.#reader.readUncached(targets, loader)
+    if (this.#context.freshness.isBehind()) return this.#reader.readWithoutStore(targets, loader)
     return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
   }
 
@@ -200,13 +193,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     } finally {
       // A failed load counts too: it may have waited in vain for a connection of the pool.
       const fills = hitsInTransactions && (load ?? loadMany) !== undefined && owners === undefined
-      if (fills && misses.length > 0) this.#context.transactions.fillAtEnd(this.#fill, misses)
+      if (fills && misses.length > 0) this.#context.transactions.fillAtEnd(this.#reload, misses)
     }
-  }
-
-  readonly #fill = async (keys: readonly CacheKey[]): Promise<void> => {
-    const { connection, freshness, isClosing } = this.#context
-    if (!isClosing && connection.failure === undefined && !freshness.isBehind()) await this.#reload(keys)
   }
 
   #changesOf(keys: Key | readonly Key[], reloads = false): Change[] {
@@ -222,15 +210,43 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     return this.#context.transactions.hold(names, Math.ceil(this.#source.options.writeTimeoutMs ?? 30_000), lock)
   }
 
-  readonly #reload = async (keys: readonly CacheKey[]): Promise<void> => {
-    const load = (batch: readonly Key[]) =>
-      this.getMany(batch).catch((error) => {
-        if (this.#context.isClosing) return
-        for (const key of batch) this.#source.reportFailure(key, error)
-      })
-    const batches = chunks(keys as readonly Key[], this.#source.options.loadMany === undefined ? 1 : BATCH_MAX)
-    for (const part of chunks(batches, RELOADS_MAX)) await Promise.all(part.map(load))
+  readonly #reload = async (keys: readonly CacheKey[], loadsMax = RELOADS_MAX): Promise<void> => {
+    const context = this.#context
+    const loader = { ...this.#source.loaderForMany(), isBackground: true }
+    const load = async (batch: readonly Key[]) => {
+      try {
+        await this.#read(
+          batch.map((key) => this.#source.target(key)),
+          loader,
+        )
+      } catch (error) {
+        if (!context.isClosing) for (const key of batch) this.#source.reportFailure(key, error)
+      }
+    }
+    for (const part of chunks(chunks(keys as readonly Key[], loader.takesMany ? BATCH_MAX : 1), loadsMax)) {
+      // In these states a loaded value would not be cached.
+      if (context.isClosing || context.connection.failure !== undefined || context.freshness.isBehind()) return
+      await Promise.all(part.map(load))
+    }
   }
+}
+
+/** Any other object in place of a loader, such as a promise, is a mistake that `loaderForOne` reports. */
+const isOptions = (value: unknown): value is GetOptions =>
+  typeof value === 'object' && value !== null && (isPlainObject(value) || 'signal' in value)
+
+function untilAborted<Result>(options: GetOptions, read: () => Promise<Result>): Promise<Result> {
+  return new Promise((resolve, reject) => {
+    checkOptions(options, ['signal'])
+    const { signal } = options
+    if (signal !== undefined) checkFunction('signal.throwIfAborted', signal?.throwIfAborted)
+    signal?.throwIfAborted()
+    const abort = () => reject(signal?.reason)
+    signal?.addEventListener('abort', abort)
+    void read()
+      .then(resolve, reject)
+      .then(() => signal?.removeEventListener('abort', abort))
+  })
 }
 
 const namesOf = (changes: readonly Change[]): string[] => changes.map(({ invalidation }) => invalidation.name)

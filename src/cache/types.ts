@@ -22,7 +22,10 @@ export interface CacheOptions {
   readonly keepWarnings?: boolean
   /** How long the store may take to answer before it counts as down. Default 500. */
   readonly storeTimeoutMs?: number
-  /** How many loads this process runs at once while the store is down. 0: reads fail instead. Default 20. */
+  /**
+   * How many loads this process runs at once while the cache or the database is in trouble. 0: reads fail while the
+   * store is down. Default 20.
+   */
   readonly maxFallbackLoads?: number
   /** Memory for entries kept in this process, as an estimate. Default 64 MiB. */
   readonly maxMemoryBytes?: number
@@ -123,7 +126,7 @@ export interface NamespaceOptions<Key, Value> {
   readonly loadMany?: Load<readonly Key[], Iterable<readonly [Key, Value]>>
   /**
    * The maximum age of a value. Default 60,000, and at most 10,000 for null and undefined. A function returns the ttl
-   * of each value, including null and undefined. 0: do not cache.
+   * of each value, including null and undefined. 0, or a negative result: do not cache.
    */
   readonly ttlMs?: number | ((value: Value, key: Key) => number)
   /** How long after its ttl a value is still returned while a new one is loaded in the background. Default 0. */
@@ -177,10 +180,10 @@ export interface CacheCodec {
 
 /** One kind of cached thing, such as users by their id. */
 export interface Namespace<Key, Value> {
-  /** The cached value, or a newly loaded one. `load` is used instead of the loader in the options. */
-  get(key: Key, load?: Load<Key, Value>, options?: GetOptions): Promise<Value>
+  /** The cached value, or a newly loaded one. A loader that is passed is used instead of the namespace's loader. */
+  get(key: Key, loadOrOptions?: Load<Key, Value> | GetOptions, options?: GetOptions): Promise<Value>
   /** Like `get` for many keys. Returns the values in the order of the keys. */
-  getMany(keys: readonly Key[]): Promise<Value[]>
+  getMany(keys: readonly Key[], options?: GetOptions): Promise<Value[]>
   /** Drops cached values. Call it after you have changed the rows. `reload` loads the dropped values again. */
   invalidate(keys: Key | readonly Key[], options?: { readonly reload?: boolean }): Promise<void>
   /** Runs your write and invalidates these keys, also when it fails. With 'strong', the keys are locked meanwhile. */

@@ -80,13 +80,15 @@ export class LogFollower {
     this.#unchangedSinceMs = context.time.now()
     this.#maintainAtMs = context.time.now() + MAINTAIN_MS
     this.#loop = new Loop(context.time, () =>
-      this.#step().then(
-        (pauseMs) => {
-          this.#failingSinceMs = undefined
-          return pauseMs
-        },
-        (cause) => this.#failed(cause),
-      ),
+      context.loadLimit
+        .withPriority(() => this.#step())
+        .then(
+          (pauseMs) => {
+            this.#failingSinceMs = undefined
+            return pauseMs
+          },
+          (cause) => this.#failed(cause),
+        ),
     )
   }
 
@@ -161,7 +163,7 @@ export class LogFollower {
     for (const part of parts) await this.#write(part, { position, ...own })
     await this.#write(last, { position: batch.position, ...own })
     this.#completeAt(askedMs - batch.ageMs)
-    if (!this.#loop.isStopped) await invalidator.reload(changes)
+    if (!this.#loop.isStopped) invalidator.reloadInBackground(changes)
     return batch.position === position ? POLL_MS : 0
   }
 

@@ -93,7 +93,7 @@ export class StreamFollower {
 
   async #send(changes: readonly Change[]): Promise<void> {
     for (const part of chunks(changes, BATCH_MAX)) await this.#advance(part, this.#count)
-    if (!this.#loop.isStopped) await this.#context.invalidator.reload(changes)
+    if (!this.#loop.isStopped) this.#context.invalidator.reloadInBackground(changes)
   }
 
   async #advance(changes: readonly Change[], from: string): Promise<void> {

@@ -176,16 +176,12 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   }
 
   async #load(targets: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
-    const { connection, copies, loadLimit, time } = this.#context
+    const { copies, time } = this.#context
     const source = this.#source
     const leases = targets.map(({ key }) => this.#owners.leaseOf(idOf(key)))
     const since = copies.generation
     const startMs = time.now()
-    const load = () => source.load(targets, loader)
-    const isLimited = connection.failure !== undefined && !loadLimit.isInsideLoad
-    const values = await (isLimited
-      ? loadLimit.run(source.namespace, connection.failure, load, source.waitLimit(targets))
-      : load())
+    const values = await source.loads.run(targets, loader)
     return targets.map(({ key, name }, i) => {
       const { payload, tags, ttlMs } = source.prepareLoaded(key, values[i] as Value)
       if (typeof payload !== 'string') return payload

@@ -47,7 +47,7 @@ interface Flight<Key> extends Miss<Key> {
 export interface Starter<Key, Value> {
   readonly number: number
   readonly loader: Loader<Key, Value>
-  /** False if the store failed when the read began. */
+  /** False if the store failed when the read began, or if the read bypasses the store. */
   readonly hasStore: boolean
   /** Whether the read has already waited for a flight whose outcome it could not use. */
   isRetry: boolean
@@ -78,19 +78,24 @@ export class Flights<Key extends CacheKey, Value> {
   join(misses: readonly Miss<Key>[], { number, loader, hasStore, isRetry }: Starter<Key, Value>): Promise<Outcome>[] {
     const { flights, loadLimit, random } = this.#context
     const started: Flight<Key>[] = []
-    const joined = misses.map((miss) => flights.get(miss.name) ?? this.#create(miss, started))
-    if (loadLimit.isInsideLoad) for (const flight of joined) flight.hurry()
+    const isBackground = loader.isBackground === true
+    const joined = misses.map((miss) => flights.get(miss.name) ?? this.#create(miss, isBackground, started))
+    for (const flight of joined) {
+      // A caller does not wait in the queue of the reloads if its own load would start immediately.
+      const isHeldUp = flight.isBackground && !isBackground && !this.#source.loads.areLimited
+      if (isHeldUp || loadLimit.isInsideLoad) flight.hurry()
+    }
     if (started.length > 0) void this.#run(started, { number, loader, hasStore, isRetry, token: random.claim() })
     return joined.map(({ outcome }) => outcome)
   }
 
-  #create(miss: Miss<Key>, started: Flight<Key>[]): SharedLoad {
+  #create(miss: Miss<Key>, isBackground: boolean, started: Flight<Key>[]): SharedLoad {
     const { flights } = this.#context
     const { promise: hurried, resolve: hurry } = deferred()
     const close = () => void (flights.get(miss.name) === shared && flights.delete(miss.name))
     const { promise: outcome, resolve } = deferred<Outcome>()
     started.push({ ...miss, otherTickets: new Set(), unusableTexts: 0, hurried, close, resolve })
-    const shared: SharedLoad = { outcome, hurry }
+    const shared: SharedLoad = { outcome, isBackground, hurry }
     void outcome.then(close)
     flights.set(miss.name, shared)
     return shared
@@ -152,19 +157,17 @@ export class Flights<Key extends CacheKey, Value> {
   }
 
   async #load(flights: readonly Flight<Key>[], group: Group<Key, Value>, before: Before | undefined): Promise<void> {
-    const { connection, loadLimit, time } = this.#context
+    const { connection, time } = this.#context
     const source = this.#source
     const { loader, token } = group
-    // If `loadLimit` refuses the load, `load` never runs and this number stays infinite. All waiting reads then get the
-    // error. That includes reads that began later: unlike a loaded value, a refusal cannot become outdated through a
-    // write.
+    // If the load gets no slot, it never starts and this number stays infinite. All waiting reads then get the error.
+    // That includes reads that began later: unlike a loaded value, a refusal cannot become outdated through a write.
     let loadedAfter = Number.POSITIVE_INFINITY
     let startMs = 0
-    const load = () => {
+    const onStart = () => {
       loadedAfter = this.#context.reads
       startMs = time.now()
       for (const flight of flights) if (this.#unstorable.has(flight.name)) flight.close()
-      return source.load(flights, loader)
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
@@ -173,15 +176,18 @@ export class Flights<Key extends CacheKey, Value> {
       // The read then retries, which runs the loader again, and so on forever. To break this cycle, when a retry times
       // out, all waiting reads get the error.
       const validUpTo = group.isRetry && error instanceof LoadTimeoutError ? Number.POSITIVE_INFINITY : loadedAfter
-      const failure = { error, loadedAfter: validUpTo, owner: group.number, origin: loader.origin }
+      const failure = {
+        error,
+        loadedAfter: validUpTo,
+        owner: group.number,
+        origin: loader.origin,
+        isOfBatch: failed.length > 1,
+      }
       for (const flight of failed) flight.resolve(failure)
     }
-    const loadInTurn = () => {
-      const limit = { ...source.waitLimit(flights), hurried: Promise.race(flights.map(({ hurried }) => hurried)) }
-      return loadLimit.run(flights[0]?.name ?? '', connection.failure, load, limit)
-    }
-    const isLimited = connection.failure !== undefined || loadLimit.isWarmingUp || flights.some(hasWaited)
-    const values = await (isLimited ? loadInTurn() : load()).catch((error) => fail(flights, error))
+    const hurried = () => Promise.race(flights.map((flight) => flight.hurried))
+    const turn = { isLimited: flights.some(hasWaited), hurried, onStart }
+    const values = await source.loads.run(flights, loader, turn).catch((error) => fail(flights, error))
     if (values === undefined) return
 
     const loadMs = time.now() - startMs

@@ -1,6 +1,6 @@
-// Protects the database during an outage or a warm-up of the cache: at most `maxFallbackLoads` loads run at once. Each
-// running load occupies a slot. A loader may itself read from the cache and cause a nested load. The nested load needs
-// no additional slot.
+// Protects the database: of the loads that loads.ts limits, at most `maxFallbackLoads` run at once. Each running load
+// occupies a slot. A loader may itself read from the cache and cause a nested load. The nested load needs no additional
+// slot.
 
 import { type StoreError, TooManyWaitersError } from '../../core/errors.js'
 import { Fifo } from '../../core/fifo.js'
@@ -10,6 +10,12 @@ import type { Time } from '../time.js'
 const WAITING_MAX = 1_000
 /** The length of the warm-up: the time after an outage or a loss of all entries, when nearly every read is a miss. */
 const WARM_UP_MS = 10_000
+/** A follower whose step takes this long is probably waiting behind loads for a connection of the pool. */
+const STARVED_MS = 2_000
+/** A follower that needs even longer is held up by something else. */
+const ROOM_MS = 10_000
+/** The share of the slots that stays in use meanwhile. By default, that leaves two connections of a pool of ten. */
+const ROOM_SHARE = 0.4
 
 /** A load stops waiting for a slot when `timeoutMs` is over or when `hurried` resolves. */
 export interface WaitLimit {
@@ -19,7 +25,7 @@ export interface WaitLimit {
    * Resolves when a load that occupies a slot needs the result of the waiting load. Each load would then wait for the
    * other. To prevent that deadlock, the waiting load starts at once, even above the limit.
    */
-  readonly hurried?: Promise<void>
+  readonly hurried?: Promise<void> | undefined
 }
 
 export class LoadLimit {
@@ -29,6 +35,7 @@ export class LoadLimit {
   readonly #current = new AsyncSlot<{ running: boolean }>()
   #running = 0
   #warmAtMs = Number.NEGATIVE_INFINITY
+  #roomUntilMs = Number.NEGATIVE_INFINITY
 
   constructor(max: number, time: Time) {
     this.#max = max
@@ -45,6 +52,25 @@ export class LoadLimit {
 
   get isWarmingUp(): boolean {
     return this.#time.now() < this.#warmAtMs
+  }
+
+  get isMakingRoom(): boolean {
+    return this.#time.now() < this.#roomUntilMs
+  }
+
+  /** Runs a step of a follower. If it is slow, fewer loads run until the next step has had time to begin. */
+  async withPriority<Result>(step: () => Promise<Result>): Promise<Result> {
+    let isStarved = false
+    const timer = this.#time.inBackground(STARVED_MS, () => {
+      isStarved = true
+      this.#roomUntilMs = this.#time.now() + ROOM_MS
+    })
+    try {
+      return await step()
+    } finally {
+      timer.cancel()
+      if (isStarved) this.#roomUntilMs = this.#time.now() + STARVED_MS
+    }
   }
 
   warmUp(): void {
@@ -67,15 +93,25 @@ export class LoadLimit {
       const message = `${WAITING_MAX} loads already wait for their turn (maxFallbackLoads), because ${failure.message}`
       throw new TooManyWaitersError(name, WAITING_MAX, message)
     }
-    if (this.#running < this.#max) this.#running++
+    this.#admit()
+    if (this.#running < this.#slots) this.#running++
     else await this.#wait(limit)
     const state = { running: true }
     try {
       return await this.#current.run(state, load)
     } finally {
       state.running = false
-      if (--this.#running < this.#max) this.#waiting.first?.()
+      this.#running--
+      this.#admit()
     }
+  }
+
+  get #slots(): number {
+    return this.isMakingRoom ? Math.ceil(this.#max * ROOM_SHARE) : this.#max
+  }
+
+  #admit(): void {
+    while (this.#waiting.size > 0 && this.#running < this.#slots) this.#waiting.first?.()
   }
 
   /** Waits in the queue. When the promise resolves, `#running` already includes the caller's load. */

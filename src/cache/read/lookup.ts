@@ -13,6 +13,8 @@ import type { Source, Target } from './source.js'
 const KNOWN_ENTRIES_MAX = 10_000
 /** `#knownTags` is also cleared when it holds this many tag names in total. */
 const KNOWN_TAGS_MAX = 50_000
+/** Allows for different clocks when two processes compute a ttl from the time. */
+const SKEW_MS = 1_000
 
 type Texts = ReadonlyMap<string, string | undefined>
 
@@ -98,8 +100,8 @@ export class Lookup<Key extends CacheKey, Value> {
     try {
       const value = this.#source.decode(stored.payload)
       const excessMs = this.#source.hasFunctions
-        ? this.#judgeOnce(target, stored, value)
-        : this.#judge(target, stored, value)
+        ? this.#judgeOnce(target, stored, value, storeNowMs)
+        : this.#judge(target, stored, value, storeNowMs)
       if (Number.isNaN(excessMs)) return undefined
       const entry = excessMs === 0 ? stored : { ...stored, freshUntilMs: stored.freshUntilMs - excessMs }
       return { value, entry, expiredMs: storeNowMs - entry.freshUntilMs }
@@ -114,23 +116,28 @@ export class Lookup<Key extends CacheKey, Value> {
    *
    * An entry is a miss if it lacks a tag that the `tags` option returns, or if its ttl is longer than a fixed `ttlMs`.
    * If `ttlMs` is a function, its result may differ on each call, so a longer ttl does not make the entry a miss. The
-   * entry's ttl is only shortened to the function's result.
+   * entry's ttl is only shortened to the function's result. A function such as `expiresAt - Date.now()` returns less as
+   * the entry ages. So if the result covers the entry's remaining time, the entry's age is not subtracted from it.
    */
-  #judge({ key }: Target<Key>, entry: Entry, value: Value): number {
+  #judge({ key }: Target<Key>, entry: Entry, value: Value, storeNowMs: number): number {
     const source = this.#source
     if (source.options.tags !== undefined && source.tagsOf(key, value).some((tag) => !entry.tags.includes(tag))) {
       return Number.NaN
     }
-    const excessMs = Math.max(0, entry.ttlMs - source.ttlOf(key, value))
-    return excessMs > 0 && typeof source.options.ttlMs !== 'function' ? Number.NaN : excessMs
+    const ttlMs = source.ttlOf(key, value)
+    const excessMs = Math.max(0, entry.ttlMs - ttlMs)
+    if (!(excessMs > 0)) return excessMs
+    if (typeof source.options.ttlMs !== 'function') return Number.NaN
+    const beyondMs = entry.freshUntilMs - storeNowMs - ttlMs
+    return ttlMs > 0 && beyondMs <= SKEW_MS ? Math.max(0, beyondMs) : excessMs
   }
 
   /** Remembers the result of `#judge` for each entry, so that most hits do not call the user's functions. */
-  #judgeOnce(target: Target<Key>, entry: Entry, value: Value): number {
+  #judgeOnce(target: Target<Key>, entry: Entry, value: Value, storeNowMs: number): number {
     const { freshUntilMs, tags } = entry
     const known = this.#judged.get(target.name)
     if (known?.freshUntilMs === freshUntilMs && known.tagCount === tags.length) return known.excessMs
-    const excessMs = this.#judge(target, entry, value)
+    const excessMs = this.#judge(target, entry, value, storeNowMs)
     if (this.#judged.size >= KNOWN_ENTRIES_MAX) this.#judged.clear()
     if (!Number.isNaN(excessMs)) this.#judged.set(target.name, { freshUntilMs, tagCount: tags.length, excessMs })
     return excessMs

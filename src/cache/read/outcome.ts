@@ -24,6 +24,8 @@ export interface Failure {
   /** The number of the read that started the flight, and the function that it passed as its loader. */
   readonly owner: number
   readonly origin: unknown
+  /** Whether the load had several keys, any of which may have caused the error. */
+  readonly isOfBatch: boolean
 }
 
 export type Outcome = Success | Failure
@@ -32,6 +34,8 @@ export type Outcome = Success | Failure
 export interface SharedLoad {
   /** Never rejects. */
   readonly outcome: Promise<Outcome>
+  /** Whether a reload has started the flight. */
+  readonly isBackground: boolean
   /** Lets the load start at once, even if `maxFallbackLoads` loads are already running. */
   hurry(): void
 }

@@ -6,19 +6,12 @@ import { type Entry, startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { epochName, tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
+import { Failures } from './failures.js'
 import { Flights, type Miss, type Starter } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
 import type { Failure, Outcome, Payload, Success } from './outcome.js'
 import { type Loader, perLoad, perRound, type Source, type Target } from './source.js'
 import type { Cached } from './verifier.js'
-
-/**
- * Used with `staleIfErrorMs`. For `FAILING_MS + loadTimeoutMs` after a failed load, the loader counts as failing: reads
- * return expired values without waiting for a load.
- */
-const FAILING_MS = 10_000
-/** While the loader is failing, expired values are reloaded at most once in this interval. */
-const RETRY_MS = 1_000
 
 export interface Answer<Value> {
   readonly value: Value
@@ -42,17 +35,14 @@ export class Reader<Key extends CacheKey, Value> {
   readonly #source: Source<Key, Value>
   readonly #lookup: Lookup<Key, Value>
   readonly #flights: Flights<Key, Value>
-  /**
-   * Set while the loader counts as failing: from a failed load until a load succeeds or `untilMs` is reached. In that
-   * time, a read does not wait for a load if `staleIfErrorMs` allows it to return the expired value.
-   */
-  #failing: { readonly untilMs: number; retryAtMs: number } | undefined
+  readonly #failures: Failures
 
   constructor(context: Context, source: Source<Key, Value>) {
     this.#context = context
     this.#source = source
     this.#lookup = new Lookup(context, source)
     this.#flights = new Flights(context, source, this.#lookup)
+    this.#failures = new Failures(context.time, source.loadTimeoutMs)
   }
 
   read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
@@ -79,21 +69,19 @@ export class Reader<Key extends CacheKey, Value> {
     })
   }
 
+  /** Loads as during an outage of the store: concurrent reads share a load, and nothing is cached. */
+  async readWithoutStore(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    const number = ++this.#context.reads
+    await Promise.resolve() // lets the other reads of this tick begin before the load, so that they can use its value
+    return this.#complete(targets, loader, number, undefined)
+  }
+
   /**
    * A transaction sees uncommitted rows. So the values that it loads are neither cached nor shared with other callers.
    */
-  readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const mayHit = this.#source.options.hitsInTransactions === true && !this.#context.freshness.isBehind()
-    return this.readUncached(targets, loader, mayHit)
-  }
-
-  /** Loads for this caller alone, and caches nothing. */
-  async readUncached(
-    targets: readonly Target<Key>[],
-    loader: Loader<Key, Value>,
-    mayHit = false,
-  ): Promise<Answer<Value>[]> {
+  async readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
     const source = this.#source
+    const mayHit = source.options.hitsInTransactions === true && !this.#context.freshness.isBehind()
     const found = mayHit ? await this.#lookup.find(targets).catch(() => {}) : undefined
     const answers = targets.map(({ name }, i): Answer<Value> | undefined => {
       const hit = found?.hits[i]
@@ -105,7 +93,7 @@ export class Reader<Key extends CacheKey, Value> {
     source.stats.hits += targets.length - misses.length
     source.stats.misses += misses.length
     for (const part of perLoad(loader, misses)) {
-      const values = await source.load(part, loader)
+      const values = await source.loads.runInTransaction(part, loader)
       // Each value is encoded and decoded, so that the caller gets the same result as from a cache hit.
       for (const [i, { key, index }] of part.entries()) {
         answers[index] = this.#answerOf(source.prepareLoaded(key, values[i] as Value).payload)
@@ -114,31 +102,36 @@ export class Reader<Key extends CacheKey, Value> {
     return answers as Answer<Value>[]
   }
 
-  /** Answers a read for which the store lacks a fresh value. `found` is undefined if the store is down. */
+  /** Answers a read for which the store lacks a fresh value. `found` is undefined if the store is not used. */
   async #complete(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
     number: number,
     found: Found<Value> | undefined,
   ): Promise<Answer<Value>[]> {
-    const { stats, options, staleMs } = this.#source
+    const { stats, options } = this.#source
     const { staleWhileRevalidateMs = 0, staleIfErrorMs = 0 } = options
-    if (this.#failing !== undefined && this.#context.time.now() >= this.#failing.untilMs) this.#failing = undefined
-    const usableMs = this.#failing === undefined ? staleWhileRevalidateMs : staleMs
     const read: Read<Key, Value> = { number, loader, hasStore: found !== undefined, isRetry: false, answers: [] }
     const misses: Unanswered<Key>[] = []
     const expired: Unanswered<Key>[] = []
     targets.forEach((target, index) => {
       const hit = found?.hits[index]
-      const hasStale = hit !== undefined && hit.expiredMs < staleIfErrorMs
-      const isUsable = hit !== undefined && hit.expiredMs < usableMs
-      if (isUsable) read.answers[index] = hit
-      if (isFresh(hit)) this.#source.verifier?.onHit(target.key)
-      if (isFresh(hit)) return
-      const list = isUsable ? expired : misses
+      if (hit !== undefined && hit.expiredMs < 0) {
+        read.answers[index] = hit
+        this.#source.verifier?.onHit(target.key)
+        return
+      }
+      const expiredMs = hit?.expiredMs ?? Number.POSITIVE_INFINITY
       // The fields are copied one by one. With `...target`, many concurrent misses of one key would take twice as long.
       const { key, name } = target
-      list.push({ key, name, index, hasStale, unusable: startOf(found?.texts.get(name)) })
+      const miss = { key, name, index, hasStale: expiredMs < staleIfErrorMs, unusable: startOf(found?.texts.get(name)) }
+      if (
+        hit !== undefined &&
+        (expiredMs < staleWhileRevalidateMs || (miss.hasStale && this.#failures.skipsLoad(miss)))
+      ) {
+        read.answers[index] = hit
+        expired.push(miss)
+      } else misses.push(miss)
     })
     stats.hits += targets.length - expired.length - misses.length
     stats.staleHits += expired.length
@@ -155,8 +148,9 @@ export class Reader<Key extends CacheKey, Value> {
     for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
       const outcomes = this.#flights.join(left, read)
       await Promise.all(
-        left.map(async (miss, i) => {
-          const answer = await this.#answer(outcomes[i] as Promise<Outcome>, miss, read)
+        left.map(async (miss, i, all) => {
+          const batch = read.loader.takesMany ? all : [miss]
+          const answer = await this.#answer(outcomes[i] as Promise<Outcome>, miss, batch, read)
           if (answer !== undefined) read.answers[miss.index] = answer
         }),
       )
@@ -168,16 +162,22 @@ export class Reader<Key extends CacheKey, Value> {
   async #answer(
     flight: Promise<Outcome>,
     miss: Unanswered<Key>,
+    batch: readonly Miss<Key>[],
     read: Read<Key, Value>,
   ): Promise<Answer<Value> | undefined> {
+    const startMs = this.#context.time.now()
     if (miss.hasStale && !(await this.#endsInTime(flight))) {
-      const stale = await this.#staleInsteadOf(this.#source.timeoutError([miss]), miss)
+      const stale = await this.#staleInsteadOf(this.#source.timeoutError([miss]), miss, batch, startMs)
       if (stale !== undefined) return stale
     }
     const outcome = await flight
-    if (!('error' in outcome)) return this.#accept(outcome, read)
+    if (!('error' in outcome)) {
+      this.#failures.onSuccess(miss.name)
+      return this.#accept(outcome, read)
+    }
     const isOwn = outcome.owner === read.number
-    const stale = isOwn || !isAbort(outcome.error) ? await this.#staleInsteadOf(outcome.error, miss) : undefined
+    const mayBeStale = isOwn || !isAbort(outcome.error)
+    const stale = mayBeStale ? await this.#staleInsteadOf(outcome.error, miss, batch, startMs) : undefined
     if (stale === undefined && (isOwn || isShared(outcome, read))) throw outcome.error
     return stale
   }
@@ -201,10 +201,10 @@ export class Reader<Key extends CacheKey, Value> {
    * ended after the value was loaded and before this read began.
    */
   async #accept({ payload, loadedAfter, stored }: Success, read: Read<Key, Value>): Promise<Answer<Value> | undefined> {
-    this.#failing = undefined
     const entry = stored !== undefined && read.number <= stored.confirmedAfter ? stored.entry : undefined
     if (read.number <= loadedAfter) return this.#answerOf(payload, entry)
-    if (entry === undefined) return undefined
+    // While a follower is behind, the store lacks invalidations, so its confirmation proves nothing.
+    if (entry === undefined || (!read.hasStore && this.#context.freshness.isBehind())) return undefined
     const epoch = this.#context.epochOf(this.#source.namespace)
     const status = await epoch.current().catch(() => undefined)
     return entry.epoch === status?.epoch ? this.#answerOf(payload, entry) : undefined
@@ -218,42 +218,41 @@ export class Reader<Key extends CacheKey, Value> {
    * Returns the stored value if `staleIfErrorMs` allows it. Reads the entry again, because it may have been invalidated
    * during the load.
    */
-  async #staleInsteadOf(error: unknown, target: Target<Key>): Promise<Answer<Value> | undefined> {
+  async #staleInsteadOf(
+    error: unknown,
+    miss: Miss<Key>,
+    batch: readonly Miss<Key>[],
+    startMs: number,
+  ): Promise<Answer<Value> | undefined> {
     const { staleIfErrorMs = 0 } = this.#source.options
-    const hit = staleIfErrorMs > 0 ? (await this.#lookup.find([target]).catch(() => undefined))?.hits[0] : undefined
+    if (staleIfErrorMs === 0 || this.#context.freshness.isBehind()) return undefined
+    const hit = (await this.#lookup.find([miss]).catch(() => undefined))?.hits[0]
     if (hit === undefined || hit.expiredMs >= staleIfErrorMs) return undefined
     this.#source.stats.staleHits++
-    this.#reportFailure(target.key, error)
+    this.#reportFailure(error, miss, batch, startMs)
     return hit
   }
 
-  #reportFailure(key: Key, error: unknown): void {
-    const { options, loadTimeoutMs } = this.#source
-    const nowMs = this.#context.time.now()
-    if (options.staleIfErrorMs && !isAbort(error)) {
-      this.#failing = { untilMs: nowMs + FAILING_MS + loadTimeoutMs, retryAtMs: nowMs + RETRY_MS }
-    }
-    this.#source.reportFailure(key, error)
+  #reportFailure(error: unknown, miss: Miss<Key>, batch: readonly Miss<Key>[], startMs: number): void {
+    if (!isAbort(error)) this.#failures.add(miss, batch, this.#context.time.now() - startMs)
+    this.#source.reportFailure(miss.key, error)
   }
 
   #revalidate(expired: readonly Miss<Key>[], read: Read<Key, Value>): void {
     const { flights, time } = this.#context
-    // Only one batch is revalidated. Later reads revalidate the other keys.
-    const [misses] = perRound(
-      read.loader,
-      expired.filter(({ name }) => !flights.has(name)),
-    )
-    if (misses === undefined) return
-    if (this.#failing !== undefined) {
-      if (time.now() < this.#failing.retryAtMs) return
-      this.#failing.retryAtMs = time.now() + RETRY_MS
-    }
-    const outcomes = this.#flights.join(misses, read)
-    for (const [i, { key }] of misses.entries()) {
-      void outcomes[i]?.then((outcome) => {
-        if ('error' in outcome) this.#reportFailure(key, outcome.error)
-        else this.#failing = undefined
-      })
+    const { takesMany } = read.loader
+    const startMs = time.now()
+    const idle = expired.filter(({ name }) => !flights.has(name))
+    const loads = this.#failures.dueLoads(idle, takesMany)
+    // Single loads are started together, so that they need only one request for their tickets.
+    for (const misses of takesMany ? loads : [loads.flat()]) {
+      const outcomes = this.#flights.join(misses, read)
+      for (const [i, miss] of misses.entries()) {
+        void outcomes[i]?.then((outcome) => {
+          if ('error' in outcome) this.#reportFailure(outcome.error, miss, takesMany ? misses : [miss], startMs)
+          else this.#failures.onSuccess(miss.name)
+        })
+      }
     }
   }
 }
@@ -264,13 +263,14 @@ const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name 
  * Another read started a load, this read joined it, and the load failed. Returns true if this read gets the error too,
  * and false if this read should try again.
  *
- * If the two reads passed different loaders, this read's own loader might succeed, so this read tries again. But if its
- * second flight fails too, this read gets the error, whichever loader ran. Without that limit, many waiting reads would
- * run their failing loaders one after another.
+ * If the two reads passed different loaders, or if the load had other keys too, this read's own load might succeed. So
+ * this read tries again. But if its second flight fails too, this read gets the error, whichever loader ran. Without
+ * that limit, many waiting reads would run their failing loaders one after another.
  */
 function isShared<Key, Value>(failure: Failure, read: Read<Key, Value>): boolean {
   if (read.number > failure.loadedAfter || isAbort(failure.error)) return false
-  return read.isRetry || failure.origin === read.loader.origin || failure.error instanceof HoldfastError
+  if (read.isRetry || failure.error instanceof HoldfastError) return true
+  return failure.origin === read.loader.origin && !failure.isOfBatch
 }
 
 const isFresh = <Value>(hit: Hit<Value> | undefined): hit is Hit<Value> => hit !== undefined && hit.expiredMs < 0

@@ -1,5 +1,4 @@
-// Calls the functions that the user gave to a namespace, such as its loaders. Checks their results and counts the
-// loads.
+// Wraps the functions that the user gave to a namespace, such as its loaders, and checks their results.
 
 import { Buffer } from 'node:buffer'
 import { checkDuration, checkFunction } from '../../core/checks.js'
@@ -7,15 +6,14 @@ import { InvalidArgumentError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
 import { addReadable, type Reading } from '../../core/telemetry.js'
 import { warn } from '../../core/warnings.js'
-import { runAsLoader } from '../async-slot.js'
 import { decode, encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
 import { LoadTimeoutError, NotCacheableError } from '../errors.js'
-import { copyOfKey, entryNames, keyText, shapeOf, tagText } from '../names.js'
+import { copyOfKey, entryNames, keyInMessage, shapeOf, tagText } from '../names.js'
 import { DURATION_RANGE } from '../options.js'
 import { mistake, report } from '../trouble.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
-import type { WaitLimit } from './load-limit.js'
+import { Loads } from './loads.js'
 import type { Payload } from './outcome.js'
 
 const TTL_MS = 60_000
@@ -34,6 +32,8 @@ export interface Target<Key> {
 export interface Loader<Key, Value> {
   /** Whether `run` takes more than one key. */
   readonly takesMany: boolean
+  /** Set for reloads and verifications, whose loads are always limited. */
+  readonly isBackground?: boolean
   /** The user's function. */
   readonly origin: unknown
   /** Returns the values in the order of the keys. */
@@ -71,6 +71,7 @@ export class Source<Key extends CacheKey, Value> {
     discardedLoads: 0,
     invalidations: 0,
   }
+  readonly loads: Loads<Key, Value>
   readonly nameOf: (key: unknown) => string
   /** Set if the namespace has a `verifyRate`. */
   verifier: { onHit(key: Key): void } | undefined
@@ -81,6 +82,7 @@ export class Source<Key extends CacheKey, Value> {
     this.#context = context
     this.namespace = namespace
     this.options = options
+    this.loads = new Loads(context, this)
     this.nameOf = entryNames(namespace)
     this.loadTimeoutMs = Math.ceil(options.loadTimeoutMs ?? 5_000)
     this.staleMs = Math.floor(Math.max(options.staleWhileRevalidateMs ?? 0, options.staleIfErrorMs ?? 0))
@@ -128,42 +130,6 @@ export class Source<Key extends CacheKey, Value> {
     return new LoadTimeoutError(this.namespace, first === undefined ? '' : first.key, this.loadTimeoutMs, where)
   }
 
-  /** Limits how long a load may wait in the queue of `maxFallbackLoads`: at most `loadTimeoutMs`. */
-  waitLimit(targets: readonly Target<Key>[]): WaitLimit {
-    return { timeoutMs: this.loadTimeoutMs, timeoutError: () => this.timeoutError(targets, 'queue') }
-  }
-
-  /** Calls a loader once, within `loadTimeoutMs`. */
-  async load(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
-    const { time, transactions, hasEventual } = this.#context
-    const where = transactions.isInside ? 'transaction' : undefined
-    const startMs = time.now()
-    const controller = new AbortController()
-    let reject: (error: unknown) => void
-    const timer = time.clock.setTimer(this.loadTimeoutMs, () => {
-      const error = this.timeoutError(targets, where)
-      reject(error)
-      controller.abort(error)
-    })
-    const run = () =>
-      new Promise<Value[]>((resolve, fail) => {
-        reject = fail
-        loader.run(targets, controller.signal).then(resolve, fail)
-      })
-    this.stats.loads++
-    this.#runningLoads++
-    try {
-      return await (hasEventual ? runAsLoader(run) : run())
-    } catch (error) {
-      this.stats.failedLoads++
-      throw error
-    } finally {
-      timer.cancel()
-      this.#runningLoads--
-      this.stats.loadMs += time.now() - startMs
-    }
-  }
-
   /** Throws NotCacheableError if the value cannot be encoded. */
   prepare(key: Key, value: Value): Prepared {
     const { version } = this.options
@@ -189,8 +155,9 @@ export class Source<Key extends CacheKey, Value> {
 
   ttlOf(key: Key, value: Value): number {
     const { ttlMs = TTL_MS } = this.options
-    if (typeof ttlMs === 'function') return checkDuration('the result of ttlMs', ttlMs(value, key), DURATION_RANGE)
-    return isFound(value) ? ttlMs : Math.min(ttlMs, NOT_FOUND_TTL_MS)
+    if (typeof ttlMs !== 'function') return isFound(value) ? ttlMs : Math.min(ttlMs, NOT_FOUND_TTL_MS)
+    const result = ttlMs(value, key)
+    return result < 0 ? 0 : checkDuration('the result of ttlMs', result, DURATION_RANGE)
   }
 
   tagsOf(key: Key, value: Value): string[] {
@@ -252,8 +219,11 @@ export class Source<Key extends CacheKey, Value> {
     }
     const missing = unasked === undefined ? undefined : targets.find(({ name }) => !values.has(name))
     if (missing !== undefined) {
-      const returned = `loadMany of "${this.namespace}" returned the key ${keyText(unasked)}, which it was not asked for`
-      this.#warn(`${returned}, and ${keyText(missing.key)} counts as not found`, 'Return the keys as they were passed')
+      const returned = `loadMany of "${this.namespace}" returned the key ${keyInMessage(unasked)}, which it was not asked for`
+      this.#warn(
+        `${returned}, and ${keyInMessage(missing.key)} counts as not found`,
+        'Return the keys as they were passed',
+      )
     }
     return targets.map(({ name }) => values.get(name) as Value)
   }

@@ -1,10 +1,11 @@
 // Implements `verifyRate`, which finds entries that the application forgot to invalidate. For a random sample of the
 // hits, the verifier loads the value again and compares it with the entry. One mismatch proves nothing: a correct
 // writer may have just committed and be about to invalidate. So a mismatched entry is checked a second time later.
-import { AsyncResource } from 'node:async_hooks'
 import { isDeepStrictEqual } from 'node:util'
+import { detached } from '../async-slot.js'
 import { encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
+import { epochName, tagName } from '../names.js'
 import { report } from '../trouble.js'
 import type { CacheKey } from '../types.js'
 import type { Loader, Source, Target } from './source.js'
@@ -19,12 +20,8 @@ const LAG_MS_MAX = RECHECK_MS / 2
 /** Hits are not sampled while this many keys wait for a check. */
 const PENDING_MAX = 1_000
 const BATCH_MAX = 100
-
-/**
- * Checks run in this async context, which belongs to no caller. Otherwise an ORM would find the transaction of the
- * caller in the context, and run the check inside that transaction.
- */
-const detached = new AsyncResource('HoldfastVerifier')
+/** After a check that took at least `SLOW_MS`, its keys are not sampled for `RECHECK_MS`. */
+const SLOW_MS = 100
 
 /** A valid entry. Its `version` changes when the key is loaded again, even if the value stays the same. */
 export interface Cached {
@@ -57,7 +54,7 @@ export class Verifier<Key extends CacheKey, Value> {
   readonly #namespace: Verified<Key, Value>
   readonly #rate: number
   readonly #queue: Check<Key>[] = []
-  /** The names of the entries that are queued, being checked, or waiting for their second check. */
+  /** The names of the entries that are queued, being checked, waiting for their second check, or pausing. */
   readonly #pending = new Set<string>()
   #isWorking = false
 
@@ -80,20 +77,27 @@ export class Verifier<Key extends CacheKey, Value> {
   #wake(): void {
     if (this.#isWorking) return
     this.#isWorking = true
-    detached.runInAsyncScope(() => this.#context.time.inBackground(0, () => void this.#work()))
+    // In the caller's async context, an ORM would run the check inside the caller's transaction.
+    detached(() => this.#context.time.inBackground(0, () => void this.#work()))
   }
 
   async #work(): Promise<void> {
+    const { time } = this.#context
     while (this.#queue.length > 0) {
       const checks = this.#queue.splice(0, this.#namespace.loader.takesMany ? BATCH_MAX : 1)
+      const startMs = time.now()
       const suspects = await this.#check(checks).catch((error: unknown) => {
         if (!this.#isPaused) this.#source.reportFailure((checks[0] as Check<Key>).key, error)
-        return []
+        return [] as Check<Key>[]
       })
-      for (const { name } of checks) this.#pending.delete(name)
+      const done = checks.filter(({ name }) => !suspects.some((suspect) => suspect.name === name))
+      const release = () => {
+        for (const { name } of done) this.#pending.delete(name)
+      }
+      if (time.now() - startMs < SLOW_MS) release()
+      else time.inBackground(RECHECK_MS, release)
       if (suspects.length === 0) continue
-      for (const { name } of suspects) this.#pending.add(name)
-      this.#context.time.inBackground(RECHECK_MS, () => {
+      time.inBackground(RECHECK_MS, () => {
         this.#queue.unshift(...suspects)
         this.#wake()
       })
@@ -111,9 +115,9 @@ export class Verifier<Key extends CacheKey, Value> {
       return cached !== undefined && isSame(check.suspect ?? cached, cached) ? [{ check, cached }] : []
     })
     if (valid.length === 0) return []
-    const values = await this.#source.load(
+    const values = await this.#source.loads.run(
       valid.map(({ check }) => check),
-      loader,
+      { ...loader, isBackground: true },
     )
     const differing = valid.filter(({ cached }, i) => this.#differs(cached.payload, values[i] as Value))
     if (differing.length === 0) return []
@@ -121,7 +125,7 @@ export class Verifier<Key extends CacheKey, Value> {
     const after = await peek(differing.map(({ check }) => check))
     const suspects: Check<Key>[] = []
     for (const [i, { check, cached }] of differing.entries()) {
-      if (this.#isPaused || !isSame(cached, after[i])) continue
+      if (this.#isPaused || !isSame(cached, after[i]) || this.#awaitsInvalidation(check, cached)) continue
       if (check.suspect === undefined) suspects.push({ ...check, suspect: cached })
       else {
         const { namespace } = this.#source
@@ -137,6 +141,13 @@ export class Verifier<Key extends CacheKey, Value> {
     return suspects
   }
 
+  /** Whether a failed write, which may have committed anyway, has yet to invalidate this entry again. */
+  #awaitsInvalidation({ key, name }: Target<Key>, { payload }: Cached): boolean {
+    const source = this.#source
+    const tags = source.tagsOf(key, source.decode(payload)).map(tagName)
+    return this.#context.invalidator.willRepeat([name, epochName(source.namespace), ...tags])
+  }
+
   /** The texts of equal values can differ: in the order of their fields, or because a codec encrypts. */
   #differs(payload: string, value: Value): boolean {
     const source = this.#source
@@ -149,9 +160,9 @@ export class Verifier<Key extends CacheKey, Value> {
    * That includes the warm-up after an outage, when other processes are still delivering their queued invalidations.
    */
   get #isPaused(): boolean {
-    const { isClosing, connection, loadLimit, invalidator, followers } = this.#context
+    const { isClosing, connection, loadLimit, followers } = this.#context
     if (isClosing || connection.failure !== undefined || loadLimit.isWarmingUp) return true
-    return invalidator.willRepeat(this.#source.namespace) || [...followers].some(({ lagMs }) => lagMs > LAG_MS_MAX)
+    return [...followers].some(({ lagMs }) => lagMs > LAG_MS_MAX)
   }
 }
 

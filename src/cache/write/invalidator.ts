@@ -17,6 +17,8 @@ import type { CacheEvent, CacheKey } from '../types.js'
  * later. So the invalidations of a failed write are sent again after this delay.
  */
 const REPEAT_MS = 10_000
+/** How many loads the reloads of followers run at once. The rest of a pool stays free for callers and followers. */
+const BACKGROUND_RELOADS_MAX = 5
 
 /** An invalidation, with the namespace and key that the user named. */
 export interface Change {
@@ -29,7 +31,7 @@ export interface Change {
    * Reloads keys, and never rejects. All changes of a namespace carry the same function object, so `Invalidator.reload`
    * groups the changes by this field.
    */
-  readonly reload?: ((keys: readonly CacheKey[]) => Promise<void>) | undefined
+  readonly reload?: ((keys: readonly CacheKey[], loadsMax?: number) => Promise<void>) | undefined
   wasCached?: boolean
 }
 
@@ -47,6 +49,8 @@ export class Invalidator {
   readonly #context: InvalidatorContext
   readonly #sending = new Set<Promise<unknown>>()
   readonly #repeats = new Map<Timer, readonly Change[]>()
+  readonly #toReload = new Map<string, Change>()
+  #isReloading = false
 
   constructor(context: InvalidatorContext) {
     this.#context = context
@@ -86,9 +90,22 @@ export class Invalidator {
     }
   }
 
-  async reload(changes: readonly Change[]): Promise<void> {
+  async reload(changes: readonly Change[], loadsMax?: number): Promise<void> {
     const cached = changes.filter(({ wasCached }) => wasCached)
-    for (const [reload, group] of groupBy(cached, (change) => change.reload)) await reload?.(keysOf(group))
+    for (const [reload, group] of groupBy(cached, (change) => change.reload)) await reload?.(keysOf(group), loadsMax)
+  }
+
+  /** Reloads while the follower goes on. A key that changes again before its turn is reloaded once. */
+  reloadInBackground(changes: readonly Change[]): void {
+    for (const change of changes) if (change.wasCached) this.#toReload.set(change.invalidation.name, change)
+    if (this.#isReloading || this.#toReload.size === 0) return
+    this.#isReloading = true
+    const next = [...this.#toReload.values()]
+    this.#toReload.clear()
+    void this.reload(next, BACKGROUND_RELOADS_MAX).then(() => {
+      this.#isReloading = false
+      this.reloadInBackground([])
+    })
   }
 
   repeatLater(changes: readonly Change[]): void {
@@ -97,12 +114,10 @@ export class Invalidator {
     this.#repeats.set(timer, changes)
   }
 
-  /**
-   * Whether `repeatLater` has scheduled an invalidation for this namespace, or for a tag (which any entry may have).
-   */
-  willRepeat(namespace: string): boolean {
+  /** Whether `repeatLater` has scheduled an invalidation of one of these names. */
+  willRepeat(names: readonly string[]): boolean {
     for (const changes of this.#repeats.values())
-      if (changes.some((change) => change.namespace === namespace || change.namespace === '')) return true
+      if (changes.some(({ invalidation }) => names.includes(invalidation.name))) return true
     return false
   }
 

@@ -1,7 +1,7 @@
 // Loads that fail, hang or outlive their ttl, and reads inside transactions, on a virtual clock.
 import { describe, expect, it } from 'vitest'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
-import type { NamespaceOptions } from '../../../src/cache/index.js'
+import type { GetOptions, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -79,29 +79,56 @@ describe('a failed load', () => {
   })
 })
 
-it('the signal of get ends the wait of its caller only', async () => {
+it.each<[string, (rows: Namespace<number, Row | undefined>, options: GetOptions) => Promise<unknown>]>([
+  ['get(key, options)', (rows, options) => rows.get(1, options)],
+  ['get(key, load, options)', (rows, options) => rows.get(1, undefined, options)],
+  ['getMany(keys, options)', (rows, options) => rows.getMany([1], options)],
+])('the signal of %s ends the wait of its caller only', async (_, read) => {
   const { table, rows } = setUp()
   const gate = table.holdNextLoad()
   const controller = new AbortController()
-  const [first, second] = [rows.get(1, undefined, { signal: controller.signal }), rows.get(1)]
+  const [first, second] = [read(rows, { signal: controller.signal }), rows.get(1)]
   await gate.reached
   controller.abort('gone')
   await expect(first).rejects.toBe('gone')
   gate.open()
   expect([await versionOf(second), table.loads]).toEqual([1, 1])
+  await expect(read(rows, { signal: controller.signal })).rejects.toBe('gone')
+  await expect(read(rows, { sginal: controller.signal } as never)).rejects.toThrow('use signal')
+})
+
+it('a promise or a bare signal in place of the loader is rejected', async () => {
+  const { rows } = setUp()
+  for (const mistake of [Promise.resolve(), new AbortController().signal])
+    await expect(rows.get(1, mistake as never)).rejects.toThrow('load must be a function')
+})
+
+it('a ttl that is the time until an expiry lasts until then in every process, and can be negative', async () => {
+  const ttlMs = (): number => expiresAtMs - clock.monoMs()
+  const { clock, table, rows, start } = setUp({ ttlMs })
+  const expiresAtMs = clock.monoMs() + 100_000
+  await rows.get(1)
+  await clock.advance(85_000)
+  await start().rows.get(1)
+  expect(table.loads).toBe(1)
+  await clock.advance(16_000)
+  expect([await versionOf(rows.get(1)), await versionOf(rows.get(1)), table.loads]).toEqual([1, 1, 3])
 })
 
 describe('with staleIfErrorMs', () => {
   const options = { ttlMs: 1_000, staleIfErrorMs: 600_000, loadTimeoutMs: 3_000 }
 
-  it('processes wait for a hung database once and side by side, and then answer at once for all keys', async () => {
+  it('processes wait for a hung database side by side, and after three keys answer at once for all keys', async () => {
     const { clock, rows, start, durations } = setUp(options)
-    await rows.getMany([1, 2])
+    await rows.getMany([1, 2, 3, 4])
     await clock.advance(1_000)
     const all = range(4).map(() => start().rows)
     const read = (id: number) => durations(all.map((one) => () => one.get(id, hang)))
-    expect(await read(1)).toEqual([3_000, 3_000, 3_000, 3_000])
-    for (const id of [1, 2, 1, 2]) expect(await clock.advance(7_000).then(() => read(id))).toEqual([0, 0, 0, 0])
+    for (const id of [1, 2, 3]) {
+      expect(await read(id)).toEqual([3_000, 3_000, 3_000, 3_000])
+      expect(await read(id)).toEqual([0, 0, 0, 0])
+    }
+    for (const id of [1, 4, 1, 4]) expect(await clock.advance(7_000).then(() => read(id))).toEqual([0, 0, 0, 0])
   })
 
   it('a failing database gets one load a second, and reads wait again when it is back', async () => {

@@ -3,6 +3,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { PassThrough } from 'node:stream'
 import { expect, it, vi } from 'vitest'
 import { type CacheOptions, createCache, type NamespaceOptions } from '../../../src/cache/index.js'
+import { sleep } from '../../../src/core/sleep.js'
 import { createLeases } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { seededRandom, VirtualClock } from '../../../src/testing/index.js'
@@ -25,6 +26,8 @@ function world(options: NamespaceOptions<number, Row | undefined> = {}, ofCache:
   }
   return { clock, cache, table, users, forget }
 }
+
+type World = ReturnType<typeof world>
 
 it.each(['eventual', 'read-after-write', 'strong', 'owners'] as const)(
   'with %s, a forgotten invalidation is made up for and reported after 10 s',
@@ -116,7 +119,7 @@ it('a check delays no read, runs alone, and has neither the loader nor the async
   expect(callers).not.toHaveBeenCalled()
 })
 
-it('it pauses while a follower lags, while a failed write has yet to invalidate again, and after close', async () => {
+it('it pauses while a follower lags, and after close', async () => {
   const lagging = world()
   const [changes, gate] = [new PassThrough({ objectMode: true }), new Gate()]
   await lagging.cache.follow(changes, { users: () => gate.pass() })
@@ -125,20 +128,36 @@ it('it pauses while a follower lags, while a failed write has yet to invalidate 
   await lagging.clock.advance(20_000)
   gate.open()
 
-  const failed = world()
-  await failed.forget()
-  await failed.clock.advance(5_000)
-  await failed.users.update(2, () => Promise.reject(new Error('no answer'))).catch(() => {})
-  await failed.clock.advance(20_000)
-
   const closed = world()
   await closed.forget()
   await closed.cache.close()
   await closed.clock.advance(20_000)
-  for (const { cache, table } of [lagging, failed, closed]) {
+  for (const { cache, table } of [lagging, closed]) {
     expect(cache.types()).not.toContain('stale-entry')
     expect(table.loads).toBe(3)
   }
+})
+
+it.each([
+  ['its key', false, ({ users }: World) => users.invalidate(1)],
+  ['its tag', false, ({ cache }: World) => cache.invalidateTag('of 1')],
+  ['its namespace', false, ({ users }: World) => users.clear()],
+  ['another key', true, ({ users }: World) => users.invalidate(2)],
+  ['another tag', true, ({ cache }: World) => cache.invalidateTag('of 2')],
+])('after a failed write of %s, a differing entry is reported: %s', async (_, isReported, invalidate) => {
+  const one = world({ tags: (_, id) => [`of ${id}`] })
+  const failing = () => invalidate(one).then(() => Promise.reject(new Error('no response')))
+  await one.cache.transaction(failing).catch(() => {})
+  await one.forget()
+  await one.clock.advance(10_100)
+  expect(one.cache.types()).toEqual(isReported ? ['stale-entry'] : [])
+})
+
+it('a key whose check was slow is not checked again for 10 s', async () => {
+  const { clock, users } = world({ load: (id) => sleep(clock, 1_000).then(() => ({ id, version: 1, org: 'a' })) })
+  await clock.advanceUntil(users.get(1))
+  for (const _ of range(200)) await users.get(1).then(() => clock.advance(100))
+  expect(users.stats.loads).toBe(3)
 })
 
 it('without a listener it prints a warning that has no value in it', async () => {

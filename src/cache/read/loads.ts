@@ -1,0 +1,100 @@
+// Runs every load of a namespace: for a miss, a reload or a verification, and with or without the store. Applies
+// `loadTimeoutMs`, counts the loads, and decides which of them wait for a slot of `maxFallbackLoads`.
+import { runAsLoader } from '../async-slot.js'
+import type { Context } from '../context.js'
+import type { CacheKey } from '../types.js'
+import { FAILING_MS, GENERAL_FAILURES } from './failures.js'
+import type { Loader, Source, Target } from './source.js'
+
+interface Turn {
+  /** Makes the load wait for a slot even if the cache and the database are healthy. */
+  readonly isLimited?: boolean
+  /** Returns a promise that ends the wait for a slot. See `WaitLimit`. */
+  readonly hurried?: () => Promise<void>
+  readonly onStart?: () => void
+}
+
+export class Loads<Key extends CacheKey, Value> {
+  readonly #context: Context
+  readonly #source: Source<Key, Value>
+  /** The entries whose loads have timed out since the last successful load. */
+  readonly #timedOut = new Set<string>()
+  #successes = 0
+  #overloadedUntilMs = Number.NEGATIVE_INFINITY
+
+  constructor(context: Context, source: Source<Key, Value>) {
+    this.#context = context
+    this.#source = source
+  }
+
+  /** Whether the database needs protection, because the cache answers few reads or the database is slow. */
+  get areLimited(): boolean {
+    const { connection, freshness, loadLimit, time } = this.#context
+    if (connection.failure !== undefined || freshness.isBehind()) return true
+    return loadLimit.isWarmingUp || loadLimit.isMakingRoom || time.now() < this.#overloadedUntilMs
+  }
+
+  run(targets: readonly Target<Key>[], loader: Loader<Key, Value>, turn: Turn = {}): Promise<Value[]> {
+    const { connection, loadLimit } = this.#context
+    const source = this.#source
+    const load = () => {
+      turn.onStart?.()
+      return this.#call(targets, loader, undefined)
+    }
+    if (!turn.isLimited && !loader.isBackground && !this.areLimited) return load()
+    return loadLimit.run(targets[0]?.name ?? '', connection.failure, load, {
+      timeoutMs: source.loadTimeoutMs,
+      timeoutError: () => source.timeoutError(targets, 'queue'),
+      hurried: turn.hurried?.(),
+    })
+  }
+
+  /** Needs no slot. The loads in the slots may be waiting for the connection or the locks of this transaction. */
+  runInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
+    return this.#call(targets, loader, 'transaction')
+  }
+
+  async #call(
+    targets: readonly Target<Key>[],
+    loader: Loader<Key, Value>,
+    where: 'transaction' | undefined,
+  ): Promise<Value[]> {
+    const { time, hasEventual } = this.#context
+    const source = this.#source
+    const startMs = time.now()
+    const successes = this.#successes
+    const controller = new AbortController()
+    let reject: (error: unknown) => void
+    const timer = time.clock.setTimer(source.loadTimeoutMs, () => {
+      if (where === undefined && successes === this.#successes) this.#onTimeout(targets[0]?.name ?? '')
+      const error = source.timeoutError(targets, where)
+      reject(error)
+      controller.abort(error)
+    })
+    const run = () =>
+      new Promise<Value[]>((resolve, fail) => {
+        reject = fail
+        loader.run(targets, controller.signal).then(resolve, fail)
+      })
+    source.stats.loads++
+    try {
+      const values = await (hasEventual ? runAsLoader(run) : run())
+      this.#successes++
+      if (this.#timedOut.size > 0) this.#timedOut.clear()
+      return values
+    } catch (error) {
+      source.stats.failedLoads++
+      throw error
+    } finally {
+      timer.cancel()
+      source.stats.loadMs += time.now() - startMs
+    }
+  }
+
+  /** The query of a load that has timed out usually stays in the pool's queue. Unlimited, such queries pile up. */
+  #onTimeout(name: string): void {
+    if (this.#timedOut.size < GENERAL_FAILURES) this.#timedOut.add(name)
+    if (this.#timedOut.size < GENERAL_FAILURES) return
+    this.#overloadedUntilMs = this.#context.time.now() + FAILING_MS + this.#source.loadTimeoutMs
+  }
+}
