@@ -8,7 +8,7 @@ const ADVICE = {
   transaction:
     'it ran inside a transaction, so it probably waited for a connection of a pool that transactions have used up. ' +
     "Pass get a loader that uses the transaction's client, or give the namespace hitsInTransactions: true",
-  queue: 'it waited behind other loads (maxFallbackLoads), because the cache is down or cold',
+  queue: 'it waited behind other loads (maxFallbackLoads), because the cache is down or cold, or the database is slow',
 }
 
 /** A load took longer than `loadTimeoutMs`. With `loadMany`, `key` is the first of its keys. */

@@ -67,6 +67,11 @@ export class Flights<Key extends CacheKey, Value> {
    * end the same way, so reads do not wait for a load of such an entry that is already running.
    */
   readonly #unstorable = new Set<string>()
+  /**
+   * The entries with such a running load. Reads share every further load. Otherwise each read would be a query, and the
+   * overloaded database would keep all loads slower than the ttl.
+   */
+  readonly #unshared = new Set<string>()
 
   constructor(context: Context, source: Source<Key, Value>, lookup: Lookup<Key, Value>) {
     this.#context = context
@@ -164,10 +169,15 @@ export class Flights<Key extends CacheKey, Value> {
     // That includes reads that began later: unlike a loaded value, a refusal cannot become outdated through a write.
     let loadedAfter = Number.POSITIVE_INFINITY
     let startMs = 0
+    let unshared: readonly Flight<Key>[] = []
     const onStart = () => {
       loadedAfter = this.#context.reads
       startMs = time.now()
-      for (const flight of flights) if (this.#unstorable.has(flight.name)) flight.close()
+      unshared = flights.filter(({ name }) => this.#unstorable.has(name) && !this.#unshared.has(name))
+      for (const flight of unshared) {
+        this.#unshared.add(flight.name)
+        flight.close()
+      }
     }
     const fail = (failed: readonly Flight<Key>[], error: unknown): void => {
       connection.abandon(namesOf(failed.filter(({ grantedAtMs }) => grantedAtMs !== undefined)), token)
@@ -188,6 +198,7 @@ export class Flights<Key extends CacheKey, Value> {
     const hurried = () => Promise.race(flights.map((flight) => flight.hurried))
     const turn = { isLimited: flights.some(hasWaited), hurried, onStart }
     const values = await source.loads.run(flights, loader, turn).catch((error) => fail(flights, error))
+    for (const { name } of unshared) this.#unshared.delete(name)
     if (values === undefined) return
 
     const loadMs = time.now() - startMs

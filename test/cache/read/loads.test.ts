@@ -155,6 +155,17 @@ it('a load that is slower than its ttl delays others by one ttl at first, and th
   expect(await durations([...reads, later])).toEqual([3_000, 3_000, 3_000, 3_000, 3_500])
 })
 
+it('after a load that was slower than its ttl, a crowd of reads causes two loads', async () => {
+  const { clock, rows } = setUp({ ttlMs: 1_000 })
+  const slow = () => sleep(clock, 3_000).then(() => undefined)
+  await clock.advanceUntil(rows.get(1, slow))
+  for (const _ of range(100)) {
+    void rows.get(1, slow)
+    await clock.advance(10)
+  }
+  expect(rows.stats.loads).toBe(1 + 2)
+})
+
 it('a strong write gives up when hung writes keep its key locked for a minute', async () => {
   const { clock, rows } = setUp({ consistency: 'strong', writeTimeoutMs: 10_000 })
   for (const _ of range(20)) rows.update(1, hang).catch(() => {})
