@@ -49,7 +49,7 @@ export function createCache(options: CacheOptions = {}): Cache {
       return context.transactions.run(run)
     },
 
-    follow: (changes, handlers) => follow(context, changes, handlers),
+    follow: (changes, handlers, settings) => follow(context, changes, handlers, settings),
     close,
     [Symbol.asyncDispose]: close,
   }

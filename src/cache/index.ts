@@ -2,7 +2,14 @@
 export type { CacheStore } from './backend/contract.js'
 export { createCache } from './create-cache.js'
 export { LoadTimeoutError, NotCacheableError } from './errors.js'
-export type { ChangedRow, ChangeHandlers, ChangeMessage, ChangeSource, Follower } from './follow/types.js'
+export type {
+  ChangedRow,
+  ChangeHandlers,
+  ChangeMessage,
+  ChangeSource,
+  Follower,
+  FollowOptions,
+} from './follow/types.js'
 export type {
   AmbientTransactions,
   Cache,

@@ -7,7 +7,7 @@ import { isDate, isUint8Array } from 'node:util/types'
 import { InvalidArgumentError } from '../core/errors.js'
 import { isPlainObject } from '../core/options.js'
 import { CACHE_EPOCH } from './backend/contract.js'
-import type { CacheCodec } from './types.js'
+import type { CacheCodec, CacheTypes } from './types.js'
 
 /** The longest key, part of a key, or tag, in characters. */
 const LENGTH_MAX = 8_192
@@ -63,13 +63,25 @@ export function copyOfKey<Key>(key: Key): Key {
 }
 
 /**
- * Returns the "shape" text that is stored in each entry. The text records which `shapeVersion` and codec wrote the
- * entry. If there is no `shapeVersion`, a hash of the codec's source code identifies the codec.
+ * Returns the "shape" text that is stored in each entry. The text records which `shapeVersion`, codec and `types` wrote
+ * the entry. A hash of their source code identifies the codec and the types. The part before `&` is the shape as
+ * Holdfast 0.3 computes it, so that those processes can read the entry.
  */
-export function shapeOf(version: number | string | undefined, codec: CacheCodec | undefined): string {
-  if (version !== undefined) return (codec === undefined ? 'v' : 'c') + escaped('shapeVersion', String(version))
-  if (codec === undefined) return ''
-  return `h${createHash('sha256').update(`${codec.encode} ${codec.decode}`).digest('hex').slice(0, 8)}`
+export function shapeOf(
+  version: number | string | undefined,
+  codec: CacheCodec | undefined,
+  types: CacheTypes,
+): string {
+  const hashOf = (text: string): string => createHash('sha256').update(text).digest('hex').slice(0, 8)
+  const versionText = version === undefined ? undefined : escaped('shapeVersion', String(version))
+  if (codec !== undefined) {
+    const hash = hashOf(`${codec.encode} ${codec.decode}`)
+    return versionText === undefined ? `h${hash}` : `c${versionText}&${hash}`
+  }
+  const codes = Object.entries(types).map(([name, type]) => `${name} ${type.encode} ${type.decode}`)
+  return (
+    (versionText === undefined ? '' : `v${versionText}`) + (codes.length === 0 ? '' : `&${hashOf(codes.sort().join())}`)
+  )
 }
 
 const isRecord = (value: unknown): value is object =>

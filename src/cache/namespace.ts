@@ -176,7 +176,10 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   }
 
   #read(targets: readonly Target<Key>[], fromTable: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const loader = this.#writeBehind?.withJournal(fromTable) ?? fromTable
+    return this.#writeBehind?.read(targets, fromTable, this.#route) ?? this.#route(targets, fromTable)
+  }
+
+  readonly #route = (targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> => {
     if (this.#context.transactions.isInside) return this.#readInTransaction(targets, loader)
     if (this.#context.freshness.isBehind()) return this.#reader.readWithoutStore(targets, loader)
     return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)

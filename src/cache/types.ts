@@ -3,7 +3,7 @@ import type { Clock } from '../core/clock.js'
 import type { Random } from '../core/random.js'
 import type { Partitions } from '../tasks/partitions/types.js'
 import type { CacheStore } from './backend/contract.js'
-import type { ChangeHandlers, ChangeMessage, ChangeSource, Follower } from './follow/types.js'
+import type { ChangeHandlers, ChangeMessage, ChangeSource, Follower, FollowOptions } from './follow/types.js'
 import type { Journal } from './write/journal.js'
 
 declare global {
@@ -90,7 +90,11 @@ export interface Cache {
   /** Wraps a database transaction. Invalidations inside it take effect when it has ended or failed. Can be nested. */
   transaction<Result>(run: () => PromiseLike<Result>): Promise<Result>
   /** Invalidates the rows that change in the database, whichever program changes them. Resolves when it has started. */
-  follow(changes: ChangeSource | AsyncIterable<ChangeMessage>, handlers: ChangeHandlers): Promise<Follower>
+  follow(
+    changes: ChangeSource | AsyncIterable<ChangeMessage>,
+    handlers: ChangeHandlers,
+    options?: FollowOptions,
+  ): Promise<Follower>
   /**
    * Delivers pending invalidations, or rejects after 10 seconds. Ends the work in the background. Your clients stay
    * open.

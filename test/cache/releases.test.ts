@@ -2,21 +2,22 @@
 import { expect, it } from 'vitest'
 import { formatEntry, parseEntry } from '../../src/cache/backend/entry.js'
 import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
-import type { NamespaceOptions } from '../../src/cache/index.js'
+import type { CacheTypes, NamespaceOptions } from '../../src/cache/index.js'
 import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { openCache } from './helpers.js'
 
-type Options = NamespaceOptions<number, string>
+type Options = NamespaceOptions<number, string> & { readonly types?: CacheTypes }
 const plain = { encode: (value: unknown) => `${value}`, decode: (text: string) => text }
 const upperCase = { encode: (value: unknown) => `${value}`.toUpperCase(), decode: (text: string) => text.toLowerCase() }
+const typesWith = (codec: typeof plain): CacheTypes => ({ URL: { class: URL, ...codec } })
 
 /** The last release caches 'old'. Returns the namespace of the next release, whose loader returns 'new'. */
 async function deploy(last: Options, next: Options) {
   const clock = new VirtualClock()
   const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
-  const open = (options: Options, value: string) =>
-    openCache({ store, clock }).namespace('rows', { ttlMs: 600_000, ...options, load: () => value })
+  const open = ({ types = {}, ...options }: Options, value: string) =>
+    openCache({ store, clock, types }).namespace('rows', { ttlMs: 600_000, ...options, load: () => value })
   await open(last, 'old').get(1)
   return { clock, rows: open(next, 'new') }
 }
@@ -29,6 +30,17 @@ it.each<[string, Options, Options]>([
   ['without the codec', {}, { codec: plain }],
   ['without the codec, in the same shapeVersion', { shapeVersion: 1 }, { shapeVersion: 1, codec: plain }],
   ['with another codec', { codec: upperCase }, { codec: plain }],
+  [
+    'with another codec, in the same shapeVersion',
+    { shapeVersion: 1, codec: upperCase },
+    { shapeVersion: 1, codec: plain },
+  ],
+  ['with other types', { types: typesWith(upperCase) }, { types: typesWith(plain) }],
+  [
+    'with other types, in the same shapeVersion',
+    { shapeVersion: 1, types: typesWith(upperCase) },
+    { shapeVersion: 1, types: typesWith(plain) },
+  ],
 ])('an entry that was written %s is a miss, and its replacement is a hit', async (_, last, next) => {
   const { rows } = await deploy(last, next)
   expect([await rows.get(1), await rows.get(1), rows.stats.hits]).toEqual(['new', 'new', 1])
@@ -40,9 +52,9 @@ it.each<[string, Options, Options]>([
   ['with the same fractional ttl', { ttlMs: 1_000.5 }, { ttlMs: 1_000.5 }],
   ['with a copy of the codec', { codec: plain }, { codec: { ...plain } }],
   [
-    'by another build in the same shapeVersion',
-    { shapeVersion: 1, codec: plain },
-    { shapeVersion: '1', codec: upperCase },
+    'with a copy of the types',
+    { shapeVersion: 1, types: typesWith(plain) },
+    { shapeVersion: '1', types: typesWith(plain) },
   ],
 ])('an entry that was written %s is a hit', async (_, last, next) => {
   expect(await (await deploy(last, next)).rows.get(1)).toBe('old')
@@ -60,9 +72,11 @@ it.each(['read-after-write', 'eventual'] as const)(
 
 it('only an entry without a shape has the first format, and a header without a ttl has none', () => {
   const entry = { epoch: 'e', freshUntilMs: 5, ttlMs: 36, version: '7', tags: ['a'], tagVersions: ['9'], payload: '0' }
-  expect(['', 'v2'].map((shape) => formatEntry({ ...entry, shape }))).toEqual([
+  expect(['', 'v2', '&f', 'v2&f'].map((shape) => formatEntry({ ...entry, shape }))).toEqual([
     '1 e 5 9,10 7 a\n0',
     '2 v2 e 5 9,10 7 a\n0',
+    '1 e 5 9,10&f 7 a\n0',
+    '2 v2 e 5 9,10&f 7 a\n0',
   ])
   expect(parseEntry('1 e 5 9 7 a\n0')).toEqual({ ...entry, shape: '', ttlMs: Number.NaN })
 })

@@ -49,7 +49,10 @@ export function encode(value: unknown, codec?: CacheCodec, types: CacheTypes = {
 
 /** Throws if the text is damaged, or needs a codec or a type that is missing. */
 export function decode(text: string, codec?: CacheCodec, types?: CacheTypes): unknown {
-  if (text[0] === CUSTOM && codec !== undefined) return codec.decode(text.slice(1))
+  if (text[0] === CUSTOM) {
+    if (codec === undefined) throw new SyntaxError('the cached value needs the option codec, which is missing')
+    return codec.decode(text.slice(1))
+  }
   if (text[0] !== CONVERTED) return JSON.parse(text)
   const root = JSON.parse(text.slice(1)) as [unknown, Conversion[]]
   for (const [type, ...path] of root[1]) {
@@ -64,6 +67,20 @@ export function decode(text: string, codec?: CacheCodec, types?: CacheTypes): un
   }
   return root[0]
 }
+
+/** Returns what `decode` needs for this text: `codec`, or `class Name` for each of the `types` in it. */
+export function needsOf(text: string): string[] {
+  if (text[0] === CUSTOM) return ['codec']
+  if (text[0] !== CONVERTED || !text.includes(`["${CLASS}`)) return []
+  const [, conversions] = JSON.parse(text.slice(1)) as [unknown, Conversion[]]
+  return [...new Set(conversions.map(([type]) => type).filter((type) => type.startsWith(CLASS)))]
+}
+
+/** Returns the needs (see `needsOf`) that these options meet. */
+export const needsMetBy = (codec: CacheCodec | undefined, types: CacheTypes): string[] => [
+  ...(codec === undefined ? [] : ['codec']),
+  ...Object.keys(types).map((name) => CLASS + name),
+]
 
 function restore(type: string, data: unknown, types: CacheTypes | undefined): unknown {
   if (!type.startsWith(CLASS)) return RESTORE[type as keyof typeof RESTORE](data as never)

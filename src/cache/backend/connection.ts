@@ -102,7 +102,7 @@ export class Connection {
     }
   }
 
-  /** Rejects if queued invalidations cannot be delivered. */
+  /** Rejects if queued invalidations cannot be delivered. Precautions get one attempt, and their loss is only reported. */
   async close(): Promise<void> {
     this.#closed = true
     this.#retry?.cancel()
@@ -110,6 +110,9 @@ export class Connection {
     const { clock } = this.#time
     const endMs = this.#time.now() + CLOSE_MS
     while (this.#delayed.size > 0) {
+      if ([...this.#delayed.values()].every(isPrecaution)) {
+        return this.#sendDelayed().catch((error) => void this.#lose(this.#explain(error)))
+      }
       try {
         // A first connection or a slow server can take longer than `storeTimeoutMs`.
         await this.#sendDelayed(
@@ -171,7 +174,9 @@ export class Connection {
       this.#delayed.set(CACHE_EPOCH, { kind: 'epoch', name: CACHE_EPOCH })
     }
     if (kind === 'end-write') this.#delayed.set(`${name} ${invalidation.token}`, invalidation)
-    else this.#delayed.set(name, { kind: kind === 'replace' ? 'entry' : kind, name })
+    else if (isPrecaution(invalidation) && isPrecaution(this.#delayed.get(name) ?? invalidation)) {
+      this.#delayed.set(name, { ...invalidation })
+    } else this.#delayed.set(name, { kind: kind === 'replace' ? 'entry' : kind, name })
   }
 
   async #sendDelayed(watchdog = this.#watchdog): Promise<void> {
@@ -224,5 +229,7 @@ export class Connection {
     this.#emit({ type: 'store-up', downMs: this.#time.now() - sinceMs })
   }
 }
+
+const isPrecaution = (one: Invalidation): boolean => one.kind === 'entry' && one.isPrecaution === true
 
 const isTimeout = (error: unknown): boolean => error instanceof StoreError && error.cause === undefined

@@ -8,8 +8,19 @@ import { StoreError } from '../../core/errors.js'
 /** The epoch of the whole cache. */
 export const CACHE_EPOCH = '{meta}:epoch'
 
-/** Returns the prefix of an entry's text. `shape` identifies the `shapeVersion` and the codec of the namespace. */
-export const formatOf = (shape: string): string => (shape === '' ? '1 ' : `2 ${shape} `)
+/**
+ * A shape identifies the encoding of an entry. It consists of a name and an optional fingerprint that starts with `&`.
+ * `formatOf` returns the prefix of an entry's text, which contains the name.
+ */
+export function formatOf(shape: string): string {
+  const [name] = shape.split('&')
+  return name === '' ? '1 ' : `2 ${name} `
+}
+
+export const fingerprintOf = (shape: string): string => /&.*/.exec(shape)?.[0] ?? ''
+
+/** The store keeps the entries of at most this many shapes under one name. */
+export const SHAPES_MAX = 4
 
 /** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
 export interface CacheStore {
@@ -30,11 +41,15 @@ export interface Backend extends CacheStore {
    * - The store's `history` (the identity of its data) has changed since the current epoch began.
    * - The store's `history` differs from `seen.history`.
    * - The store's last message number is lower than `seen.sequence`.
+   * - The servers hide their identity, and the connection has broken since the previous call.
    */
   status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus>
   /** Requests a ticket for each entry: the right to load its value and store it. */
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]>
-  /** Stores each entry whose ticket is still valid, and ends the ticket. Returns which entries were stored. */
+  /**
+   * Stores each entry whose ticket is still valid, and ends the ticket. Unexpired entries of other shapes are kept
+   * beside it (see entry.ts). Returns which entries were stored.
+   */
   fill(fills: readonly Fill[]): Promise<boolean[]>
   /** Ends the tickets that were requested with this `token`, so that other processes can load at once. */
   abandon(names: readonly string[], token: string): Promise<void>
@@ -107,6 +122,10 @@ export interface StoreStatus extends Position {
   readonly epochs: readonly string[]
   /** The time on the store's clock. */
   readonly nowMs: number
+  /** Whether a server hides its identity, so that only running processes notice a restart. */
+  readonly isAnonymous?: boolean
+  /** Whether this call has replaced the epoch of the whole cache, because the store may have lost invalidations. */
+  readonly hasCleared?: boolean
 }
 
 export interface Claim {
@@ -171,8 +190,8 @@ export interface Write {
 export const NEXT_WRITER_MS = 100
 
 export type Invalidation =
-  /** Deletes an entry and revokes its ticket. */
-  | { readonly kind: 'entry'; readonly name: string }
+  /** Deletes an entry and revokes its ticket. If `isPrecaution`, no write of the application depends on it. */
+  | { readonly kind: 'entry'; readonly name: string; readonly isPrecaution?: boolean }
   /**
    * Does the same as `entry`, and releases a strong write's lock. Removes the write's marker if `keepMarker` is false.
    */
@@ -185,7 +204,7 @@ export type Invalidation =
 
 /**
  * Offers a newer value for an entry, and revokes the entry's ticket. The store then applies the first rule that fits:
- * 1. If the stored entry has a different `shape` or no row version, it is deleted.
+ * 1. If the stored entry has a different `shape`, several shapes or no row version, it is deleted.
  * 2. If the stored version is higher than `version`, the entry stays unchanged.
  * 3. If the two versions are equal, the entry is deleted.
  * 4. If the stored entry has different tags, or stays fresh for longer than `ttlMs`, it is deleted.

@@ -3,11 +3,17 @@
 //
 // Older versions of Holdfast may use the same store, and they know neither `shape` nor `ttlMs`. These versions must not
 // read or replace an entry that has a shape. So such an entry is written in format 2, which older versions treat as a
-// miss. The ttl is appended to the list of tag versions, because older versions ignore an extra number in that list.
-import { formatOf } from './contract.js'
+// miss. The ttl is appended to the list of tag versions, because older versions ignore an extra number in that list. The
+// shape's fingerprint follows the ttl, where older versions ignore it too.
+//
+// During a deploy, two releases can use different shapes. The store then keeps one entry for each shape in a single
+// text, called a bundle, so that one invalidation from any version deletes them all. A bundle has format 3, followed by
+// `<expiry> <length in bytes> <entry>` for each entry, newest first.
+import { Buffer } from 'node:buffer'
+import { fingerprintOf, formatOf, SHAPES_MAX } from './contract.js'
 
 export interface Entry {
-  /** Identifies the `shapeVersion` and the codec of the namespace. Empty if the namespace has neither. */
+  /** Identifies the `shapeVersion`, the codec and the `types` of the namespace. Empty if it has none of them. */
   readonly shape: string
   /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string
@@ -26,7 +32,7 @@ const HEADER = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
 const NONE: readonly string[] = []
 
 export function formatEntry({ shape, epoch, freshUntilMs, ttlMs, tagVersions, version, tags, payload }: Entry): string {
-  const numbers = [...tagVersions, Math.floor(ttlMs).toString(36)]
+  const numbers = [...tagVersions, Math.floor(ttlMs).toString(36) + fingerprintOf(shape)]
   return `${formatOf(shape)}${epoch} ${freshUntilMs} ${numbers.join()} ${version} ${tags.join()}\n${payload}`
 }
 
@@ -38,7 +44,7 @@ export function parseEntry(text: string | undefined): Entry | undefined {
   const tagVersions = header[6] ? (header[4] as string).split(',') : undefined
   const ttl = tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
   return {
-    shape: header[1] ?? '',
+    shape: (header[1] ?? '') + (ttl?.includes('&') ? fingerprintOf(ttl) : ''),
     epoch: header[2] as string,
     freshUntilMs: Number(header[3]),
     ttlMs: Number.parseInt(ttl as string, 36),
@@ -46,6 +52,54 @@ export function parseEntry(text: string | undefined): Entry | undefined {
     version: header[5] as string,
     tags,
     payload: text.slice(header[0].length),
+  }
+}
+
+/** Returns the entry with this shape from a stored text, which can be a bundle. */
+export function entryOfShape(text: string | undefined, shape: string): Entry | undefined {
+  if (text?.[0] === '3')
+    return partsOf(text)
+      .map(({ text }) => parseEntry(text))
+      .find((entry) => entry?.shape === shape)
+  const entry = parseEntry(text)
+  return entry?.shape === shape ? entry : undefined
+}
+
+/** A text in the store, and its expiry on the store's clock. */
+export interface Expiring {
+  readonly text: string
+  readonly expiresAtMs: number
+}
+
+/**
+ * Returns the text to store for the entry `added`: the entry alone, or a bundle that also has the stored entries of
+ * other shapes. A stored entry that differs only by a missing fingerprint is dropped. It may come from Holdfast 0.3,
+ * which can read `added`, but would overwrite a bundle.
+ */
+export function withOtherShapes(added: Expiring, stored: Expiring | undefined, nowMs: number): Expiring {
+  if (stored === undefined) return added
+  const own = parseEntry(added.text)?.shape ?? ''
+  const others = (stored.text[0] === '3' ? partsOf(stored.text) : [stored]).filter(({ text, expiresAtMs }) => {
+    const shape = parseEntry(text)?.shape ?? own
+    return expiresAtMs > nowMs && shape !== own && shape + fingerprintOf(own) !== own
+  })
+  if (others.length === 0) return added
+  const parts = [added, ...others].slice(0, SHAPES_MAX)
+  return {
+    text: `3 ${parts.map(({ text, expiresAtMs }) => `${expiresAtMs} ${Buffer.byteLength(text)} ${text}`).join('')}`,
+    expiresAtMs: Math.max(...parts.map(({ expiresAtMs }) => expiresAtMs)),
+  }
+}
+
+function partsOf(bundle: string): Expiring[] {
+  const bytes = Buffer.from(bundle)
+  const parts: Expiring[] = []
+  for (let at = 2; ; ) {
+    const [prefix, expiry, length] = /^(\d+) (\d+) /.exec(bytes.toString('latin1', at, at + 40)) ?? []
+    const start = at + (prefix?.length ?? 0)
+    at = start + Number(length)
+    if (prefix === undefined || at > bytes.length) return parts
+    parts.push({ text: bytes.toString('utf8', start, at), expiresAtMs: Number(expiry) })
   }
 }
 

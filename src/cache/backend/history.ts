@@ -7,6 +7,7 @@
 // works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
 // status for a while, even if the application reads nothing.
 import { isPermanent } from '../../core/errors.js'
+import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
 import { REFRESH_MS, type Time } from '../time.js'
 import type { Backend, Position, StoreStatus } from './contract.js'
@@ -17,6 +18,9 @@ import { Watchdog } from './watchdog.js'
  * Sentinel demotes an old primary after about 10 seconds, so 30 seconds are enough.
  */
 const CHECKS = 30_000 / REFRESH_MS
+/** One failover makes a process clear the cache a few times. `CLEARS_MAX` clears within `CLEARS_MS` are reported. */
+const CLEARS_MAX = 10
+const CLEARS_MS = 60_000
 
 export class History {
   readonly #store: Backend
@@ -27,6 +31,8 @@ export class History {
   #loop: Loop | undefined
   #checksLeft = 0
   #closed = false
+  #wasAnonymous = false
+  #clearedAtMs: number[] = []
 
   constructor(store: Backend, time: Time, timeoutMs: number) {
     this.#store = store
@@ -37,6 +43,8 @@ export class History {
   async status(epochNames: readonly string[]): Promise<StoreStatus> {
     const status = await this.#store.status(epochNames, this.#seen)
     this.#seen = status
+    if (status.isAnonymous && !this.#wasAnonymous) this.#warnOfAnonymity()
+    if (status.hasCleared) this.#countClear()
     return status
   }
 
@@ -52,6 +60,28 @@ export class History {
   close(): void {
     this.#closed = true
     this.#stop()
+  }
+
+  #warnOfAnonymity(): void {
+    this.#wasAnonymous = true
+    warn(this.#time.clock, {
+      code: 'HOLDFAST_CACHE_NO_IDENTITY',
+      summary:
+        'INFO of Redis shows neither run_id nor master_replid, so the cache is cleared after each broken connection, and misses a restart or a failover that breaks none',
+      nextStep: 'Allow INFO for this user, or clear the namespaces after a restart or a failover',
+    })
+  }
+
+  #countClear(): void {
+    const nowMs = this.#time.now()
+    this.#clearedAtMs = [...this.#clearedAtMs.filter((atMs) => nowMs - atMs < CLEARS_MS), nowMs]
+    if (this.#clearedAtMs.length < CLEARS_MAX) return
+    this.#clearedAtMs = []
+    warn(this.#time.clock, {
+      code: 'HOLDFAST_CACHE_CLEARED_OFTEN',
+      summary: `the cache was cleared ${CLEARS_MAX} times within a minute, because Redis seemed to restart or fail over`,
+      nextStep: 'Check that all processes reach the same primaries, and that their connections are stable',
+    })
   }
 
   async #check(): Promise<number> {

@@ -21,12 +21,7 @@ import {
   ticketOf,
   type Write,
 } from './contract.js'
-import { formatEntry, parseEntry } from './entry.js'
-
-interface Expiring {
-  readonly text: string
-  readonly expiresAtMs: number
-}
+import { type Expiring, formatEntry, parseEntry, withOtherShapes } from './entry.js'
 
 interface Marker {
   lock: boolean
@@ -93,8 +88,10 @@ export class MemoryCacheStore implements Backend {
     return fills.map(({ name, ticket, text, expiresAtMs }) => {
       if (this.#ticket(name) !== ticket) return false
       this.tickets.delete(name)
-      this.#set(name, text, expiresAtMs)
-      return expiresAtMs > this.#now()
+      const [added, nowMs] = [{ text, expiresAtMs }, this.#now()]
+      const all = expiresAtMs > nowMs ? withOtherShapes(added, this.#get(name), nowMs) : added
+      this.#set(name, all.text, all.expiresAtMs)
+      return expiresAtMs > nowMs
     })
   }
 

@@ -1,11 +1,12 @@
 // `cache.follow`: checks its arguments and starts the follower that suits the source.
 import { InvalidArgumentError } from '../../core/errors.js'
+import { checkOptions } from '../../core/options.js'
 import type { Context } from '../context.js'
 import { checkpointName, Handlers } from './handlers.js'
 import { LogFollower } from './log-follower.js'
 import { StreamFollower } from './stream-follower.js'
 import { reportFailure } from './trouble.js'
-import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
+import type { ChangeDatabase, ChangeHandlers, Follower, FollowOptions } from './types.js'
 
 /**
  * After an iterable of changes has ended, its follower stays open for this long. The follower sends every invalidation
@@ -14,10 +15,17 @@ import type { ChangeDatabase, ChangeHandlers, Follower } from './types.js'
  */
 const AFTER_END_MS = 60_000
 
-export async function follow(context: Context, source: unknown, byTable: ChangeHandlers): Promise<Follower> {
+export async function follow(
+  context: Context,
+  source: unknown,
+  byTable: ChangeHandlers,
+  options: FollowOptions = {},
+): Promise<Follower> {
   context.checkOpen()
-  const handlers = new Handlers(context, byTable)
-  if (Symbol.asyncIterator in Object(source)) {
+  checkOptions(options, ['newRowOnly'])
+  const isStream = Symbol.asyncIterator in Object(source)
+  const handlers = new Handlers(context, byTable, { ...options, mayLackOldRows: isStream })
+  if (isStream) {
     const stream = new StreamFollower(context, source as AsyncIterable<unknown>, handlers)
     const end = stream.run()
     end.catch((cause) => reportFailure(context.events, handlers.tables, cause))

@@ -31,7 +31,7 @@ export function changesIn(message: unknown, schema?: Field): RowChange[] {
 
 function fromCanal({ database, table, type, data, old }: ChangedRow): RowChange[] {
   if (CANAL_CLEARS.includes(type)) return named(database, table, [null])
-  if (type === 'UPDATE' && !old) return withoutOldRow(database, table, 'set binlog_row_image = FULL')
+  if (type === 'UPDATE' && !old) return withoutOldRow(database, table, data ?? [], 'set binlog_row_image = FULL')
   // `old` has only the columns that have changed.
   const rows = (data ?? []).flatMap((row: ChangedRow, i: number) => (old?.[i] ? [{ ...row, ...old[i] }, row] : [row]))
   return named(database, table, rows)
@@ -43,7 +43,8 @@ function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange
   if (op === 't') return named(database, table, [null])
   const [before, after] = debeziumRows(message, schema)
   if ((op === 'u' || op === 'd') && before === undefined) {
-    return withoutOldRow(database, table, 'set REPLICA IDENTITY FULL in Postgres, or capture pre-images in MongoDB')
+    const advice = 'set REPLICA IDENTITY FULL in Postgres, or capture pre-images in MongoDB'
+    return withoutOldRow(database, table, after === undefined ? [] : [after], advice)
   }
   return named(
     database,
@@ -52,14 +53,8 @@ function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange
   )
 }
 
-/**
- * Handles a message that lacks the old row. A cache key may depend on a column's old value, such as the previous email
- * address. That key is unknown, so the whole cache is cleared.
- */
-function withoutOldRow(database: string, table: string, advice: string): RowChange[] {
-  const lost = new Error(`a message for ${table} lacks the old row: ${advice}`)
-  return named(database, table, [null]).map((change) => ({ ...change, lost }))
-}
+const withoutOldRow = (database: string, table: string, rows: readonly ChangedRow[], advice: string): RowChange[] =>
+  named(database, table, rows.length === 0 ? [null] : rows).map((change) => ({ ...change, withoutOldRow: advice }))
 
 const named = (database: string, table: string, rows: readonly (ChangedRow | null)[]): RowChange[] =>
   rows.flatMap((row) => [table, `${database}.${table}`].map((name) => ({ table: name, row })))

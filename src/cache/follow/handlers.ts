@@ -2,12 +2,13 @@
 import { checkFunction } from '../../core/checks.js'
 import type { Timer } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { getOrInsert } from '../../core/maps.js'
 import type { Context } from '../context.js'
-import { CACHE_EPOCH, keyText } from '../names.js'
+import { CACHE_EPOCH, epochName, keyText } from '../names.js'
 import type { Change } from '../write/invalidator.js'
 import { digest } from './digest.js'
 import { reportLost } from './trouble.js'
-import type { ChangeHandlers, RowChange } from './types.js'
+import type { ChangedRow, ChangeHandlers, FollowOptions, RowChange } from './types.js'
 
 /**
  * A timer checks the handlers at this interval. If the same handler call is running at two checks in a row, the handler
@@ -26,8 +27,18 @@ export class Handlers {
   readonly release: string
   readonly #context: Context
   readonly #byTable: ReadonlyMap<string, ChangeHandlers[string]>
+  readonly #newRowOnly: readonly string[]
+  /**
+   * For each table, the namespaces in which its handler has invalidated so far. The empty name stands for a tag.
+   * Undefined if the source always has the old rows.
+   */
+  readonly #touched: Map<string, Set<string>> | undefined
 
-  constructor(context: Context, handlers: ChangeHandlers) {
+  constructor(
+    context: Context,
+    handlers: ChangeHandlers,
+    options: FollowOptions & { readonly mayLackOldRows: boolean },
+  ) {
     this.#context = context
     this.#byTable = new Map(Object.entries(handlers ?? {}))
     this.tables = [...this.#byTable.keys()].sort()
@@ -35,6 +46,16 @@ export class Handlers {
       throw new InvalidArgumentError('handlers', handlers, 'must be an object with a function for each table')
     }
     for (const [table, handler] of this.#byTable) checkFunction(`handlers.${table}`, handler)
+    const { newRowOnly = [] } = options
+    if (!Array.isArray(newRowOnly) || newRowOnly.some((table) => !this.#byTable.has(table))) {
+      throw new InvalidArgumentError(
+        'newRowOnly',
+        newRowOnly,
+        `must be a list of tables that have a handler: ${this.tables.join(', ')}`,
+      )
+    }
+    this.#newRowOnly = newRowOnly
+    this.#touched = options.mayLackOldRows ? new Map() : undefined
     this.release = digest([
       this.tables.map((table) => String(this.#byTable.get(table))),
       [...context.namespaces].sort(),
@@ -50,14 +71,18 @@ export class Handlers {
     const { transactions, events, time } = this.#context
     const progress = { calls: 0, table: '', isGivenUp: false }
     const callAll = async (): Promise<void> => {
-      for (const { table, row, lost } of rows()) {
-        const handler = this.#byTable.get(table)
-        if (handler === undefined || progress.isGivenUp) continue
+      const withoutOldRows = new Map<string, string>()
+      for (const { table, row, lost, withoutOldRow, columns } of rows()) {
+        if (!this.#byTable.has(table) || progress.isGivenUp) continue
         if (lost !== undefined) throw lost
         progress.calls++
         progress.table = table
-        await (row === null ? transactions.submit([CLEAR_ALL]) : handler(row))
+        if (row !== null) await this.#call(table, row, columns)
+        else if (withoutOldRow === undefined) await transactions.submit([CLEAR_ALL])
+        const isEnough = row !== null && this.#newRowOnly.includes(table)
+        if (withoutOldRow !== undefined && !isEnough) withoutOldRows.set(table, withoutOldRow)
       }
+      for (const [table, advice] of withoutOldRows) await this.#clearTouched(table, advice)
     }
     let timer: Timer | undefined
     const callUnlessHung = (): Promise<void> =>
@@ -80,5 +105,51 @@ export class Handlers {
     } finally {
       timer?.cancel()
     }
+  }
+
+  /** Throws if the handler reads a column that was not copied, because it has then invalidated the wrong key. */
+  async #call(table: string, row: ChangedRow, columns: readonly string[] = []): Promise<void> {
+    const { transactions } = this.#context
+    const handler = this.#byTable.get(table) as ChangeHandlers[string]
+    let missing: string | undefined
+    for (const column of columns) {
+      // Two handlers can get the same row. The getter that was defined for the first is not enumerable, and is replaced.
+      if (Object.prototype.propertyIsEnumerable.call(row, column)) continue
+      const get = (): void => {
+        missing ??= column
+      }
+      const set = (value: unknown) => Object.defineProperty(row, column, { value, writable: true, enumerable: true })
+      Object.defineProperty(row, column, { get, set, configurable: true })
+    }
+    const call = async (): Promise<void> => {
+      try {
+        await handler(row)
+      } catch (error) {
+        if (missing === undefined) throw error
+      }
+      if (missing === undefined) return
+      const advice = "list it in the option columns, unless the source leaves out the column's type"
+      throw new Error(`the handler of ${table} reads the column ${missing}, which was not copied: ${advice}`)
+    }
+    if (this.#touched === undefined) return call()
+    const changes = await transactions.collect(call)
+    for (const { namespace } of changes) getOrInsert(this.#touched, table, () => new Set()).add(namespace)
+    await transactions.submit(changes)
+  }
+
+  /**
+   * Handles a message that lacks the old row. A cache key may depend on a column's old value, such as the previous
+   * email address. That key is unknown, so the namespaces that the handler has touched are cleared. A tag can be in any
+   * namespace. After a tag, or if nothing was touched, this method throws, which clears the whole cache.
+   */
+  async #clearTouched(table: string, advice: string): Promise<void> {
+    const { transactions, events } = this.#context
+    const cause = new Error(`a message for ${table} lacks the old row: ${advice}, or list the table in newRowOnly`)
+    const namespaces = [...(this.#touched?.get(table) ?? [])]
+    if (namespaces.length === 0 || namespaces.includes('')) throw cause
+    await transactions.submit(
+      namespaces.map((namespace) => ({ invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace })),
+    )
+    reportLost(events, [table], cause, namespaces)
   }
 }

@@ -35,6 +35,8 @@ export interface ChangeTables {
   repair(when: 'start' | 'later'): Promise<void>
   /** The name that a followed table has in the records, as of the last repair. */
   recordedName(table: string): string | undefined
+  /** All columns of a followed table, as of the last repair. */
+  columnsOf?(table: string): readonly string[] | undefined
   inspect(): Promise<Inspection>
   query(sql: string): Promise<string[][]>
   /**
@@ -56,6 +58,8 @@ export interface Feed {
   observe(state: string): number
   /** Returns whether it has added records. */
   refill(state: string): Promise<boolean>
+  /** Closes the feed's own connection. The next `refill` opens it again. */
+  disconnect(): Promise<void>
   release(): Promise<void>
 }
 
@@ -101,8 +105,19 @@ class SqlLog implements ChangeLog {
     return (await this.#collect(Number(last[0]) + 1))?.position ?? last.join('@')
   }
 
+  /**
+   * A failure can mean that the database is shutting down. Postgres rejects all clients until the feed has confirmed its
+   * changes, which the feed cannot do without the pool. So the feed is disconnected.
+   */
+  read(position: string): Promise<ChangeBatch | undefined> {
+    return this.#read(position).catch(async (error: unknown) => {
+      await this.#database.feed?.disconnect()
+      throw error
+    })
+  }
+
   /** An idle poll is one statement. */
-  async read(position: string): Promise<ChangeBatch | undefined> {
+  async #read(position: string): Promise<ChangeBatch | undefined> {
     const { inbox, log, nowUs, query, feed } = this.#database
     const [number, atUs] = partsOf(position)
     if (await this.#database.isIdleAt?.(number, atUs)) return { changes: [], position, ageMs: 0 }
@@ -186,13 +201,16 @@ class SqlLog implements ChangeLog {
 
   #changesIn(records: string): RowChange[] {
     const names = this.#tables.map((table) => this.#database.recordedName(table))
+    const columns = this.#tables.map((table) => this.#database.columnsOf?.(table))
     const lost = (reason: string): RowChange[] =>
       this.#tables.map((table) => ({ table, row: null, lost: new Error(reason) }))
     try {
       const parsed = parseExactly(records) as [string, ...(ChangedRow | null)[]][]
       if (parsed.some(([name]) => name === '')) return lost(`${this.#database.inbox} was truncated or upgraded`)
       return parsed.flatMap(([name, ...rows]) =>
-        this.#tables.flatMap((table, i) => (names[i] === name ? rows.map((row) => ({ table, row })) : [])),
+        this.#tables.flatMap((table, i) =>
+          names[i] === name ? rows.map((row) => ({ table, row, columns: columns[i] })) : [],
+        ),
       )
     } catch {
       // The parser's message would quote the application's data.

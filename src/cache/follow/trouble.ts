@@ -2,13 +2,20 @@
 import type { Events } from '../../core/events.js'
 import type { CacheEvent } from '../types.js'
 
-export function reportLost(events: Events<CacheEvent>, tables: readonly string[], cause: unknown): void {
+/** `namespaces` is given if only those were cleared. */
+export function reportLost(
+  events: Events<CacheEvent>,
+  tables: readonly string[],
+  cause: unknown,
+  namespaces?: readonly string[],
+): void {
+  const cleared = namespaces?.map((name) => `the namespace "${name}"`).join(' and ') ?? 'the cache'
   events.report(
     { type: 'changes-lost', cause },
     {
       code: 'HOLDFAST_CHANGES_LOST',
       key: tables.join(),
-      summary: `the cache was cleared, because changes of ${tables.join(', ')} may have been missed`,
+      summary: `${cleared} ${(namespaces?.length ?? 1) > 1 ? 'were' : 'was'} cleared, because changes of ${tables.join(', ')} may have been missed`,
       cause,
       nextStep: 'After a migration or a restore, nothing is left to do. If this repeats, fix the cause',
     },

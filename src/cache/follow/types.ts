@@ -14,6 +14,15 @@ export interface ChangeHandlers {
   readonly [table: string]: (row: ChangedRow) => unknown
 }
 
+/** The options of `cache.follow`. */
+export interface FollowOptions {
+  /**
+   * The tables whose handlers need only the new row of an update, because they read only columns that never change. A
+   * message that lacks the old row then clears nothing. Default: none.
+   */
+  readonly newRowOnly?: readonly string[]
+}
+
 /** `{ table, row }`, a message of Canal or Debezium, or an array of these: as an object, or as JSON text or bytes. */
 export type ChangeMessage = object | string | null
 
@@ -38,6 +47,10 @@ export interface RowChange {
   readonly row: ChangedRow | null
   /** Why the changed rows are unknown. Set only if the cause is a problem that should be reported. */
   readonly lost?: unknown
+  /** Set if the message lacks the old row, and says how to get it. `row` is then the new row, or null for a delete. */
+  readonly withoutOldRow?: string
+  /** All columns of the table, if they are known. `row` may have only some of them. */
+  readonly columns?: readonly string[] | undefined
 }
 
 export interface ChangeDatabase extends ChangeSource {

@@ -1,8 +1,8 @@
 // Reads entries from the store and validates them. A valid entry has the current epoch and the current versions of its
-// tags. Its shape (`shapeVersion` and codec), tags and ttl must also agree with the namespace's options in this
+// tags. Its shape (`shapeVersion`, codec and `types`), tags and ttl must also agree with the namespace's options in this
 // process. They can disagree if another version of the application wrote the entry.
 
-import { type Entry, parseEntry } from '../backend/entry.js'
+import { type Entry, entryOfShape } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
@@ -60,8 +60,8 @@ export class Lookup<Key extends CacheKey, Value> {
   validate(targets: readonly Target<Key>[], texts: Texts): Found<Value> | Promise<Found<Value>> {
     const unread: string[] = []
     const entries = targets.map(({ name }) => {
-      const entry = parseEntry(texts.get(name))
-      if (entry?.shape !== this.#source.shape) return undefined
+      const entry = entryOfShape(texts.get(name), this.#source.shape)
+      if (entry === undefined) return undefined
       if (entry.tags.length > 0) this.#collectUnreadTags(name, entry, texts, unread)
       return entry
     })

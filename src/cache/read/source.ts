@@ -13,6 +13,7 @@ import { copyOfKey, entryNames, keyInMessage, shapeOf, tagText } from '../names.
 import { DURATION_RANGE } from '../options.js'
 import { mistake, report } from '../trouble.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
+import { Foreign } from '../write/foreign.js'
 import { Loads } from './loads.js'
 import type { Payload } from './outcome.js'
 
@@ -86,7 +87,7 @@ export class Source<Key extends CacheKey, Value> {
     this.nameOf = entryNames(namespace)
     this.loadTimeoutMs = Math.ceil(options.loadTimeoutMs ?? 5_000)
     this.staleMs = Math.floor(Math.max(options.staleWhileRevalidateMs ?? 0, options.staleIfErrorMs ?? 0))
-    this.shape = shapeOf(options.shapeVersion, options.codec)
+    this.shape = shapeOf(options.shapeVersion, options.codec, context.types)
     const { ttlMs = TTL_MS, tags } = options
     this.hasFunctions = typeof ttlMs === 'function' || tags !== undefined
     this.longestTtlMs = typeof ttlMs === 'function' ? Number.POSITIVE_INFINITY : ttlMs
@@ -142,15 +143,15 @@ export class Source<Key extends CacheKey, Value> {
     }
   }
 
-  /** Like `prepare`, but a value that cannot be encoded is reported, and gets a ttl of 0. */
+  /** Like `prepare`, but a value that cannot be encoded is reported, and gets a ttl of 0, as does a `Foreign`. */
   prepareLoaded(key: Key, value: Value): Prepared<Payload> {
     try {
-      return this.prepare(key, value)
+      if (!(value instanceof Foreign)) return this.prepare(key, value)
     } catch (cause) {
       if (!(cause instanceof NotCacheableError)) throw cause
       report(this.#context.events, { type: 'not-cacheable', namespace: this.namespace, key, cause })
-      return { payload: { uncacheable: value }, shape: this.shape, ttlMs: 0, tags: [], version: '' }
     }
+    return { payload: { uncacheable: value }, shape: this.shape, ttlMs: 0, tags: [], version: '' }
   }
 
   ttlOf(key: Key, value: Value): number {

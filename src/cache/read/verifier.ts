@@ -8,6 +8,7 @@ import type { Context } from '../context.js'
 import { epochName, tagName } from '../names.js'
 import { report } from '../trouble.js'
 import type { CacheKey } from '../types.js'
+import { Foreign } from '../write/foreign.js'
 import type { Loader, Source, Target } from './source.js'
 
 const RECHECK_MS = 10_000
@@ -150,6 +151,7 @@ export class Verifier<Key extends CacheKey, Value> {
 
   /** The texts of equal values can differ: in the order of their fields, or because a codec encrypts. */
   #differs(payload: string, value: Value): boolean {
+    if (value instanceof Foreign) return false
     const source = this.#source
     const loaded = encode(value, source.options.codec, this.#context.types)
     return loaded !== payload && !isDeepStrictEqual(source.decode(loaded), source.decode(payload))

@@ -13,11 +13,16 @@ export interface JournalBackend<Key, Value> extends Journal<Key, Value> {
   readonly saveTimeoutMs: number
   append(scope: JournalScope, entries: readonly JournalEntry[]): Promise<void>
   /** Returns the newest journal entry for each name. Names without an entry are left out. */
-  newest(scope: JournalScope, names: readonly string[]): Promise<JournalEntry[]>
+  newest(scope: JournalScope, names: readonly string[]): Promise<StoredEntry[]>
+  /** Returns the ids of those entries that are still in the journal. */
+  remaining(scope: JournalScope, ids: readonly string[]): Promise<string[]>
   backlog(scope: JournalScope): Promise<Backlog>
   /**
    * Deletes the oldest entries and calls `use` with them, in one transaction. Only one process at a time can take the
    * entries of a scope. Returns whether more entries may be waiting.
+   *
+   * A foreign entry is never taken, and later entries of its name wait for it. If the journal saves only the newest
+   * entry of each name, that entry decides for all entries of the name.
    */
   take(request: Take, use: (tx: never, entries: readonly JournalEntry[]) => Promise<void>): Promise<boolean>
   /** Waits for a running `take`. Then deletes all entries with these names and calls `use`, in one transaction. */
@@ -31,6 +36,8 @@ export interface JournalScope {
   readonly namespace: string
   /** The key prefix of the cache's store, which tells caches apart. Empty for a cache in memory. */
   readonly prefix: string
+  /** The needs of entries that this process meets. An entry with any other need is foreign. */
+  readonly meets: readonly string[]
 }
 
 /** Neither field contains a line break. */
@@ -39,16 +46,26 @@ export interface JournalEntry {
   readonly name: string
   /** A JSON array that starts with the encoded key and the encoded value. A journal may append further elements. */
   readonly text: string
+  /** What a process must have to decode the entry, such as its `shapeVersion`. Entries of Holdfast 0.3 list nothing. */
+  readonly needs: readonly string[]
+}
+
+export interface StoredEntry extends JournalEntry {
+  readonly id: string
 }
 
 export interface Backlog {
   /** The age of the scope's oldest entry. Undefined if the scope has no entry, and 0 if the age is unknown. */
   readonly ageMs: number | undefined
+  /** The scope's oldest foreign entry. The search may be limited to the start of the journal. */
+  readonly foreign: { readonly id: string; readonly needs: readonly string[]; readonly ageMs: number } | undefined
+  /** Whether entries that this process can save may be waiting behind foreign entries. */
+  readonly isBlocked: boolean
   /**
-   * Several caches can share a journal and use the same namespace name. This field is set if the oldest entry of all
-   * those namespaces belongs to another cache.
+   * Several caches can share a journal and use the same namespace name. This field describes the oldest entry of
+   * another cache. `mayBeOwn` is true if this cache has the default owner, and the other differs only in its prefix.
    */
-  readonly foreign: { readonly owner: string; readonly ageMs: number } | undefined
+  readonly other: { readonly owner: string; readonly ageMs: number; readonly mayBeOwn: boolean } | undefined
 }
 
 interface Request extends JournalScope {
@@ -62,6 +79,8 @@ export interface Take extends Request {
   readonly except: readonly string[]
   /** Whether to wait if another process is saving. */
   readonly wait: boolean
+  /** Returns how long `use` may wait for a locked row of these entries. Default: very briefly. */
+  lockTimeoutMs?(entries: readonly JournalEntry[]): number | undefined
 }
 
 export interface Drop extends Request {

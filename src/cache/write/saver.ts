@@ -6,13 +6,13 @@ import type { Events } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
 import { addReadable, type Reading } from '../../core/telemetry.js'
 import { withTimeLimit } from '../../core/time-limit.js'
-import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
 import { keyInMessage } from '../names.js'
 import type { Target } from '../read/source.js'
 import type { Time } from '../time.js'
 import type { CacheEvent, CacheKey } from '../types.js'
 import type { Backlog, JournalBackend, JournalEntry, JournalScope } from './journal.js'
+import { warnOfLeft, warnOfStranded } from './stranded.js'
 import type { Transactions } from './transactions.js'
 
 /** If `save` fails for an entry, the entry is retried after `RETRY_ROUNDS * everyMs`. */
@@ -27,10 +27,21 @@ const FAILURES_PER_ROUND = 100
 const LOCKED_MS = 2_000
 const LOCKED_RETRY_MS = 100
 /**
- * Several caches can share one journal. If another cache's entries stay unsaved for this long, a warning is printed.
- * Probably a key prefix or a schema was changed, and no process saves the entries under the old name.
+ * A row that other writers keep busy is never free, so its save has to wait for its turn. These are the lock timeouts
+ * of successive retries. Such a retry saves one key, so it holds no other key's row and rarely deadlocks.
  */
-const STRANDED_MS = 600_000
+const LOCK_WAITS_MS = [200, 800, 3_000]
+/** Other keys wait too. So after such a retry, no key gets a longer lock timeout for this many times its duration. */
+const LOCK_WAIT_FACTOR = 2
+/** The journal is inspected this long after the start, and then at this interval, if `everyMs` is longer. */
+const FIRST_LOOK_MS = 1_000
+const LOOK_MS = 10_000
+/**
+ * If two releases with different shapes write the same key, they have to take turns to save its entries. So while
+ * another release is saving, the pause between two rounds is at most `TURN_MS`.
+ */
+const TURN_MS = 50
+const TURNS_END_MS = 5_000
 
 interface SaverContext {
   readonly time: Time
@@ -49,6 +60,8 @@ interface Failure<Key> extends Target<Key> {
   readonly cause: unknown
   /** When the first of its consecutive failures happened. */
   readonly sinceMs: number
+  /** How many of its consecutive failures were lock conflicts. */
+  readonly conflicts: number
   /** Undefined once the retry is due. */
   retryAtMs: number | undefined
 }
@@ -76,6 +89,12 @@ export class Saver<Key extends CacheKey, Value> {
   #mayRetry = true
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
   #oldestMs: number | undefined
+  /** The result of the last look at the journal. */
+  #backlog: Backlog | undefined
+  #takesTurnsUntilMs = 0
+  #waitsForLocksFromMs = 0
+  /** When the next round is due. */
+  #saveAtMs: number
 
   constructor(
     context: SaverContext,
@@ -88,8 +107,9 @@ export class Saver<Key extends CacheKey, Value> {
     this.#scope = scope
     this.#entries = entries
     this.#limit = journal.maxEntries
-    this.#loop = new Loop(context.time, () => this.#saveAll({ wait: false }).then(() => journal.everyMs))
-    this.#loop.startAfter(journal.everyMs)
+    this.#saveAtMs = context.time.now() + journal.everyMs
+    this.#loop = new Loop(context.time, () => this.#step())
+    this.#loop.startAfter(Math.min(journal.everyMs, FIRST_LOOK_MS))
     addReadable(this)
   }
 
@@ -108,19 +128,43 @@ export class Saver<Key extends CacheKey, Value> {
     await this.#unlessClosed(() => appended).catch(() => {})
     await this.#loop.stop()
     await this.#saveAll({ wait: true })
-    while (!timeUp.aborted && locked().length > 0) {
+    while (!timeUp.aborted && (locked().length > 0 || this.#backlog?.isBlocked)) {
       await sleep(this.#context.time.clock, LOCKED_RETRY_MS, { signal: timeUp })
       if (!timeUp.aborted) await this.#saveAll({ wait: true })
     }
     for (const { key, cause } of locked()) this.#report(key, cause)
+    if (this.#backlog?.isBlocked) warnOfLeft(this.#context.time.clock, this.#scope)
     this.#oldestMs = undefined
+  }
+
+  /** Returns the pause before the next step. */
+  async #step(): Promise<number> {
+    const { time } = this.#context
+    const { everyMs } = this.#journal
+    // A failure of an extra look is not reported, because the next round reports it.
+    if (everyMs > FIRST_LOOK_MS && time.now() < this.#saveAtMs) await this.#look().catch(() => {})
+    else {
+      await this.#saveAll({ wait: false })
+      const pauseMs = time.now() < this.#takesTurnsUntilMs ? Math.min(everyMs, TURN_MS) : everyMs
+      this.#saveAtMs = time.now() + pauseMs
+    }
+    return Math.max(0, Math.min(this.#saveAtMs - time.now(), LOOK_MS))
+  }
+
+  async #look(): Promise<Backlog> {
+    const { time } = this.#context
+    const backlog = await this.#unlessClosed(() => this.#journal.backlog(this.#scope))
+    this.#oldestMs = backlog.ageMs === undefined ? undefined : time.now() - backlog.ageMs
+    warnOfStranded(time.clock, this.#scope, backlog, this.#backlog === undefined)
+    const isMoving = backlog.foreign?.id !== this.#backlog?.foreign?.id
+    if (backlog.isBlocked && isMoving) this.#takesTurnsUntilMs = time.now() + TURNS_END_MS
+    this.#backlog = backlog
+    return backlog
   }
 
   async #saveAll({ wait }: { readonly wait: boolean }): Promise<void> {
     try {
-      const backlog = await this.#unlessClosed(() => this.#journal.backlog(this.#scope))
-      this.#oldestMs = backlog.ageMs === undefined ? undefined : this.#context.time.now() - backlog.ageMs
-      this.#warnOfStranded(backlog)
+      const backlog = await this.#look()
       if (backlog.ageMs === undefined) return await this.#forgetFailures()
       for (let failures = 0; failures < FAILURES_PER_ROUND; ) {
         const result = await this.#saveBatch(wait)
@@ -142,8 +186,14 @@ export class Saver<Key extends CacheKey, Value> {
     const timedOut = (): StoreError => saveTimedOut(saveTimeoutMs)
     let taken: Target<Key>[] = []
     let hadLock = false
+    let waitsForLock = false
+    const lockTimeoutMs = (entries: readonly JournalEntry[]): number | undefined => {
+      const ms = this.#lockTimeoutMs(entries)
+      waitsForLock = ms !== undefined
+      return ms
+    }
     const take = (signal: AbortSignal): Promise<boolean> =>
-      this.#journal.take({ ...this.#scope, limit, except, wait, signal }, async (tx, entries) => {
+      this.#journal.take({ ...this.#scope, limit, except, wait, signal, lockTimeoutMs }, async (tx, entries) => {
         hadLock = true
         taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.keyOf(entry) }))
         await this.#save(tx, entries)
@@ -174,7 +224,16 @@ export class Saver<Key extends CacheKey, Value> {
       if (taken.length > 1) return 'more'
       this.#setAside(first, cause, tookMs)
       return 'set-aside'
+    } finally {
+      if (waitsForLock) this.#waitsForLocksFromMs = time.now() + LOCK_WAIT_FACTOR * (time.now() - startMs)
     }
+  }
+
+  #lockTimeoutMs([first, ...others]: readonly JournalEntry[]): number | undefined {
+    const conflicts = this.#failures.get(first?.name ?? '')?.conflicts ?? 0
+    if (conflicts === 0 || others.length > 0 || this.#context.time.now() < this.#waitsForLocksFromMs) return undefined
+    const ms = LOCK_WAITS_MS[Math.min(conflicts, LOCK_WAITS_MS.length) - 1] as number
+    return Math.min(ms, Math.ceil(this.#journal.saveTimeoutMs / 2))
   }
 
   /** Returns the names of the keys whose retry is not due. */
@@ -207,10 +266,16 @@ export class Saver<Key extends CacheKey, Value> {
 
   #setAside(target: Target<Key>, cause: unknown, tookMs: number): void {
     const nowMs = this.#context.time.now()
-    const sinceMs = this.#failures.get(target.name)?.sinceMs ?? nowMs
+    const { sinceMs = nowMs, conflicts = 0 } = this.#failures.get(target.name) ?? {}
     const isLocked = this.#isLocked(cause)
     const pauseMs = Math.max(isLocked ? LOCKED_RETRY_MS : RETRY_ROUNDS * this.#journal.everyMs, RETRY_FACTOR * tookMs)
-    this.#failures.set(target.name, { ...target, cause, sinceMs, retryAtMs: nowMs + pauseMs })
+    this.#failures.set(target.name, {
+      ...target,
+      cause,
+      sinceMs,
+      conflicts: isLocked ? conflicts + 1 : 0,
+      retryAtMs: nowMs + pauseMs,
+    })
     if (!isLocked || nowMs - sinceMs >= LOCKED_MS) this.#report(target.key, cause)
   }
 
@@ -234,7 +299,7 @@ export class Saver<Key extends CacheKey, Value> {
     const { namespace } = this.#scope
     if (targets.length === 0) return
     await this.#context.transactions.submit(
-      targets.map(({ key, name }) => ({ invalidation: { kind: 'entry', name }, namespace, key })),
+      targets.map(({ key, name }) => ({ invalidation: { kind: 'entry', name, isPrecaution: true }, namespace, key })),
     )
   }
 
@@ -260,17 +325,6 @@ export class Saver<Key extends CacheKey, Value> {
         nextStep: 'Unsaved values stay in the journal and are retried. Fix the cause, or replace or delete the value',
       },
     )
-  }
-
-  #warnOfStranded({ foreign }: Backlog): void {
-    if (foreign === undefined || foreign.ageMs < STRANDED_MS) return
-    const [namespace, owner] = [JSON.stringify(this.#scope.namespace), JSON.stringify(foreign.owner)]
-    warn(this.#context.time.clock, {
-      code: 'HOLDFAST_JOURNAL_STRANDED',
-      key: namespace,
-      summary: `values of ${namespace} that belong to the cache ${owner} have been unsaved for ten minutes or more`,
-      nextStep: `Start that cache. If this cache has replaced it, give postgresJournal the option owner: ${owner}`,
-    })
   }
 }
 

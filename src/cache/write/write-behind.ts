@@ -7,9 +7,12 @@ import { withTimeLimit } from '../../core/time-limit.js'
 import { decode, encode } from '../backend/codec.js'
 import { BATCH_MAX } from '../backend/connection.js'
 import type { Context } from '../context.js'
+import { keyInMessage } from '../names.js'
+import type { Answer } from '../read/reader.js'
 import type { Loader, Source, Target } from '../read/source.js'
 import type { CacheKey } from '../types.js'
-import type { JournalBackend, JournalEntry, JournalScope } from './journal.js'
+import { Foreign, needsMet, needsOfEntry, notSaved, SaveWatcher, unmet } from './foreign.js'
+import type { JournalBackend, JournalEntry, JournalScope, StoredEntry } from './journal.js'
 import { type EntryReader, Saver, saveTimedOut } from './saver.js'
 
 const APPEND_CHARACTERS = 4 * 2 ** 20
@@ -19,6 +22,9 @@ const DELETE_RETRY_MS = 100
 
 /** Runs a write and then invalidates its keys. */
 type Update<Key> = (keys: readonly Key[], write: () => Promise<void>) => Promise<void>
+
+/** Reads through the cache. */
+type Read<Key, Value> = (targets: readonly Target<Key>[], loader: Loader<Key, Value>) => Promise<Answer<Value>[]>
 
 interface Append<Key> {
   readonly keys: Set<Key>
@@ -36,6 +42,9 @@ export class WriteBehind<Key extends CacheKey, Value> {
   readonly #entries: EntryReader<Key, Value>
   /** The running deletes, by entry name. A later `set` of the key waits for the delete. The promises never reject. */
   readonly #deletes = new Map<string, Promise<void>>()
+  readonly #watcher: SaveWatcher
+  /** The names for which a read has seen a foreign entry get saved, each with the number of such reads. */
+  readonly #wantsRow = new Map<string, number>()
   #nextAppend: Append<Key> | undefined
   #appended: Promise<void> = Promise.resolve()
   #dropped: Promise<unknown> = Promise.resolve()
@@ -45,7 +54,12 @@ export class WriteBehind<Key extends CacheKey, Value> {
     this.#source = source
     this.#journal = source.options.writeBehind as JournalBackend<Key, Value>
     this.#update = update
-    this.#scope = { namespace: source.namespace, prefix: context.storePrefix }
+    this.#scope = {
+      namespace: source.namespace,
+      prefix: context.storePrefix,
+      meets: needsMet(source.options, context.types),
+    }
+    this.#watcher = new SaveWatcher(context.time, this.#journal, this.#scope)
     this.#entries = {
       keyOf: ({ text }) => decode(JSON.parse(text)[0]) as Key,
       valueOf: ({ text }) => source.decode(JSON.parse(text)[1]),
@@ -67,7 +81,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
     const deleting = this.#deletes.get(name)
     if (deleting !== undefined) return deleting.then(() => this.set({ key, name }, value))
     const { options } = this.#source
-    const entry = { name, text: JSON.stringify([encode(key), this.#source.prepare(key, value).payload]) }
+    const { payload } = this.#source.prepare(key, value)
+    const entry = { name, text: JSON.stringify([encode(key), payload]), needs: needsOfEntry(options, payload) }
     // Two kinds of write cannot share a batch with other callers. With `consistency: 'strong'`, a write takes its own
     // lock. Inside a transaction, a write belongs to the caller's transaction.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {
@@ -109,8 +124,41 @@ export class WriteBehind<Key extends CacheKey, Value> {
   }
 
   /**
+   * Reads keys through `read`. If a key's newest entry is foreign, waits until that entry is saved, and reads again. The
+   * wait is outside of the load, so that it holds no ticket and delays no other key's load.
+   */
+  async read(
+    targets: readonly Target<Key>[],
+    fromTable: Loader<Key, Value>,
+    read: Read<Key, Value>,
+  ): Promise<Answer<Value>[]> {
+    const loader = this.withJournal(fromTable)
+    const answers = await read(targets, loader)
+    const waiting = answers.flatMap(({ value }, i) =>
+      value instanceof Foreign ? [{ ...(targets[i] as Target<Key>), i, entry: value.entry }] : [],
+    )
+    // The result of a background load reaches no caller.
+    if (waiting.length === 0 || loader.isBackground) return answers
+    await this.#untilSaved(waiting)
+    // The other release may have written again. The row is still new enough for this read, which began earlier.
+    this.#countWanted(waiting, 1)
+    const again = await read(
+      waiting.map(({ key, name }) => ({ key, name })),
+      loader,
+    ).finally(() => this.#countWanted(waiting, -1))
+    for (const [place, { key, name, i }] of waiting.entries()) {
+      const answer = again[place] as Answer<Value>
+      if (!(answer.value instanceof Foreign)) answers[i] = answer
+      else answers[i] = answer.value.row ?? ((await this.read([{ key, name }], fromTable, read))[0] as Answer<Value>)
+    }
+    return answers
+  }
+
+  /**
    * Makes a loader read the journal first, and then the database. If the database came first, a value could move from
    * the journal to the database between the two queries. Both queries would then miss that value.
+   *
+   * For a key whose newest entry is foreign, the loader returns a `Foreign` in place of a value.
    */
   withJournal(loader: Loader<Key, Value>): Loader<Key, Value> {
     const run = async (targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]> => {
@@ -118,13 +166,40 @@ export class WriteBehind<Key extends CacheKey, Value> {
         this.#scope,
         targets.map(({ name }) => name),
       )
-      const values = new Map(unsaved.map((entry) => [entry.name, this.#entries.valueOf(entry)]))
-      const others = targets.filter(({ name }) => !values.has(name))
+      const values = new Map<string, Value | Foreign>()
+      for (const entry of unsaved) {
+        const isForeign = unmet(this.#scope, entry.needs).length > 0
+        values.set(entry.name, isForeign ? new Foreign(entry) : this.#entries.valueOf(entry))
+      }
+      const others = targets.filter(
+        ({ name }) => !values.has(name) || (values.get(name) instanceof Foreign && this.#wantsRow.has(name)),
+      )
       const loaded = others.length === 0 ? [] : await loader.run(others, signal)
-      for (const [i, { name }] of others.entries()) values.set(name, loaded[i] as Value)
+      for (const [i, { name }] of others.entries()) {
+        const [found, value] = [values.get(name), loaded[i] as Value]
+        values.set(name, found instanceof Foreign ? new Foreign(found.entry, { value }) : value)
+      }
       return targets.map(({ name }) => values.get(name) as Value)
     }
     return { ...loader, run }
+  }
+
+  #untilSaved(waiting: readonly { readonly key: Key; readonly entry: StoredEntry }[]): Promise<void> {
+    const { namespace, loadTimeoutMs: ms } = this.#source
+    const unsaved = new Set(waiting.map(({ entry }) => entry))
+    const timedOut = (): StoreError => {
+      const { key, entry } = (waiting.find(({ entry }) => unsaved.has(entry)) ?? waiting[0]) as (typeof waiting)[0]
+      return notSaved(`${keyInMessage(key)} of "${namespace}"`, unmet(this.#scope, entry.needs), ms)
+    }
+    return withTimeLimit(this.#context.time.clock, { ms, timedOut }, (signal) => this.#watcher.drain(unsaved, signal))
+  }
+
+  #countWanted(targets: readonly Target<Key>[], change: number): void {
+    for (const { name } of targets) {
+      const count = (this.#wantsRow.get(name) ?? 0) + change
+      if (count === 0) this.#wantsRow.delete(name)
+      else this.#wantsRow.set(name, count)
+    }
   }
 
   #newAppend(): Append<Key> {

@@ -99,6 +99,37 @@ describe('following an iterable', () => {
     expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, events])
   })
 
+  const [UPDATE, INSERT] = [debezium('u', 'null', '{"id":2}'), debezium('c', 'null', '{"id":9}')]
+  it.each<[string, ChangeMessage[], string, string[]]>([
+    ['an update clears the namespace of its handler', [UPDATE], 'key', ['users']],
+    ['a Canal update clears the namespace of its handler', [canal('UPDATE', '[{"id":"2"}]')], 'key', ['users']],
+    ['a delete clears the namespace that the handler touched before', [INSERT, debezium('d')], 'key', ['users']],
+    ['an update clears everything if the handler has ever used a tag', [INSERT, UPDATE], 'tag', ['users', 'others']],
+    ['an update clears everything if the handler has touched nothing', [UPDATE], 'nothing', ['users', 'others']],
+    ['an update clears nothing with newRowOnly', [UPDATE], 'newRowOnly', []],
+    ['a delete clears the namespace despite newRowOnly', [UPDATE, debezium('d')], 'newRowOnly', ['users']],
+  ])('without the old row, %s', async (_, messages, kind, cleared) => {
+    const { cache, table, users } = await setup()
+    const others = cache.namespace('others', { load: table.load })
+    await Promise.all([users.get(2), others.get(1)])
+    for (const id of [1, 2]) table.write(id)
+    const handlers = {
+      users: ({ id }: ChangedRow) =>
+        kind !== 'nothing' && (kind === 'tag' && id === 9 ? cache.invalidateTag('a') : users.invalidate(id)),
+      others: () => others.invalidate(5),
+    }
+    const stream = streamOf([{ table: 'others', row: {} }, ...messages])
+    await (await cache.follow(stream, handlers, { newRowOnly: kind === 'newRowOnly' ? ['users'] : [] })).done
+    const versions = await Promise.all([users.get(1), others.get(1), users.get(2)].map(versionOf))
+    expect(versions).toEqual([...['users', 'others'].map((name) => (cleared.includes(name) ? 2 : 1)), 2])
+    expect(cache.types()).toEqual(cleared.length > 0 ? ['changes-lost'] : [])
+  })
+
+  it('rejects a table in newRowOnly that has no handler', async () => {
+    const following = openCache().follow(streamOf(), { users() {} }, { newRowOnly: ['user'] })
+    await expect(following).rejects.toThrow('tables that have a handler: users')
+  })
+
   it.each([
     ['org.apache.kafka.connect.data.Decimal', 'B1g=', 18.8],
     ['org.apache.kafka.connect.data.Decimal', '/w==', -0.01],

@@ -3,6 +3,7 @@ import type { Pool, PoolClient } from 'pg'
 import postgresJs from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
+import { systemClock } from '../../../src/core/clock.js'
 import { type PostgresJournalOptions, postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -47,6 +48,7 @@ async function lockRow({ pool }: World, id: number): Promise<PoolClient> {
 it.each(['prefix', 'schema', 'owner'])(
   'two caches that differ in their %s keep their entries apart',
   async (difference) => {
+    printedWarnings()
     const world = await newWorld()
     await world.pool.query('create schema other; create table other.items (like items including all)')
     const otherPool = difference === 'schema' ? pgPool(world.url, { options: '-c search_path=other' }) : world.pool
@@ -79,21 +81,53 @@ it('an entry of version 0.2, which has no owner, is read and saved', async () =>
   expect(await world.load(1)).toBe(7)
 })
 
-it('old entries of a cache with another prefix are reported with the option that saves them', async () => {
+it('entries of another prefix are reported at the start, and those of another owner when they are old', async () => {
   const [world, printed] = [await newWorld(), printedWarnings()]
   await itemsOf(openCache(), world.pool, { everyMs: AT_CLOSE }).set(1, 7)
-  const saveWith = async (options: Options) => {
-    const cache = world.newCache()
+  const openWith = (options: Options) => {
+    const cache = openCache({ store: redisCacheStore(world.client), clock: { ...systemClock } })
     itemsOf(cache, world.pool, options)
-    await cache.close()
+    return cache
   }
-  await saveWith({})
+  await openWith({ owner: 'other' }).close()
   expect(printed).toEqual([])
+  const next = openWith({ everyMs: AT_CLOSE })
+  const warning = expect.stringMatching(/^HOLDFAST_JOURNAL_STRANDED: .*"items".*owner: "@public"/)
+  expect(await waitUntil('the warning', () => printed[0])).toEqual(warning)
+  await next.close()
   await world.pool.query("update holdfast_journal set entry = regexp_replace(entry, ',[0-9]{13},', ',1000,')")
-  await saveWith({})
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_JOURNAL_STRANDED: .*"items".*owner: "@public"/)])
-  await saveWith({ owner: '@public' })
+  await openWith({ owner: 'other' }).close()
+  expect(printed).toEqual([warning, warning])
+  await openWith({ owner: '@public' }).close()
   expect(await world.load(1)).toBe(7)
+})
+
+it('each retry of a locked row waits longer for it, and a batch waits only briefly', async () => {
+  const world = await newWorld()
+  const timeouts: string[] = []
+  const items = itemsOf(world.newCache(), world.pool, {
+    async save(tx, entries) {
+      timeouts.push(`${entries.length}: ${(await tx.query('show lock_timeout')).rows[0].lock_timeout}`)
+      if (!timeouts.includes('1: 3s')) throw Object.assign(new Error('locked'), { code: '55P03' })
+      if (entries.length > 0) await upsert(tx, entries)
+    },
+  })
+  await Promise.all([items.set(1, 1), items.set(2, 1)])
+  await waitUntil('both values', async () => (await world.count('items where n = 1')) === 2)
+  expect(timeouts).toEqual(expect.arrayContaining(['2: 50ms', '1: 50ms', '1: 3s']))
+  expect(timeouts.filter((one) => one.startsWith('2') && one !== '2: 50ms')).toEqual([])
+})
+
+it('after the Redis client has quit, close saves and resolves, unless an invalidation of the application is lost', async () => {
+  const world = await newWorld()
+  const [first, second] = [world.newCache(), createCache({ store: redisCacheStore(world.client), onEvent() {} })]
+  await itemsOf(first, world.pool, { everyMs: AT_CLOSE }).set(1, 1)
+  const items = itemsOf(second, world.pool, { everyMs: AT_CLOSE, owner: 'second' })
+  await world.client.quit()
+  await first.close()
+  expect([await world.load(1), first.types().at(-1)]).toEqual([1, 'invalidations-lost'])
+  await items.set(2, 1)
+  await expect(second.close()).rejects.toThrow('undelivered')
 })
 
 it('a locked row holds up its own key only, is printed, and is saved after its lock', async () => {

@@ -61,12 +61,12 @@ it('concurrent calls of set share commits, and close saves all of them in order'
 it('saving one batch of a long journal reads only that batch, even if the table has no statistics', async () => {
   const world = await newWorld()
   const journal = postgresJournal(world.pool, { save: async () => {} }) as JournalBackend<number, number>
-  const scope = { namespace: 'items', prefix: '' }
+  const scope = { namespace: 'items', prefix: '', meets: [] }
   await journal.newest(scope, ['creates the table'])
   await world.pool.query('alter table holdfast_journal set (autovacuum_enabled = false)')
   await journal.append(
     scope,
-    range(20_000).map((n) => ({ name: `${n}`, text: '["0","0"]' })),
+    range(20_000).map((n) => ({ name: `${n}`, text: '["0","0"]', needs: [] })),
   )
   let read = 0
   await journal.take(

@@ -67,7 +67,8 @@ const FEATURES: Record<string, (client: PostgresClient) => () => Promise<unknown
   },
   journal(client) {
     const journal = postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>
-    return () => journal.append({ namespace: 'n', prefix: '' }, [{ name: 'k', text: '["k","v"]' }])
+    return () =>
+      journal.append({ namespace: 'n', prefix: '', meets: [] }, [{ name: 'k', text: '["k","v"]', needs: [] }])
   },
   changes(client) {
     let opening: ReturnType<ChangeDatabase['open']> | undefined

@@ -1,10 +1,14 @@
 // Reads INFO and the relevant settings of a Redis server. Any of these commands may be forbidden for this user.
 // Settings are read by name, because `CONFIG GET *` would return passwords.
+import { isUnavailable } from '../../../stores/redis/driver/failure.js'
+import { historyIdOf } from '../../../stores/redis/driver/identity.js'
 import type { Send } from './client.js'
 
 export interface ServerReading {
   /** The lines of INFO; undefined when it is forbidden. */
   readonly info: ReadonlyMap<string, string> | undefined
+  /** The identity by which a cache notices restarts. Empty if the server hides it. */
+  readonly identity?: string
   /** A setting; undefined when it cannot be read, or the server does not know it. */
   setting(name: string): string | undefined
 }
@@ -29,7 +33,8 @@ const SETTINGS = [
 export async function readServer(send: Send): Promise<ServerReading> {
   const [info, ...values] = await Promise.all([readInfo(send), ...SETTINGS.map((name) => readSetting(send, name))])
   const settings = new Map(SETTINGS.map((name, place) => [name as string, values[place]]))
-  return { info, setting: (name) => settings.get(name) }
+  const identity = await historyIdOf((section) => send('info', section))
+  return { info, identity, setting: (name) => settings.get(name) }
 }
 
 const readInfo = (send: Send) => ifAllowed(async () => linesOf(String(await send('info'))))
@@ -51,7 +56,7 @@ export async function ifAllowed<Value>(read: () => Promise<Value>): Promise<Valu
   try {
     return await read()
   } catch (error) {
-    if (isForbidden(error)) return undefined
+    if (isUnavailable(error)) return undefined
     throw error
   }
 }
@@ -64,11 +69,3 @@ export function fieldsOf(reply: unknown): Map<string, string> {
   for (let place = 0; place + 1 < reply.length; place += 2) fields.set(String(reply[place]), String(reply[place + 1]))
   return fields
 }
-
-/**
- * Whether the error means that the server forbids the command. Some managed services block a command with an ACL.
- * Others reply that the command is unknown.
- */
-const isForbidden = (error: unknown): boolean =>
-  error instanceof Error &&
-  /^(NOPERM|ERR unknown (sub)?command|ERR Unknown|ERR .*not (allowed|supported|permitted))/i.test(error.message)

@@ -39,10 +39,10 @@ const role: Check = ({ info }) => {
   return finding('role', `replica of ${info.get('master_host')}:${info.get('master_port')}`, ['G1'], problem(advice))
 }
 
-const identity: Check = ({ info }) => {
-  if (['run_id', 'master_replid'].some((field) => /[^0]/.test(info?.get(field) ?? ''))) return undefined
+const identity: Check = (reading) => {
+  if (reading.identity !== '') return undefined
   const advice =
-    'a cache can miss a restart or a failover, and return invalidated values until their ttl ends: allow INFO, or clear its namespaces afterwards'
+    'a cache can miss a restart or a failover that breaks none of its connections, and return invalidated values until their ttl ends: allow INFO, or clear its namespaces afterwards'
   return finding('identity', 'INFO shows neither run_id nor master_replid', [], note(advice))
 }
 

@@ -136,6 +136,10 @@ export class Replication implements Feed {
   async release(): Promise<void> {
     // If this process reads the slot again later, its lag is counted from this moment.
     this.#completeAtMs = this.#clock.monoMs()
+    await this.disconnect()
+  }
+
+  async disconnect(): Promise<void> {
     await this.#streaming?.stream.close()
   }
 

@@ -18,7 +18,18 @@ import type { PostgresClient } from '../driver/client.js'
 import { codeOf } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
-import { appendSql, backlogSql, dropSql, newestSql, ownerSql, tableSql, takeSql } from './sql.js'
+import {
+  appendSql,
+  backlogSql,
+  dropSql,
+  needsIn,
+  newestSql,
+  ownerSql,
+  remainingSql,
+  tableSql,
+  takeSql,
+  textOf,
+} from './sql.js'
 
 /**
  * How long a transaction of the journal waits for a lock that the application holds. If the journal and the application
@@ -154,24 +165,43 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
         appendSql(table, ownerOf(scope), own.lockKey(`append ${scope.namespace}`)),
         scope.namespace,
         entries.map(({ name }) => name).join('\n'),
-        entries.map(({ text }) => text).join('\n'),
+        entries.map(textOf).join('\n'),
       )
     },
 
-    newest: async (scope, names) => (await query(newestSql(table, ownerOf(scope)), names.join('\n'))).map(entryOf),
+    async newest(scope, names) {
+      const rows = await query(newestSql(table, ownerOf(scope)), names.join('\n'))
+      return rows.map((row) => ({ ...entryOf(row), id: row[2] as string }))
+    },
+
+    remaining: async ({ namespace }, ids) => (await query(remainingSql(table), namespace, ids.join('\n'))).flat(),
 
     async backlog(scope) {
-      const rows = await query(backlogSql(table, ownerOf(scope)), scope.namespace)
-      const [mine, other] = ['own', 'foreign'].map((kind) => rows.find((row) => row[0] === kind))
-      return { ageMs: mine && Number(mine[1]), foreign: other && { ageMs: Number(other[1]), owner: other[2] ?? '' } }
+      const rows = await query(backlogSql(table, ownerOf(scope)), scope.namespace, JSON.stringify(scope.meets))
+      const find = (label: string) => rows.find((row) => row[0] === label)
+      const sibling = options.owner === undefined ? find('sibling') : undefined
+      const [mine, foreign, other] = [find('own'), find('foreign'), sibling ?? find('other')]
+      return {
+        ageMs: mine && Number(mine[1]),
+        foreign: foreign && {
+          ageMs: Number(foreign[1]),
+          needs: JSON.parse(foreign[3] as string),
+          id: foreign[4] as string,
+        },
+        isBlocked: !coalesce && foreign !== undefined && find('readable') !== undefined,
+        other: other && { ageMs: Number(other[1]), owner: other[2] ?? '', mayBeOwn: other === sibling },
+      }
     },
 
     async take(request, use) {
-      const { namespace, limit, except } = request
+      const { namespace, meets, limit, except } = request
       const hasMore = await whileLocked(request, async (tx, executor) => {
         const sql = takeSql(table, ownerOf(request), limit, coalesce)
-        const rows = await textRows(executor, sql, namespace, except.join('\n'))
-        await use(tx, rows.map(entryOf))
+        const rows = await textRows(executor, sql, namespace, JSON.stringify(meets), except.join('\n'))
+        const entries = rows.map(entryOf)
+        const lockTimeoutMs = request.lockTimeoutMs?.(entries)
+        if (lockTimeoutMs !== undefined) await executor.query(`set local lock_timeout = ${lockTimeoutMs}`)
+        await use(tx, entries)
         return Number(rows[0]?.[2]) === limit
       })
       return hasMore === true
@@ -192,4 +222,4 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   return journal
 }
 
-const entryOf = ([name = '', text = '']: readonly string[]): JournalEntry => ({ name, text })
+const entryOf = ([name = '', text = '']: readonly string[]): JournalEntry => ({ name, text, needs: needsIn(text) })

@@ -1,13 +1,27 @@
 // The table and statements of the journal, which holds the unsaved values of a write-behind cache.
 //
-// An entry is the JSON array `[key, value, addedAtMs, [owner]]`. The owner names the cache that wrote the entry, and is
-// encoded in hex. The owner has no column of its own, because adding a column to an existing table needs a lock, and
-// rights that the application's role may lack. Holdfast 0.2 reads and writes only `[key, value]`. Every owner treats
-// such an entry as its own.
+// An entry is the JSON array `[key, value, [needs], addedAtMs, [owner]]`. The owner names the cache that wrote the entry,
+// and is encoded in hex. The needs say what decoding the entry requires. They stand between two tabs, which occur
+// nowhere else in the text. Neither has a column of its own, because adding a column to an existing table needs a lock,
+// and rights that the application's role may lack.
+//
+// Holdfast 0.3 writes no needs, so every process of the owner saves its entries. Holdfast 0.2 writes only
+// `[key, value]`, and every owner treats such an entry as its own.
+import type { JournalEntry } from '../../../cache/write/journal.js'
 import { linesOf } from '../driver/cache-tables.js'
 import { literal } from '../driver/names.js'
 
 const NOW_MS = '(extract(epoch from clock_timestamp()) * 1000)::bigint'
+/** How many of a namespace's oldest entries are searched for an entry that this process does not save. */
+const SEARCHED_MAX = 1_000
+
+export const textOf = ({ text, needs }: JournalEntry): string => `${text.slice(0, -1)},\t${JSON.stringify(needs)}\t]`
+
+export const needsIn = (text: string): string[] => JSON.parse(text.split('\t')[1] ?? '[]')
+
+const NEEDS = "coalesce(nullif(split_part(entry, chr(9), 2), ''), '[]')"
+/** Whether all needs of an entry are in the JSON array `$2`. */
+const IS_READABLE = `(${NEEDS}::jsonb <@ (select $2::text::jsonb))`
 
 /** Matches the name `wanted`. The index is on the hash of the name, because an index entry has a size limit. */
 const IS_WANTED = 'hashtextextended(name, 0) = hashtextextended(wanted, 0) and name = wanted'
@@ -42,21 +56,33 @@ export const appendSql = (table: string, owner: string, lockKey: string): string
     unnest(${linesOf('$2')}, ${linesOf('$3')}) with ordinality as added (name, entry, place) order by place`
 
 export const newestSql = (table: string, owner: string): string =>
-  `select name, entry from unnest(${linesOf('$1')}) wanted,
-  lateral (select name, entry from ${table} where ${IS_WANTED} and ${belongsTo(owner)} order by id desc limit 1) newest`
+  `select name, entry, id::text from unnest(${linesOf('$1')}) wanted,
+  lateral (select name, entry, id from ${table} where ${IS_WANTED} and ${belongsTo(owner)} order by id desc limit 1) newest`
+
+export const remainingSql = (table: string): string =>
+  `select id::text from ${table} where namespace = $1 and id = any(${linesOf('$2')}::bigint[])`
 
 /**
- * The statement returns up to two rows. Each row describes one entry in three columns: a label, the entry's age in ms,
- * and the entry's owner. The row labelled `own` describes the oldest entry of `owner`. The row labelled `foreign`
- * describes the oldest entry of the whole namespace, and appears only if another owner wrote that entry.
+ * Each row of the result describes one entry: a label, the entry's age in ms, its owner, its needs and its id. The labels are:
+ * - `own`: the oldest entry of `owner`.
+ * - `foreign`: the oldest entry of `owner` that this process cannot read.
+ * - `readable`: the oldest entry of `owner` that this process can read.
+ * - `other`: the oldest entry of another owner.
+ * - `sibling`: the oldest entry of another owner whose name ends in the current schema.
  */
 export function backlogSql(table: string, owner: string): string {
-  const oldest = (condition: string): string =>
-    `select entry from ${table} where namespace = $1 and ${condition} order by id limit 1`
-  return `select kind, coalesce(${NOW_MS} - found[1]::bigint, 0), convert_from(decode(found[2], 'hex'), 'UTF8')
+  const inSchema = `(select encode(convert_to('@' || coalesce(current_schema(), ''), 'UTF8'), 'hex') || '"]]')`
+  const first = (label: string, condition: string): string =>
+    `(select '${label}', id, entry from head where ${condition} order by id limit 1)`
+  return `with head as (select id, entry from ${table} where namespace = $1 order by id limit (select ${SEARCHED_MAX}))
+  select kind, coalesce(${NOW_MS} - found[1]::bigint, 0), convert_from(decode(found[2], 'hex'), 'UTF8'),
+    ${NEEDS} as needs, id::text
   from (
-    select 'own' as kind, entry from (${oldest(belongsTo(owner))}) own
-    union all select 'foreign', entry from (${oldest('true')}) other where not ${belongsTo(owner)}
+    (select 'own' as kind, id, entry from ${table} where namespace = $1 and ${belongsTo(owner)} order by id limit 1)
+    union all ${first('foreign', `${belongsTo(owner)} and not ${IS_READABLE}`)}
+    union all ${first('readable', `${belongsTo(owner)} and ${IS_READABLE}`)}
+    union all ${first('other', `not ${belongsTo(owner)}`)}
+    union all ${first('sibling', `not ${belongsTo(owner)} and right(entry, length(${inSchema})) = ${inSchema}`)}
   ) entries, regexp_match(right(entry, 2000), ',([0-9]+),[[]"([0-9a-f]*)"]]$') found`
 }
 
@@ -65,14 +91,25 @@ export function backlogSql(table: string, owner: string): string {
  * queue, so the statement leaves the planner little choice. It deletes rows by `ctid` instead of by a join. It also
  * hides the limit in a subquery. If the planner saw the limit and believed the table to be smaller than that, it would
  * read and sort the whole journal.
+ *
+ * A name is skipped if the entry that has to be saved next is foreign. That is its oldest entry, or with `coalesce` its
+ * newest. Without `coalesce`, a name's entries are taken up to the first foreign one. The lower limit for the id keeps
+ * the lookup from visiting deleted rows that Postgres has not vacuumed yet.
  */
 export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
   const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`
+  const beforeForeign = `(select address, bool_and(readable) over (partition by name order by id) as is_next from oldest) runs
+    where is_next`
+  const nextIsReadable = `(select ${IS_READABLE} from ${table}
+      where hashtextextended(name, 0) = hashtextextended(candidate.name, 0) and name = candidate.name
+        and id >= (select id from ${table} where namespace = $1 order by id limit 1) and ${belongsTo(owner)}
+      order by id ${coalesce ? 'desc' : ''} limit 1)`
   return `with oldest as (
-    select ctid as address, name from ${table}
-    where namespace = $1 and name <> all(${linesOf('$2')}) and ${belongsTo(owner)} order by id limit (select ${limit})
+    select ctid as address, id, name, ${IS_READABLE} as readable from ${table} candidate
+    where namespace = $1 and name <> all(${linesOf('$3')}) and ${belongsTo(owner)} and ${nextIsReadable}
+    order by id limit (select ${limit})
   ), taken as (
-    delete from ${table} where ctid = any(array(select address from ${coalesce ? ofSameNames : 'oldest'})) returning *
+    delete from ${table} where ctid = any(array(select address from ${coalesce ? ofSameNames : beforeForeign})) returning *
   )
   select name, entry, (select count(*) from oldest)
   from ${coalesce ? '(select distinct on (name) * from taken order by name, id desc) newest' : 'taken'} order by id`

@@ -7,7 +7,7 @@
 //   it is not a fencing token. The field's value is the time at which the marker expires.
 // - `lock` names the write that has locked the entry.
 // - `next` names the first write that is waiting for the lock.
-import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX } from '../../../cache/backend/contract.js'
+import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX, SHAPES_MAX } from '../../../cache/backend/contract.js'
 import { scriptOf } from '../leases/scripts.js'
 
 const HELPERS = `
@@ -48,18 +48,6 @@ local function prune(writes, now)
 end
 `
 
-/**
- * A server's identity is its run id plus its replication id. The run id changes with a restart. The replication id
- * changes with a promotion, or with a restore from another server. If a server hides both ids, its identity is empty.
- */
-const IDENTITY = `
-local function field(section, name)
-  local info = redis.pcall('INFO', section)
-  return type(info) == 'string' and string.match(info, name .. ':0*(%x*)') or ''
-end
-local identity = field('server', 'run_id') .. field('replication', 'master_replid')
-`
-
 /** The epoch of a namespace expires if no process has read it for this long. */
 const EPOCH_MS = 30 * 86_400_000
 
@@ -70,29 +58,30 @@ const EPOCH_MS = 30 * 86_400_000
  * - The epoch of the whole cache.
  * - The epochs to read.
  *
- * Arguments: the identities of a Cluster's primaries, the history that the caller last saw, and the message number that
- * the caller last saw.
+ * Arguments: the servers' identity, another form of that identity, the history that the caller last saw, the message
+ * number that the caller last saw, and whether the caller suspects a restart.
  *
  * The script must also work at maxmemory, where Redis refuses SET but allows DEL. Once Redis has allowed a script's
  * first write, it allows all further writes of that script. So a DEL comes before each SET.
  */
-const STATUS = `${IDENTITY}
+const STATUS = `
 local sequence = call('GET', KEYS[1])
 if not sequence then
   call('DEL', KEYS[1])
   sequence = startCounter(KEYS[1])
 end
-local history = identity .. ARGV[1]
-if history ~= '' then history = string.sub(redis.sha1hex(history), 1, 16) end
-local hasMoved = ARGV[2] ~= '' and ARGV[2] ~= history
-local lostMessages = ARGV[3] - sequence
-if history ~= '' and (hasMoved or call('GET', KEYS[2]) ~= history) then
-  call('DEL', KEYS[3])
+local function digest(identity) return identity == '' and '' or string.sub(redis.sha1hex(identity), 1, 16) end
+local history, stored = digest(ARGV[1]), call('GET', KEYS[2])
+local hasMoved = ARGV[3] ~= '' and ARGV[3] ~= history
+local lostMessages = ARGV[4] - sequence
+local cleared = 0
+if history ~= '' and (hasMoved or (stored ~= history and stored ~= digest(ARGV[2]))) then
+  cleared = call('DEL', KEYS[3])
   call('SET', KEYS[2], history)
-elseif lostMessages > 0 and lostMessages < ${SAME_COUNTER_MAX} then
-  call('DEL', KEYS[3])
+elseif ARGV[5] == 'true' or (lostMessages > 0 and lostMessages < ${SAME_COUNTER_MAX}) then
+  cleared = call('DEL', KEYS[3])
 end
-local answer = { digits(clock()), sequence, history }
+local answer = { digits(clock()), sequence, history, cleared }
 for i = 4, #KEYS do
   local key, isOfCache = KEYS[i], KEYS[i] == KEYS[3]
   local epoch = call('GET', key)
@@ -101,7 +90,7 @@ for i = 4, #KEYS do
     call('DEL', key)
     if isOfCache then call('SET', key, epoch) else call('SET', key, epoch, 'PX', '${EPOCH_MS}') end
   end
-  answer[i] = epoch
+  answer[i + 1] = epoch
 end
 return answer
 `
@@ -116,7 +105,7 @@ local now, own, answers = clock(), ARGV[1] .. ' ', {}
 for i = 1, #KEYS / 3 do
   local load, unusable = KEYS[3 * i - 1], ARGV[2 + i]
   local text, ticket = unpack(call('MGET', KEYS[3 * i - 2], load))
-  if text and string.find(text, '^[12] ') and (unusable == '' or not startsWith(text, unusable)) then
+  if text and string.find(text, '^[123] ') and (unusable == '' or not startsWith(text, unusable)) then
     answers[i] = { 'cached', text }
   elseif prune(KEYS[3 * i], now) then
     answers[i] = { 'writing' }
@@ -130,20 +119,53 @@ end
 return answers
 `
 
+/** Does the same as `withOtherShapes` in cache/backend/entry.ts. Returns the text to store and its expiry. */
+const BUNDLE = `
+local function shapeOf(text)
+  local format = string.match(text, '^1 ') or string.match(text, '^2 %S+ ')
+  return format, format and string.match(text, '^%S+ %d+ [^ &]*(%S*) ', #format + 1)
+end
+local function withOtherShapes(entry, added, expiry, now)
+  local stored = call('MGET', entry)[1]
+  if not stored then return added, expiry end
+  local format, fingerprint = shapeOf(added)
+  local parts, last = {}, tonumber(expiry)
+  local function keep(text, expiresAt)
+    local other, otherPrint = shapeOf(text)
+    if not otherPrint or expiresAt <= now or #parts + 1 == ${SHAPES_MAX} then return end
+    if other == format and (otherPrint == fingerprint or otherPrint == '') then return end
+    parts[#parts + 1] = digits(expiresAt) .. ' ' .. #text .. ' ' .. text
+    last = math.max(last, expiresAt)
+  end
+  if not startsWith(stored, '3 ') then keep(stored, now + call('PTTL', entry)) else
+    local at = 3
+    while true do
+      local expiresAt, length, start = string.match(stored, '^(%d+) (%d+) ()', at)
+      if not start or start + length > #stored + 1 then break end
+      at = start + length
+      keep(string.sub(stored, start, at - 1), tonumber(expiresAt))
+    end
+  end
+  if #parts == 0 then return added, expiry end
+  return '3 ' .. expiry .. ' ' .. #added .. ' ' .. added .. table.concat(parts), digits(last)
+end
+`
+
 /**
  * Keys: text and ticket of each entry. Arguments: ticket, text and expiry of each entry.
  *
  * The SET comes before the DEL, so that Redis refuses the new entry when it has reached maxmemory. Redis checks that
  * limit only at a script's first write. If the DEL came first, Redis would allow the DEL, and then the SET too.
  */
-const FILL = `
+const FILL = `${BUNDLE}
 local now, answers = clock(), {}
 for i = 1, #KEYS / 2 do
   local entry, load, expiry = KEYS[2 * i - 1], KEYS[2 * i], ARGV[3 * i]
   answers[i] = 0
   if call('GET', load) == ARGV[3 * i - 2] then
     if tonumber(expiry) > now then
-      call('SET', entry, ARGV[3 * i - 1], 'PXAT', expiry)
+      local text, last = withOtherShapes(entry, ARGV[3 * i - 1], expiry, now)
+      call('SET', entry, text, 'PXAT', last)
       answers[i] = 1
     else
       call('DEL', entry)
@@ -275,11 +297,12 @@ while argsTaken < #ARGV do
     if keepMarker ~= 'true' then call('HDEL', writes, token) end
     prune(writes, clock())
   elseif kind == 'replace' then
-    local entry, format, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg(), arg()
+    local entry, format, fingerprint, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg(), arg(), arg()
     call('DEL', key())
     local text = call('MGET', entry)[1] or ''
     local kept, freshUntil, old, oldTags =
       string.match(startsWith(text, format) and text or '', '^([^ ]+ (%d+) [^ ]* )(%d+) ([^\\n]*)\\n', #format + 1)
+    if kept and (string.match(kept, '&%S*') or '') ~= fingerprint then kept = nil end
     -- Versions are compared as text, because a Lua number cannot hold 64 bits.
     local isOutdated = kept and (#old > #version or (#old == #version and old > version))
     if not isOutdated then
@@ -308,7 +331,6 @@ return {}
 
 export const cacheScripts = {
   invalidateOne: scriptOf(INVALIDATE_ONE),
-  identity: scriptOf(`${IDENTITY} return { identity }`),
   status: scriptOf(HELPERS + STATUS),
   claim: scriptOf(HELPERS + CLAIM),
   fill: scriptOf(HELPERS + FILL),

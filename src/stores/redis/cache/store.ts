@@ -14,7 +14,7 @@ import type {
   TagVersions,
   Write,
 } from '../../../cache/backend/contract.js'
-import { CACHE_EPOCH, formatOf } from '../../../cache/backend/contract.js'
+import { CACHE_EPOCH, fingerprintOf, formatOf } from '../../../cache/backend/contract.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { chunks, groupBy } from '../../../core/lists.js'
@@ -22,6 +22,7 @@ import { checkOptions } from '../../../core/options.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import type { Command } from '../driver/driver.js'
 import { isCrossSlot } from '../driver/failure.js'
+import { historyIdOf } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { cacheFailure, WHAT } from './failure.js'
@@ -89,9 +90,12 @@ class RedisCacheStore implements Backend {
   readonly link: ClientLink
   readonly #server: Server
   readonly #prefix: string
+  /** The client's count of broken connections, as of the last status. */
+  #breaks: number
 
   constructor(server: Server, prefix: string, link: ClientLink) {
     this.link = link
+    this.#breaks = link.breaks
     this.#server = server
     this.#prefix = prefix
   }
@@ -107,12 +111,28 @@ class RedisCacheStore implements Backend {
   }
 
   async status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus> {
-    const primaries = this.#server.driver.cluster ? await this.#identitiesOfPrimaries() : ''
+    const { breaks } = this.link
+    const [own = '', ...primaries] = await this.#identities()
+    const isAnonymous = own === '' || primaries.includes('')
+    // An ordinary client and a Cluster client must compute the same identity for a Cluster with one shard. Holdfast 0.3
+    // stores `own + own` there through a Cluster client, so that form counts too.
+    const identity = primaries.length > 1 ? own + primaries.join('') : own
+    const mayHaveRestarted = isAnonymous && breaks !== this.#breaks
     const keys = [MESSAGES, HISTORY, CACHE_EPOCH, ...epochNames]
-    const args = [primaries, seen?.history ?? '', String(seen?.sequence ?? 0)]
-    const [nowMs, sequence, history, ...epochs] = await this.#run('status', keys, args)
+    const args = [identity, identity + own, seen?.history ?? '', String(seen?.sequence ?? 0), String(mayHaveRestarted)]
+    const [nowMs, sequence, history, cleared, ...epochs] = await this.#run('status', keys, args)
+    // After a broken connection, the script may have run on a different server than the one whose identity was read.
+    if (this.link.breaks !== breaks) return this.status(epochNames, seen)
+    this.#breaks = breaks
     this.link.error = undefined // the clients for Cluster and Sentinel emit no event when they have recovered
-    return { nowMs: Number(nowMs), sequence: Number(sequence), history: String(history), epochs: epochs.map(String) }
+    const position = { sequence: Number(sequence), history: String(history) }
+    return {
+      ...position,
+      nowMs: Number(nowMs),
+      epochs: epochs.map(String),
+      isAnonymous,
+      hasCleared: Number(cleared) > 0,
+    }
   }
 
   claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
@@ -200,15 +220,22 @@ class RedisCacheStore implements Backend {
     await this.#run('probe', ['{meta}:probe'], [])
     // After an outage, the cache uses the store again as soon as a probe succeeds. In a Cluster, a read may go to any
     // primary, and would stall if that primary were still down. So the probe needs an answer from every primary.
-    if (this.#server.driver.cluster) await this.#identitiesOfPrimaries()
+    if (this.#server.driver.cluster) await this.#identities()
   }
 
-  async #identitiesOfPrimaries(): Promise<string> {
-    const [slots] = await this.#bySlot([HISTORY], async () => [
-      await this.#server.driver.send(this.#prefix + HISTORY, ['cluster', 'slots']),
-    ])
-    const identities = await Promise.all(shardTags(slots).map((tag) => this.#run('identity', [tag], [])))
-    return [...new Set(identities.map(String))].sort().join('')
+  /** Returns the identity of the server that has `HISTORY`. For a Cluster client, those of all primaries follow. */
+  #identities(): Promise<string[]> {
+    const { driver } = this.#server
+    const identityAt = async (name: string): Promise<string> => {
+      // INFO has no key, so a Cluster never redirects it. A read makes the client learn of a failover first.
+      if (driver.cluster) await this.#mget([name])
+      return historyIdOf((section) => driver.send(this.#prefix + name, ['info', section]))
+    }
+    return this.#bySlot([HISTORY], async () => {
+      const tags = driver.cluster ? shardTags(await driver.send(this.#prefix + HISTORY, ['cluster', 'slots'])) : []
+      const [own = '', ...primaries] = await Promise.all([HISTORY, ...tags].map(identityAt))
+      return [own, ...new Set(primaries.sort())]
+    })
   }
 
   #mget(names: readonly string[]): Promise<(string | undefined)[]> {
@@ -286,7 +313,15 @@ function stepOf(one: Invalidation): Step {
     case 'replace':
       return {
         keys: [name, ticketKey(name)],
-        args: [kind, formatOf(one.shape), one.version, one.tags.join(), `${one.ttlMs}`, one.payload],
+        args: [
+          kind,
+          formatOf(one.shape),
+          fingerprintOf(one.shape),
+          one.version,
+          one.tags.join(),
+          `${one.ttlMs}`,
+          one.payload,
+        ],
       }
   }
 }

@@ -146,3 +146,7 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
     cause: error,
   })
 }
+
+/** Whether the server forbids the command. Some managed services use an ACL, and others call the command unknown. */
+export const isUnavailable = (error: unknown): boolean =>
+  /^(NOPERM|ERR unknown (sub)?command|ERR Unknown|ERR .*not (allowed|supported|permitted))/i.test(messageOf(error))

@@ -1,5 +1,6 @@
 // Reads from INFO which server this is, and for how long it has run. Some Redis-compatible servers lack a field.
 import { StoreError } from '../../../core/errors.js'
+import { isUnavailable } from './failure.js'
 import type { Server } from './server.js'
 
 /**
@@ -18,6 +19,20 @@ export async function serverIdOf(server: Server, fallbackId: string): Promise<st
     if (ids.length > 0) return `redis ${ids.sort()[0]}`
   }
   return `redis ${fallbackId}`
+}
+
+/**
+ * Identifies a server's data by its run id plus its replication id. The run id changes with a restart. The replication
+ * id changes with a promotion, or with a restore from another server. Empty if the server hides both ids.
+ *
+ * `info` sends INFO as a plain command, because some managed services reject it in scripts.
+ */
+export async function historyIdOf(info: (section: string) => Promise<unknown>): Promise<string> {
+  const read = async ([section, field]: readonly [string, string]): Promise<string> => {
+    const text = await info(section).catch((error) => (isUnavailable(error) ? '' : Promise.reject(error)))
+    return new RegExp(`${field}:0*([0-9a-fA-F]*)`).exec(String(text))?.[1] ?? ''
+  }
+  return (await Promise.all(FIELDS.toReversed().map(read))).join('')
 }
 
 /** How long the server has run. In a Cluster, the shortest uptime counts. */

@@ -3,6 +3,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
+import { slotOf } from './slot.js'
 
 /** `Redis` of ioredis, connected directly or through Sentinel. */
 export interface IoredisClient {
@@ -62,7 +63,11 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     cluster,
     breaks,
 
-    send: (_key, command) => call(command),
+    // ioredis sends a command without a key to a random node.
+    send: (key, command) =>
+      cluster && key !== undefined && command[0] === 'info'
+        ? callPrimary(client as IoredisCluster, key, command)
+        : call(command),
 
     confirmer: (database) => confirmer(client, cluster, breaks, database),
 
@@ -168,4 +173,16 @@ function listen(listener: Listener, sharded: boolean, events: SubscriberEvents):
     unsubscribe: (channel) => (sharded ? listener.sunsubscribe(channel) : listener.unsubscribe(channel)),
     close: () => listener.disconnect(),
   }
+}
+
+/** Sends a command to the node that is first in the client's map of slots for `key`. */
+async function callPrimary(client: IoredisCluster, key: string, command: Command): Promise<unknown> {
+  const address = (client as { slots?: string[][] }).slots?.[slotOf(key)]?.[0]
+  // Directly after a failover, the client can still count the new primary as a replica. So all nodes are searched.
+  const node = client.nodes().find((one) => {
+    const { options } = one as { options?: Partial<Place> }
+    return `${options?.host}:${options?.port}` === address
+  })
+  if (node === undefined) throw new Error(`the client has no connection to the primary at ${address}`)
+  return node.call(...command)
 }

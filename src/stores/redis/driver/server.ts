@@ -6,7 +6,7 @@ import { singleFlight } from '../../../core/single-flight.js'
 import { type Retention, type Script, type Scripts, scriptsFor } from '../leases/scripts.js'
 import { type ConfirmingConnection, sharedConfirmingConnection } from './confirming.js'
 import type { Command, Driver } from './driver.js'
-import { codeOf, failure, isCrossSlot, isNoScript } from './failure.js'
+import { failure, isCrossSlot, isNoScript, isUnavailable } from './failure.js'
 
 /** The oldest version of Redis that Holdfast supports. */
 const OLDEST = [6, 2] as const
@@ -165,7 +165,7 @@ export class Server {
     try {
       info = String(await this.driver.send(undefined, ['info', 'server']))
     } catch (error) {
-      if (codeOf(error) !== 'NOPERM') throw error // Without permission for INFO, the check is skipped.
+      if (!isUnavailable(error)) throw error // Without INFO, the check is skipped.
     }
     const [major = 0, minor = 0] = (/redis_version:(\S+)/.exec(info)?.[1] ?? '').split('.').map(Number)
     if (major > 0 && (major < OLDEST[0] || (major === OLDEST[0] && minor < OLDEST[1]))) {

@@ -7,8 +7,8 @@ import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { pgPool } from '../clients.js'
 
-const SCOPE = { namespace: 'n', prefix: '' }
-const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]) })
+const SCOPE = { namespace: 'n', prefix: '', meets: [] }
+const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]), needs: [] })
 
 let primary: PostgresServer
 let standby: PostgresServer
@@ -56,7 +56,7 @@ async function poolAfterFailover() {
 }
 
 it('after a failover, the journal reads from the new primary', async () => {
-  expect(await journalOn(await poolAfterFailover()).newest(SCOPE, ['k'])).toEqual([
+  expect(await journalOn(await poolAfterFailover()).newest(SCOPE, ['k'])).toMatchObject([
     { name: 'k', text: expect.stringContaining('"new"') },
   ])
 })
@@ -74,5 +74,7 @@ it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads f
   const journal = journalOn(poolAt(pgpool.url))
   expect(await journal.newest(SCOPE, ['cached'])).toEqual([])
   await journalOn(poolAt(primary.url)).append(SCOPE, [entry('cached', 'new')])
-  expect(await journal.newest(SCOPE, ['cached'])).toEqual([{ name: 'cached', text: expect.stringContaining('"new"') }])
+  expect(await journal.newest(SCOPE, ['cached'])).toMatchObject([
+    { name: 'cached', text: expect.stringContaining('"new"') },
+  ])
 })

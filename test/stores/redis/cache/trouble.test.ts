@@ -1,14 +1,17 @@
 // The cache on a real Redis that goes back in time, or refuses a process. Caches with their own connections stand for
 // processes.
-import { Redis } from 'ioredis'
+import { createHash } from 'node:crypto'
+import { Cluster, Redis } from 'ioredis'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { type CacheOptions, createCache } from '../../../../src/cache/index.js'
 import { messageOf } from '../../../../src/core/causes.js'
 import { systemClock } from '../../../../src/core/clock.js'
+import { cacheScripts } from '../../../../src/stores/redis/cache/lua.js'
+import { historyIdOf } from '../../../../src/stores/redis/driver/identity.js'
 import { type RedisClient, redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { LONG_MS, openCache, Table, versionOf } from '../../../cache/helpers.js'
+import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { cli, RedisServer } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -105,6 +108,7 @@ it('a process that only writes, and did so on the old primary, begins a new epoc
 })
 
 it('if the server hides its identity, a running process notices a snapshot by the number of the last message', async () => {
+  printedWarnings()
   const server = await started('--user', 'app', 'on', '>secret', '~*', '&*', '+@all', '-info')
   const table = new Table()
   const client = connect(server.port, { ...USER, enableReadyCheck: false })
@@ -119,6 +123,63 @@ it('if the server hides its identity, a running process notices a snapshot by th
   await server.start()
   await client.ping()
   expect(await versionOf(rows.get(1))).toBe(2)
+})
+
+it.each([
+  ['forbidden', ['--user', 'app', 'on', '>secret', '~*', '&*', '+@all', '-info']],
+  ['unknown', ['--user', 'app', 'on', '>secret', '~*', '&*', '+@all', '--rename-command', 'INFO', 'HIDDEN']],
+])('if INFO is %s, the cache warns once, and takes each broken connection for a restart', async (_, args) => {
+  const [printed, server, table] = [printedWarnings(), await started(...args), new Table()]
+  const client = connect(server.port, { ...USER, enableReadyCheck: false })
+  const { clock } = frozen()
+  const { rows } = open(client, table, { clock })
+  await rows.get(1)
+  await cli(server.port, 'client', 'kill', 'user', 'app')
+  await client.ping()
+  await rows.get(1)
+  expect(table.loads).toBe(2)
+  await clock.advance(120_000)
+  await rows.get(1)
+  expect(table.loads).toBe(2)
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CACHE_NO_IDENTITY: .*Allow INFO/)])
+})
+
+it('no script calls INFO, which some managed services reject there', () => {
+  for (const { text } of Object.values(cacheScripts)) expect(text).not.toMatch(/'INFO'/i)
+})
+
+it('clients of both kinds, and version 0.3, share the entries of a Cluster with one shard', async () => {
+  const server = await RedisServer.clustered('--cluster-announce-ip', '127.0.0.1')
+  onTestFinished(() => server.stop())
+  await cli(server.port, 'cluster', 'addslots', ...range(16_384).map(String))
+  await waitUntil('the Cluster', async () => (await cli(server.port, 'cluster', 'info')).includes('cluster_state:ok'))
+  const cluster = new Cluster([{ host: '127.0.0.1', port: server.port }])
+  onTestFinished(() => cluster.disconnect())
+  const table = new Table()
+  const readWithEach = async () => {
+    for (const client of [cluster, connect(server.port), cluster]) await open(client, table, frozen()).rows.get(1)
+  }
+  await readWithEach()
+  const identity = await historyIdOf((section) => cli(server.port, 'info', section))
+  const ofClusterClient = createHash('sha1')
+    .update(identity + identity)
+    .digest('hex')
+    .slice(0, 16)
+  await cli(server.port, 'set', 'holdfast:cache:{meta}:history', ofClusterClient)
+  await readWithEach()
+  expect([table.loads, await cli(server.port, 'get', 'holdfast:cache:{meta}:history')]).toEqual([1, ofClusterClient])
+})
+
+it('a cache that is cleared again and again prints a warning', async () => {
+  const [printed, client, { clock }] = [printedWarnings(), connect((await started()).port), frozen()]
+  const { rows } = open(client, new Table(), { clock })
+  for (const round of range(11)) {
+    expect(printed).toEqual([])
+    await client.set('holdfast:cache:{meta}:history', `other ${round}`)
+    clock.block(1_000)
+    await rows.get(1)
+  }
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CACHE_CLEARED_OFTEN/)])
 })
 
 describe('without a listener', () => {
