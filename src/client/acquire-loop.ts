@@ -243,7 +243,12 @@ export class AcquireLoop {
       const message = `${cause.message}; an earlier request of this acquire may have been applied`
       error = new StoreError(message, { outcome: 'unknown', permanent: cause.permanent, cause })
     }
-    this.#previous?.finishRelease({ is: 'unknown', cause: error })
+    const previous = this.#previous
+    // A store that refuses acquires, such as a full Redis, may still accept a release.
+    if (previous !== undefined && !this.#isStopped && this.#uncertainty === undefined && !mayHaveBeenApplied(error)) {
+      this.#previous = undefined
+      void previous.sendRelease()
+    } else previous?.finishRelease({ is: 'unknown', cause: error })
     return { is: 'failed', error }
   }
 

@@ -1,6 +1,7 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
 // atomically, by the server's clock. In each script `key` is the key of the record, and `ownClaim` the caller's claim.
 // A run is one execution of the caller's function for a key.
+import { ALLOW_WRITES } from '../leases/lua-full.js'
 import { type Script, scriptOf } from '../leases/scripts.js'
 
 /**
@@ -93,8 +94,9 @@ return { 1, number(token), attempt, after }
 /** Reads the arguments that all keys of a batch share: the ttl of the run, and the retention. */
 const BEFORE_EXTEND = 'local ttl, retention = ARGV[1] * 1000, ARGV[2] * 1000'
 
-const EXTEND = `${START}
+const EXTEND = `${START}${ALLOW_WRITES}
 if state ~= 1 or claim ~= ownClaim or now >= expires then return 0 end
+allowWrites(key)
 expires = math.max(expires, now + ttl)
 write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
 return 1
@@ -110,19 +112,20 @@ local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
 
 /**
  * Most runs end with a result to store: a returned value or a thrown error. For these runs, a fast path replaces only
- * the fields that change.
+ * the fields that change. A full server refuses that write, and the general code takes over.
  */
 const FINISH = `${READ}
 if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
   local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('${FORM}', v)
-  if state == 1 and claim == ownClaim and now < keep then
-    redis.call('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs)
+  if state == 1 and claim == ownClaim and now < keep
+    and redis.pcall('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs).ok then
     return 1
   end
 end
-${RECORD}
+${RECORD}${ALLOW_WRITES}
 if state == nil or claim ~= ownClaim then return 0 end
 if state ~= 1 then return state == ending and 1 or 0 end
+allowWrites(key)
 if ending >= 2 then
   write(ending, 0, keptUntil, token, attempt, after, claim, fingerprint, holder, result)
 elseif ending == 1 or after == 1 then
@@ -133,7 +136,8 @@ end
 return 1
 `
 
-const WITHDRAW = `${START}
+const WITHDRAW = `${START}${ALLOW_WRITES}
+allowWrites(key)
 if state == nil then
   expires, token, attempt, claim = 0, token or 0, 0, ownClaim
   free()

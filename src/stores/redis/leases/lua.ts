@@ -1,13 +1,14 @@
 // The operations of protocol/protocol.ts in Lua, with the same names. For an acquire, a renewal or a release, a script
 // first tries a fast path (scripts.ts). The fast path handles only simple keys. The code here takes over if the key has
 // a queue, ended claims, a revocation, meta, a watcher or a limit. reply.ts reads the answers.
+import { ALLOW_WRITES } from './lua-full.js'
 import { RECORD } from './lua-record.js'
 
 /**
  * The functions that the operations share. The script must first define `keep`, which says for how many ms an ended
  * claim is remembered.
  */
-export const GENERAL = `${RECORD}
+export const GENERAL = `${RECORD}${ALLOW_WRITES}
 -- ioredis 6 reads integers near 2^53 wrong by one, so those are sent as text.
 local function exact(number)
   return number > 9007199254740900 and string.format('%.0f', number) or number
@@ -207,6 +208,8 @@ return function(key, v, isWhole, claim, i)
   if rare.replaces then
     replaced = (leaseOf(s, rare.replaces) or wasReleased(s, rare.replaces)) and 1 or 0
     endClaim(s, rare.replaces)
+    -- This is how a schedule records the outcome of a run.
+    if replaced == 1 and rare.meta then allowWrites(key) end
   end
   passTurn(s)
   local mayHaveRoom = rare.replaces or s.reserved ~= reservedBefore
@@ -250,6 +253,7 @@ return function(key, v, isWhole, claim, i)
   if expires < lease[EXPIRES] then wake(s, first(s.queue)) end
   lease[EXPIRES] = expires
   changed(s.shared, lease)
+  allowWrites(key)
   save(s)
   return 1
 end
@@ -262,6 +266,7 @@ return function(key, v, isWhole, claim)
   if not leaseOf(s, claim) then return wasReleased(s, claim) and 1 or whyLost(s, claim) end
   endClaim(s, claim)
   freed(s)
+  allowWrites(key)
   save(s)
   return 1
 end
@@ -273,6 +278,7 @@ if not s then return { -9, foreign } end
 sweep(s.ended)
 forget(s, ARGV[1], 0)
 freed(s)
+allowWrites(s.key)
 write(s)
 return 1
 `
@@ -320,6 +326,7 @@ if ARGV[1] == '1' then
 else
   for _, lease in ipairs(holdersOf(s)) do lease[REVOKED] = 1 end
 end
+allowWrites(s.key)
 write(s)
 return before
 `

@@ -107,16 +107,17 @@ const FAST_ACQUIRE = `
   end
 `
 
+// If the server refuses the write of a renewal or release, the general protocol takes over. It works on a full server.
 const FAST_RENEW = `
   local rare = ARGV[${CLAIMS_AFTER.renew} + #KEYS + i] or ''
   if rare == '' and isPlain then
     local _, expires, token, _, holds, _, _, ttl = take('${HEAD}dd', v)
     if holds == claim and now < expires and token <= now + ttl * 1000 and ttl == tonumber(ARGV[1]) then
       local longer = now + ARGV[1] * 1000
-      if longer > expires then
-        call('SET', key, sub(v, 1, 1) .. pack('>d', longer) .. sub(v, 10), 'PX', ARGV[2])
+      if longer <= expires
+        or redis.pcall('SET', key, sub(v, 1, 1) .. pack('>d', longer) .. sub(v, 10), 'PX', ARGV[2]).ok then
+        answer = 1
       end
-      answer = 1
     end
   end
 `
@@ -126,8 +127,8 @@ const FAST_RENEW = `
 const FAST_RELEASE = `
   if isPlain then
     local expires, holds = take('>xdxxxxxxxxxxxxxxxxHc0', v)
-    if holds == claim and now < expires then
-      call('SETRANGE', key, '1', '\\0\\0\\0\\0\\0\\0\\0\\0')
+    if holds == claim and now < expires
+      and type(redis.pcall('SETRANGE', key, '1', '\\0\\0\\0\\0\\0\\0\\0\\0')) == 'number' then
       answer = 1
     end
   end
