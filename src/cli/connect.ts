@@ -6,6 +6,7 @@ import { systemClock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 import { configFiles, readConfig } from './config.js'
 import { CliError, EXIT } from './exit.js'
+import { silenceUrlAdvice } from './stores/foreign-parameters.js'
 import { openUrl } from './stores/index.js'
 import type { Connection, OpenOptions } from './stores/scheme.js'
 import { defaultPath, sqlitePath, sqliteUrl } from './stores/sqlite/url.js'
@@ -70,6 +71,7 @@ export async function connectAs(
   flags: { store?: string; quiet?: boolean },
   options?: OpenOptions,
 ): Promise<Connection> {
+  if (flags.quiet) silenceUrlAdvice()
   const choice = chooseStore(flags.store)
   const connection = await connect(choice, options)
   if (choice.isDefault && !flags.quiet) log(`using ${connection.shown} (name another with --store or HOLDFAST_STORE)`)

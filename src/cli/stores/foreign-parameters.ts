@@ -3,8 +3,19 @@
 // about such parameters.
 import { systemClock } from '../../core/clock.js'
 import { mostSimilar } from '../../core/options.js'
-import { warn } from '../../core/warnings.js'
+import { type Trouble, warn } from '../../core/warnings.js'
 import { quote } from '../text.js'
+
+let isQuiet = false
+
+/** Turns off the advice about URLs for this process. cron mails whatever a command prints. */
+export function silenceUrlAdvice(): void {
+  isQuiet = true
+}
+
+export function adviseOnUrl(advice: Omit<Trouble, 'code'>): void {
+  if (!isQuiet) warn(systemClock, { code: 'HOLDFAST_URL_PARAMETER', ...advice })
+}
 
 /**
  * How to treat URL parameters that the command does not read. Some databases have drivers that accept any parameter
@@ -28,8 +39,7 @@ export interface ForeignParameters {
 export function skipParameter(name: string, scheme: string, { ignored, guarded }: ForeignParameters): boolean {
   if (ignored.includes(name)) return true
   if (mostSimilar(name, guarded) !== undefined) return false
-  warn(systemClock, {
-    code: 'HOLDFAST_URL_PARAMETER',
+  adviseOnUrl({
     key: name,
     summary: `the command ignores the parameter ${quote(name)} of the ${scheme}: URL`,
     nextStep: 'Check that it does not select another server or database, and remove it',
@@ -54,8 +64,7 @@ export function placeParameter(
   const confirmed = query[`holdfast.${name}`]
   const value = query[name]
   if (confirmed !== undefined || value === undefined || value === usual) return confirmed ?? value
-  warn(systemClock, {
-    code: 'HOLDFAST_URL_PARAMETER',
+  adviseOnUrl({
     key: name,
     summary: `the command uses the ${name} ${quote(value)} from the URL, but an application with the same URL uses ${quote(usual)} unless its store has the option ${name}`,
     nextStep: `Add holdfast.${name}=… to the URL, with the ${name} of the application's store`,

@@ -192,7 +192,10 @@ export function fileParameter({ scheme, query }: UrlQuery, name: string): Buffer
   }
 }
 
-export type TlsOptions = Partial<Record<'ca' | 'cert' | 'key', Buffer>>
+export interface TlsOptions extends Partial<Record<'ca' | 'cert' | 'key', Buffer>> {
+  rejectUnauthorized?: boolean
+  checkServerIdentity?: () => undefined
+}
 
 export function tlsParameters(url: UrlQuery): TlsOptions {
   if ((url.query.cert === undefined) !== (url.query.key === undefined))

@@ -193,6 +193,7 @@ it('parameters of the drivers reach their options', () => {
     options: { listen: false, prepare: false },
   })
   expect(readMysqlUrl('mysql://db/a?ssl-mode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
+  expect(readMysqlUrl('mysql://db/a?sslmode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
   expect(readMysqlUrl('mysql://[::1]/a?ssl-mode=VERIFY_IDENTITY').config.ssl).toMatchObject({ verifyIdentity: true })
   expect(readPostgresUrl('socket://app:p@/run/pg?db=shop').target).toMatchObject({
     hosts: [{ host: '/run/pg' }],
@@ -208,16 +209,18 @@ it.each<[string, (url: string) => unknown, string]>([
   ['mysql://db/a?database=b', readMysqlUrl, 'uses the database "b" .* uses "a"'],
   ['redis://db?prefix=jobs', readRedisUrl, 'uses the prefix "jobs" .* uses "holdfast:"'],
   ['postgres://db/a?dbname=b', readPostgresUrl, 'ignores the parameter "dbname"'],
+  ['mysql://db/a?sslmode=verify-full', readMysqlUrl, 'does not check the host name .* sslmode=VERIFY_IDENTITY'],
   ['file:./dev.db', sqlitePath, 'looks for "./dev.db" in the working directory'],
-])('%s prints a warning, since an application could lock elsewhere', (url, read, text) => {
+])('%s prints a warning, since it may not mean what its author expects', (url, read, text) => {
   const printed = printedWarnings()
   read(url)
   expect(printed).toEqual([expect.stringMatching(`^HOLDFAST_URL_PARAMETER: the command ${text}`)])
 })
 
-it("Prisma's schema is used with a warning, also with --quiet, until holdfast.schema confirms it", async () => {
-  const run = (query: string) =>
-    place().holdfast('run', 'k', '--quiet', '--store', `${postgres.plain.url}?${query}`, '--', 'true')
+it("Prisma's schema is used with a warning, unless holdfast.schema confirms it or the command is --quiet", async () => {
+  const run = (query: string, ...flags: string[]) =>
+    place().holdfast('run', 'k', ...flags, '--store', `${postgres.plain.url}?${query}`, '--', 'true')
+  expect(await run('schema=shop&unknown=1', '--quiet')).toMatchObject({ code: 0, stderr: '' })
   expect(await run('schema=shop')).toMatchObject({
     code: 0,
     stderr: expect.stringMatching(/^holdfast: warning: the command uses the schema "shop" .* uses "public" .*\n$/),

@@ -271,6 +271,28 @@ describe('TLS and sockets', () => {
     }
   })
 
+  it('rediss: accepts a self-signed certificate for another name only if a parameter says so', async () => {
+    const at = place()
+    const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
+    const request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=other'
+    execFileSync(programPath('openssl'), [...request.split(' '), '-keyout', key, '-out', cert], { stdio: 'ignore' })
+    const port = await freePort()
+    const secure = await RedisServer.start(
+      ...['--tls-port', String(port), '--tls-cert-file', cert, '--tls-key-file', key, '--tls-auth-clients', 'no'],
+    )
+    try {
+      const ls = (query: string) => at.holdfast('ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
+      const ca = `ca=${encodeURIComponent(cert)}`
+      const refused = (advice: string) => ({ code: 69, stderr: expect.stringContaining(advice) })
+      expect(await ls('ssl_cert_reqs=none')).toMatchObject({ code: 0 })
+      expect(await ls(`${ca}&ssl_check_hostname=false`)).toMatchObject({ code: 0 })
+      expect(await ls(ca)).toMatchObject(refused('ssl_check_hostname=false'))
+      expect(await ls('ssl_check_hostname=false')).toMatchObject(refused('ssl_cert_reqs=none'))
+    } finally {
+      await secure.stop()
+    }
+  })
+
   it('redis://?socket= is a socket of this machine', async () => {
     const at = place()
     const local = await RedisServer.start('--unixsocket', join(at.folder, 'redis.sock'))

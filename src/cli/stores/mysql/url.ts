@@ -3,7 +3,7 @@ import { connect, isIP, type Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2/promise'
 import type { MysqlStoreOptions } from '../../../stores/mysql/index.js'
 import { usageError } from '../../exit.js'
-import { placeNames, placeParameter } from '../foreign-parameters.js'
+import { adviseOnUrl, placeNames, placeParameter } from '../foreign-parameters.js'
 import { modeTextOf, readSqlTls } from '../sql-tls.js'
 import { readSqlUrl } from '../sql-url.js'
 import { defined, type Host, parameterError, type ServerUrl, shownHosts } from '../url.js'
@@ -82,6 +82,13 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
   const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
+  if (query.sslmode === 'verify-full') {
+    adviseOnUrl({
+      key: 'sslmode',
+      summary: `the command does not check the host name in the certificate with sslmode=verify-full in a ${scheme}: URL`,
+      nextStep: 'Write sslmode=VERIFY_IDENTITY to check it, or sslmode=verify-ca to end this warning',
+    })
+  }
   return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer', checksAddress }
 }
 

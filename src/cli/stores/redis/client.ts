@@ -109,7 +109,14 @@ const ADVICE: readonly Advice[] = [
   ],
   [/^WRONGPASS|without any password configured/, 'check the user name and the password in the URL'],
   [/DB index is out of range/, 'check the number of the database at the end of the URL'],
-  [/certificate|self-signed|CERT_|ALTNAME/i, 'give the certificate of its authority with ?ca=FILE'],
+  [
+    /ALTNAME|does not match certificate/i,
+    'use a host name that the certificate lists, or accept any name with the parameter ssl_check_hostname=false',
+  ],
+  [
+    /certificate|self-signed|CERT_/i,
+    'accept any server with ?ssl_cert_reqs=none, or better, give the certificate of its authority with ?ca=FILE',
+  ],
   [
     /wrong version number|packet length too long|ECONNRESET|Socket closed unexpectedly/,
     'one side speaks TLS and the other does not: rediss: is with, redis: without',

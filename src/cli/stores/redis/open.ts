@@ -11,6 +11,7 @@ import {
   type ServerUrl,
   type ServerUrlRules,
   shownHosts,
+  type TlsOptions,
   tlsParameters,
   wholeParameter,
 } from '../url.js'
@@ -22,6 +23,8 @@ import { clockOfRedis, doctorOfRedis } from './doctor.js'
 const STORE_PARAMETERS = [...placeNames('prefix'), 'retentionMs', 'endedRetentionMs', 'replicas', 'replicasTimeoutMs']
 const CLIENT_PARAMETERS = ['username', 'password', 'family', 'tls', 'ssl']
 const TLS_PARAMETERS = ['ca', 'cert', 'key']
+/** Named as in redis-py, whose URLs many providers hand out. */
+const CHECK_PARAMETERS = ['ssl_cert_reqs', 'ssl_check_hostname']
 
 const FOREIGN: ForeignParameters = {
   ignored: `connectionName name protocol connectTimeout commandTimeout timeout keepAlive noDelay lazyConnect
@@ -52,7 +55,7 @@ type RedisUrl = { target: RedisTarget; shown: string; options: RedisStoreOptions
 export function readRedisUrl(given: string): RedisUrl {
   const url = /[?&](tls|ssl)=true(&|$)/i.test(given) ? given.replace(/^redis(?!s)/i, 'rediss') : given
   const [, secure = '', kind = ''] = /^redis(s?)(?:\+(\w+))?:/i.exec(url) ?? []
-  const tlsNames = secure === '' ? [] : TLS_PARAMETERS
+  const tlsNames = secure === '' ? [] : [...TLS_PARAMETERS, ...CHECK_PARAMETERS]
   const common = [...STORE_PARAMETERS, ...CLIENT_PARAMETERS, ...tlsNames]
   const read = kind.toLowerCase() === 'sentinel' ? readSentinel : kind === '' ? readServer : readCluster
   return read(`redis${secure}`.toLowerCase(), (rules) =>
@@ -123,13 +126,23 @@ function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: st
   const { scheme, query, user = query.username, password = query.password } = given
   if (user !== undefined && password === undefined)
     throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)
-  const tls = scheme.startsWith('rediss') ? tlsParameters(given) : undefined
+  const tls = scheme.startsWith('rediss') ? { ...tlsParameters(given), ...checksOf(given) } : undefined
   const family = wholeParameter(given, 'family')
   if (family !== undefined && ![0, 4, 6].includes(family))
     throw parameterError(scheme, 'family', 'must be 4, 6, or 0 for both')
   if (['tls', 'ssl'].some((name) => !/^(true|false)$/i.test(query[name] ?? 'false')))
     throw usageError(`the parameters tls and ssl of the ${scheme}: URL must be true or false`)
   return { target: { user, password, db, tls, at, ...defined({ family }) }, shown, options: storeOptions(given) }
+}
+
+/** Reads which checks of the server's certificate the URL turns off. */
+function checksOf({ scheme, query }: ServerUrl): TlsOptions {
+  const { ssl_cert_reqs: certificate = 'required', ssl_check_hostname: name = 'true' } = query
+  if (!/^(cert_)?(none|optional|required)$/i.test(certificate))
+    throw parameterError(scheme, 'ssl_cert_reqs', 'must be none or required')
+  if (!/^(true|false)$/i.test(name)) throw parameterError(scheme, 'ssl_check_hostname', 'must be true or false')
+  if (/none/i.test(certificate)) return { rejectUnauthorized: false }
+  return /false/i.test(name) ? { checkServerIdentity: () => undefined } : {}
 }
 
 function databaseOf(path: readonly string[], { scheme, query }: ServerUrl): number {

@@ -1,10 +1,9 @@
 // Converts between file paths and `sqlite:` URLs, and locates the default store.
 import { homedir, userInfo } from 'node:os'
 import { isAbsolute, join, resolve } from 'node:path'
-import { systemClock } from '../../../core/clock.js'
-import { warn } from '../../../core/warnings.js'
 import { CliError, EXIT, usageError } from '../../exit.js'
 import { quote } from '../../text.js'
+import { adviseOnUrl } from '../foreign-parameters.js'
 import { decoded, readQuery } from '../url.js'
 
 /** Returns the absolute path in a `sqlite:` or `file:` URL. Throws `CliError` 64 for an invalid URL. */
@@ -25,8 +24,7 @@ function pathOfFileUrl(url: string): string {
   const [path = '', ...query] = url.replace(/^file:(\/\/localhost(?=\/))?/i, '').split('?')
   readQuery(query.join('?'), 'file', [], { ignored: ['connection_limit', 'socket_timeout', 'cache'], guarded: [] })
   if (!/^([/~]|[a-z]:|:memory:|$)/i.test(path)) {
-    warn(systemClock, {
-      code: 'HOLDFAST_URL_PARAMETER',
+    adviseOnUrl({
       key: path,
       summary: `the command looks for ${quote(path)} in the working directory, but an ORM may look beside its schema`,
       nextStep: 'Write the absolute path, or sqlite: in place of file:',
