@@ -144,7 +144,7 @@ export type Outcome =
 
 const REASON_TEXTS: Record<LostReason, string> = {
   expired: 'it expired in the store',
-  taken: 'another caller has acquired it',
+  taken: 'another caller has acquired it, or its record was deleted',
   revoked: 'an operator revoked it',
   deadline: 'it could not be renewed before its deadline',
   maxHold: 'it was held for maxHoldMs',

@@ -38,6 +38,24 @@ describe.each([
     }
   }
 
+  it('a replay keeps the headers that earlier middlewares have set for the retry, unless the handler changed them', () => {
+    let requests = 0
+    return withApp(
+      (app, middleware) => {
+        app.use((_req, res, next) => {
+          res.set({ 'x-request-id': String(++requests), 'cache-control': 'public' })
+          next()
+        })
+        app.post('/', middleware, (_req, res) => void res.set('cache-control', 'no-store').end())
+      },
+      async (send) => {
+        expect((await send()).headers.get('x-request-id')).toBe('1')
+        const { headers } = await send()
+        expect([headers.get('x-request-id'), headers.get('cache-control')]).toEqual(['2', 'no-store'])
+      },
+    )
+  })
+
   it.each(['post', 'all'] as const)(
     'a throw in route.%s leaves the outcome unknown, and the route grows only once',
     (method) => {
