@@ -13,6 +13,8 @@ export type EventName =
   | 'slow-server'
   | 'silent-member'
   | 'migration'
+  | 'restored-backup'
+  | 'full-server'
   | 'changed-credentials'
   | 'busy-database'
   | 'neighbours'

@@ -23,6 +23,8 @@ const STRIKE_THE_STORE = [
   'planned-failover',
   'slow-server',
   'migration',
+  'restored-backup',
+  'full-server',
   'changed-credentials',
   'silent-member',
 ]

@@ -28,6 +28,8 @@ export default {
       case 'server-restart':
       case 'changed-credentials':
         return { must: [DOWN, DELAYED] }
+      case 'full-server':
+        return { may: ['HOLDFAST_CACHE_FULL', DOWN, DELAYED] }
       case 'planned-failover':
       case 'slow-server':
         return { may: [DOWN, DELAYED] }

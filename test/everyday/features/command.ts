@@ -9,6 +9,7 @@ const OUTAGES: readonly EventName[] = [
   'planned-failover',
   'slow-server',
   'migration',
+  'full-server',
   'changed-credentials',
 ]
 const STOPPED = EXIT.signalled + 15

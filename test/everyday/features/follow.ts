@@ -36,6 +36,8 @@ export default {
       case 'server-restart':
         return { must: store === 'postgres' ? [FAILING] : [], may: [LOST, FAILING, ...CACHE_TROUBLE] }
       case 'planned-failover':
+      case 'restored-backup':
+      case 'full-server':
         return { may: [LOST, FAILING, ...CACHE_TROUBLE] }
       case 'slow-server':
       case 'changed-credentials':

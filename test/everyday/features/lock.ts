@@ -19,12 +19,15 @@ export default {
         return { must: [LOST, FAILING] }
       case 'planned-failover':
       case 'slow-server':
+      case 'restored-backup':
         return { may: [LOST, FAILING] }
       case 'silent-member':
         // The NATS client leaves a silent server only after several pings.
         return store === 'nats' ? { may: [FAILING] } : {}
       case 'migration':
         return { must: store === 'redis' ? [LOST] : [LOST, REPAIRED] }
+      case 'full-server':
+        return { may: [FAILING] }
       case 'changed-credentials':
         return { must: [FAILING] }
       default:

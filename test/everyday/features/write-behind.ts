@@ -19,8 +19,8 @@ export default {
       expect(key.split('/')[0]).toBe(tenant)
       expect(values).toEqual([...new Set(values)].sort((a, b) => a - b))
     }
-    // A dropped journal and an abandoned primary lose their unsaved values.
-    if (event === 'migration' || event === 'planned-failover') return
+    // A dropped journal, an abandoned primary and a restore lose values.
+    if (['migration', 'planned-failover', 'restored-backup'].includes(event)) return
     expect(lines.filter(({ type, key, n }) => type === 'confirmed' && !saved.get(key)?.includes(n))).toEqual([])
   },
 
@@ -34,6 +34,7 @@ export default {
         return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [FAILED] }
       case 'planned-failover':
       case 'slow-server':
+      case 'restored-backup':
         return { may: [FAILED] }
       default:
         return {}

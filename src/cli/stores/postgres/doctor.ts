@@ -17,6 +17,7 @@ import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import { catalogOf, tablesFinding } from '../sql-doctor.js'
 import type { PostgresPool, Row } from './client.js'
 import { changeLogFindings } from './doctor-changes.js'
+import { keyFindings } from './doctor-keys.js'
 
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>
@@ -40,8 +41,10 @@ export async function doctorOfPostgres(
   return [
     versionFinding(settings),
     finding('primary', standby ? 'no, a standby' : 'yes', ['G1'], standby && problem('only the primary grants leases')),
-    await checkTables(catalog, names, leases),
-    ...(standby ? [] : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
+    ...(await checkTables(catalog, names, leases)),
+    ...(standby || leases.keyless?.length
+      ? []
+      : [await rightsFinding('rights of this role', () => tryRights(pool, store, names, leases))]),
     ...(await httpFindings(pool)),
     // Errors are ignored, because this role may lack the right to use the schema of the change log.
     ...(await changeLogFindings(pool.client).catch(() => [])),
@@ -65,8 +68,9 @@ function ask(pool: PostgresPool, select: string): Promise<readonly Row[]> {
   return pool.query(text, values.map(String))
 }
 
-/** Reports dropped or emptied tables. For features other than leases, only the default table names are checked. */
-async function checkTables(catalog: Executor, { schema }: Names, leases: Condition): Promise<Finding> {
+/** Reports dropped or emptied tables, and missing primary keys. For features other than leases, only the default table names are checked. */
+async function checkTables(catalog: Executor, names: Names, leases: Condition): Promise<Finding[]> {
+  const { schema } = names
   const name = (suffix: string) => `${schema}."holdfast_${suffix}"`
   const others = ['record', 'fence', 'journal']
     .map(name)
@@ -77,7 +81,8 @@ async function checkTables(catalog: Executor, { schema }: Names, leases: Conditi
   }
   const advice =
     'their data is lost, and the next call repairs them. With migrate: false, run the SQL of holdfast schema postgres (also with --records and --fence)'
-  return tablesFinding(leases, conditions, advice)
+  const keyless = [leases, ...conditions].flatMap((condition) => condition.keyless ?? [])
+  return [tablesFinding(leases, conditions, advice), ...keyFindings(names, keyless)]
 }
 
 function versionFinding(settings: Settings): Finding {

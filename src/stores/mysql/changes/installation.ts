@@ -78,7 +78,7 @@ export class Installation {
   }
 
   async repair(when: 'start' | 'later'): Promise<void> {
-    const plans = await this.#plan(when)
+    const plans = await this.#planAfterRestore(when)
     const absent = this.#tables.find((name) => !plans.some((plan) => plan.name === name))
     if (when === 'start' && absent !== undefined) throw notATable(absent)
     for (const { name, table } of plans) {
@@ -136,6 +136,22 @@ export class Installation {
     // dummy record that the caches ignore.
     const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, '["-"]')`)
     if (insertId < FIRST_ID) await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW}, ${NOW}, ${textSql(LOSS_RECORD)})`)
+  }
+
+  /**
+   * A restore keeps a table locked while it loads the rows. It then creates the table's triggers, and stops if they
+   * exist. So lost triggers are created only if they are still missing a moment after the table was seen unlocked.
+   */
+  async #planAfterRestore(when: 'start' | 'later'): Promise<Plan[]> {
+    const plans = await this.#plan(when)
+    const unrecorded = plans.filter(({ isRecorded }) => !isRecorded)
+    if (when === 'start' || unrecorded.length === 0) return plans
+    const reads = unrecorded.map(({ table }) => `SELECT 1 FROM ${identifier('table', table.name)} LIMIT 1`)
+    await this.#driver.define(CALL.label, reads, LOCK_WAIT_SECONDS).catch((error: unknown) => {
+      if (isLocked(error)) throw error
+    })
+    await this.database.awaitRestore(true)
+    return this.#plan(when)
   }
 
   /** Returns a plan for each followed table that exists. */

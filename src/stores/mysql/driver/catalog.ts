@@ -1,8 +1,10 @@
 // Finds out whether a feature's tables are missing, and whether they existed before.
 import type { Executor } from '../../shared/sql/driver.js'
+import type { Activity } from '../../shared/sql/restore.js'
 import type { Condition } from '../../shared/sql/schema.js'
 import { textOf } from './client.js'
 import { qualified, textSql } from './names.js'
+import { IS_NEW_CALL } from './proxies.js'
 
 /** For each view of information_schema, the two columns that hold an object's database and its name. */
 const COLUMNS = {
@@ -10,6 +12,8 @@ const COLUMNS = {
   routines: ['routine_schema', 'routine_name'],
   triggers: ['trigger_schema', 'trigger_name'],
 } as const
+
+const schemaSql = (database: string | undefined): string => (database === undefined ? 'DATABASE()' : textSql(database))
 
 /**
  * Returns the names of the tables, routines or triggers that begin with `prefix`. Names are compared and returned in
@@ -23,7 +27,7 @@ export async function namesIn(
 ): Promise<string[]> {
   const [schema, name] = COLUMNS[kind]
   const { rows } = await query(`SELECT HEX(${name}) FROM information_schema.${kind}
-    WHERE ${schema} = ${database === undefined ? 'DATABASE()' : textSql(database)} LIMIT 1000000`)
+    WHERE ${schema} = ${schemaSql(database)} LIMIT 1000000`)
   const names = rows.map(([hex]) => Buffer.from(textOf(hex), 'hex').toString().toLowerCase())
   return names.filter((found) => found.startsWith(prefix.toLowerCase()))
 }
@@ -36,6 +40,22 @@ export async function missingTables(
 ): Promise<string[]> {
   const existing = await namesIn(executor, 'tables', database, '')
   return tables.filter((table) => !existing.includes(table.toLowerCase()))
+}
+
+/** A subquery with the column `at`: the time at which the table was created. */
+export const createdSql = (database: string | undefined, table: string): string =>
+  `(SELECT create_time AS at FROM information_schema.tables
+            WHERE table_schema = ${schemaSql(database)} AND table_name = ${textSql(table)})`
+
+/** A restore drops and creates one table after another, and then the procedures. Its session is not visible to all users. */
+export async function activity({ query }: Executor, database?: string): Promise<Activity> {
+  const stampOf = (kind: keyof typeof COLUMNS, time: string): string =>
+    `(SELECT CONCAT_WS(' ', COUNT(*), MAX(${time})) FROM information_schema.${kind}
+      WHERE ${COLUMNS[kind][0]} = ${schemaSql(database)})`
+  const { rows } = await query(
+    `SELECT CONCAT(${stampOf('tables', 'create_time')}, ${stampOf('routines', 'created')}) AS stamp FROM DUAL WHERE ${IS_NEW_CALL}`,
+  )
+  return { isRestoring: false, stamp: textOf(rows[0]?.[0]) }
 }
 
 /** The longest table name whose marker fits MySQL's limit of 64 characters. */

@@ -12,6 +12,7 @@ import {
 } from '../../shared/sql/driver.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { join } from './application.js'
+import { activity } from './catalog.js'
 import {
   type Answer,
   type Answered,
@@ -43,6 +44,7 @@ const SLOW_ANSWER_MS = 3_000
 
 export class MysqlDriver implements Driver<Answer> {
   readonly classify = classify
+  readonly activity = activity
   readonly join = join
   readonly #pool: MysqlPool
   readonly #clock: Clock

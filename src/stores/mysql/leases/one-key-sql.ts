@@ -35,14 +35,42 @@ const ROW = `DECLARE v_us, v_token, v_ttl, v_expires, v_reserved BIGINT;
  */
 export const IS_THERE = 'SELECT COUNT(*) INTO v_there FROM {leases} WHERE lease_key = p_key'
 
+/**
+ * The place at which a queue begins: tenths of a second, wrapped to fit an INT. If queues began at 0, a waiter could
+ * take a place that a restore is about to load.
+ */
+const FIRST_PLACE = 'v_us DIV 100000 MOD 1000000000'
+
 /** Lets the procedure continue when a SELECT INTO finds no row. The variables then keep their values. */
 const KEEP_VARIABLES = 'DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;'
 
-/** Like LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked. */
+/** Sets `variable` to 1 if the table of leases has any row. */
+export const hasRowsInto = (variable: string): string =>
+  `SELECT COUNT(*) INTO ${variable} FROM (SELECT 1 FROM {leases} LIMIT 1) any_row`
+
+/**
+ * A restore creates the table of leases empty, and stops if it then loads a key that was inserted meanwhile. This sets
+ * v_there to 1 while the table is empty and has just been created. An installation creates the meta table after this
+ * table, and is thus not mistaken for a restore. The creation time is in whole seconds.
+ */
+const IS_RESTORING = `${hasRowsInto('v_there')};
+        IF v_there THEN SET v_there = 0;
+        ELSE
+          SELECT COUNT(*) INTO v_there FROM {created:} l JOIN {created:_meta} m
+            WHERE l.at > m.at AND l.at BETWEEN NOW(3) - INTERVAL 1500000 MICROSECOND AND NOW(3) + INTERVAL 1 SECOND;
+        END IF`
+
+/**
+ * Like LOCK, but creates the row if there is none. Leaves the procedure with -7 if the row is locked, or if a restore is
+ * about to load it.
+ */
 const LOCK_OR_CREATE = `WHILE v_token IS NULL DO
     ${LOCK};
     IF v_token IS NULL THEN
       ${IS_THERE};
+      IF NOT v_there THEN
+        ${IS_RESTORING};
+      END IF;
       SET v_tries = v_tries + 1;
       IF v_there OR v_tries > 3 THEN
         SET o_is = -7;
@@ -209,7 +237,7 @@ step: BEGIN
       UPDATE {waiters} SET poll_ms = p_poll, fresh_us = v_us + 2000 * p_poll WHERE lease_key = p_key AND claim = p_claim;
       IF NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key AND claim = p_claim) THEN
         DELETE FROM {waiters} WHERE lease_key = p_key AND fresh_us <= v_us;
-        SET v_place = (SELECT COALESCE(MAX(place), 0) + 1 FROM {waiters} WHERE lease_key = p_key);
+        SET v_place = (SELECT COALESCE(MAX(place), ${FIRST_PLACE}) + 1 FROM {waiters} WHERE lease_key = p_key);
         INSERT INTO {waiters} (lease_key, place, claim, holder, since_us, poll_ms, fresh_us)
           VALUES (p_key, v_place, p_claim, p_holder, v_us, p_poll, v_us + 2000 * p_poll);
         IF NOT v_more THEN UPDATE {leases} SET more = 1 WHERE lease_key = p_key; END IF;

@@ -9,7 +9,7 @@ import { LIMIT_MAX } from '../../../protocol/contract.js'
 import { SHARED } from '../../shared/sql/shared-rows.js'
 import { NOW } from '../driver/names.js'
 import { hasRoom, WAITERS } from './limit-sql.js'
-import { IS_THERE } from './one-key-sql.js'
+import { hasRowsInto, IS_THERE } from './one-key-sql.js'
 
 /**
  * A bulk renewal or release reads the clock before it locks the rows, and a lease could expire in between. So the
@@ -122,14 +122,14 @@ const LOOP_VARIABLES = `DECLARE v_us, v_ttl, v_poll BIGINT;
 /**
  * (operations, their number, holders) → at_us, answers. An operation that a bulk statement has granted gets the token
  * at_us, and has no entry in `answers`. Every other operation has the entry `position,code,token,remaining
- * µs,replaced,holder,wake;`, with hex-encoded texts.
+ * µs,replaced,holder,wake;`, with hex-encoded texts. An empty table gets no bulk insert, since a restore may be loading it.
  */
 const ACQUIRE = `PROCEDURE {procedure:acquire}(IN p_ops LONGTEXT CHARACTER SET ascii, IN p_count INT, IN p_holders LONGTEXT CHARACTER SET ascii)
 ${transaction(
   `${LOOP_VARIABLES}
     DECLARE v_token, v_left, v_floor BIGINT;
     DECLARE v_holder, v_limit INT;
-    DECLARE v_more, v_replaced INT;
+    DECLARE v_more, v_replaced, v_has_rows INT;
     DECLARE v_who, v_first, v_by VARBINARY(1024);
     DECLARE v_replaces VARBINARY(255);
     DECLARE v_meta MEDIUMBLOB;
@@ -150,7 +150,8 @@ ${transaction(
         ON DUPLICATE KEY UPDATE token = VALUES(token), claim = VALUES(claim), holder = VALUES(holder), ttl_ms = VALUES(ttl_ms),
           granted_us = VALUES(granted_us), expires_us = VALUES(expires_us), revoked = 0, changes = {leases}.changes + 1, meta = NULL`)};
     END IF;
-    IF p_count > 1 AND v_done < 2 * p_count THEN
+    IF p_count > 1 AND v_done < 2 * p_count THEN ${hasRowsInto('v_has_rows')}; END IF;
+    IF v_has_rows THEN
       ${attempt(
         `INSERT IGNORE INTO {leases} (lease_key, token, claim, holder, ttl_ms, granted_us, expires_us, changes)
         SELECT UNHEX(o.k), v_us, UNHEX(o.c), v_first, o.t, v_us, v_us + o.t * 1000, 1

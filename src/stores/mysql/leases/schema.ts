@@ -8,7 +8,7 @@ import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Condition } from '../../shared/sql/schema.js'
 import { readVersion, VERSION, type VersionedSchema } from '../../shared/sql/schema-version.js'
-import { missingTables, namesIn } from '../driver/catalog.js'
+import { createdSql, missingTables, namesIn } from '../driver/catalog.js'
 import { classify, errnoOf } from '../driver/failure.js'
 import type { MysqlDriver } from '../driver/mysql2.js'
 import { createDatabaseSql, type MysqlNames, type Names, namesOf, STORE_OPTIONS } from '../driver/names.js'
@@ -111,11 +111,15 @@ const procedures = [...ONE_KEY_PROCEDURES, ...OPERATION_PROCEDURES].map((text) =
   return `CREATE ${text.slice(0, body)}\n  SQL SECURITY INVOKER${text.slice(body)}`
 })
 
-/** Replaces `{leases}` by the name of that table, and `{procedure:renew}` by the name of that procedure. */
+/**
+ * Replaces `{leases}` by the name of that table, `{procedure:renew}` by the name of that procedure, and
+ * `{created:_meta}` by a query for the creation time of the table with that suffix.
+ */
 const named = (text: string, names: Names): string =>
-  text.replaceAll(/\{(procedure:)?(\w+)\}/g, (_, isProcedure: string | undefined, name: string) =>
-    isProcedure ? names.procedure(name) : String(names[name as keyof Names]),
-  )
+  text.replaceAll(/\{(?:(procedure|created):)?(\w*)\}/g, (_, kind: string | undefined, name: string) => {
+    if (kind === 'created') return createdSql(names.database, names.table + name)
+    return kind === 'procedure' ? names.procedure(name) : String(names[name as keyof Names])
+  })
 
 const versionSql = ({ meta }: Names): string => `SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`
 
@@ -150,6 +154,7 @@ export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema
   name: 'the tables and procedures of the leases',
   command: 'holdfast schema mysql',
   api: 'mysqlSchema()',
+  database: names.database,
   loss: "Leases and queues are gone: a holder learns that at its next renewal, and tokens rise only by the server's clock",
   versionSql: versionSql(names),
   mayBeMissing: (error) => classify(error) === 'missing' || errnoOf(error) === EXECUTE_DENIED,

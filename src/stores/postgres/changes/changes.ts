@@ -54,7 +54,7 @@ export function postgresChanges(client: PostgresClient, options: PostgresChanges
   return sqlChanges((tables) => {
     const installation = new Installation(own, { from, tables, columns: columnsByTable(columns, tables) })
     const executor = installation.database.executor(own.call)
-    const query = (sql: string, ...values: string[]) => textRows(executor, own.asWrite(sql), ...values)
+    const query = (sql: string, ...values: string[]) => textRows(executor, own.asWrite(sql, 'id'), ...values)
     return {
       inbox,
       log,
@@ -64,7 +64,7 @@ export function postgresChanges(client: PostgresClient, options: PostgresChanges
       inspect: () => installation.inspect(),
       query,
       async append(number, atUs, records) {
-        const sql = `insert into ${log} values (${number}, ${atUs}, $1) on conflict do nothing returning number`
+        const sql = `insert into ${log} values (${number}, ${atUs}, $1) on conflict (number) do nothing returning number`
         return (await query(sql, records)).length > 0
       },
       deleteFromInbox: (ids) => query(`delete from ${inbox} where id = any($1::text::bigint[])`, `{${ids}}`),

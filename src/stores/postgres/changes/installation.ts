@@ -7,11 +7,13 @@ import type { Inspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { Database } from '../../shared/sql/database.js'
-import type { Schema } from '../../shared/sql/schema.js'
+import { executorFor } from '../../shared/sql/driver.js'
+import { restoringError, type Schema } from '../../shared/sql/schema.js'
 import type { CacheTables } from '../driver/cache-tables.js'
-import { inspectTables } from '../driver/catalog.js'
+import { inspectTables, type Objects } from '../driver/catalog.js'
 import { codeOf } from '../driver/failure.js'
 import { identifier, literal } from '../driver/names.js'
+import { hasKeySql } from '../driver/restore.js'
 import {
   checkServer,
   createSlot,
@@ -57,16 +59,17 @@ export class Installation {
   readonly recordedNames = new Map<string, string>()
   readonly #own: CacheTables
   readonly #wanted: Wanted
+  readonly #objects: Objects
   #hasWarned = false
 
   constructor(own: CacheTables, wanted: Wanted) {
     this.#own = own
     this.#wanted = wanted
-    const objects = changeLogObjects(own.name(), own.name('_log'), own.name('_record'))
+    this.#objects = changeLogObjects(own.name(), own.name('_log'), own.name('_record'))
     const schema: Schema = {
       name: 'the tables of the change log',
       loss: 'Caches that follow the log are cleared',
-      inspect: (executor) => inspectTables(executor, objects),
+      inspect: (executor) => inspectTables(executor, this.#objects),
       create: () => this.#create([]),
     }
     this.database = new Database(own.driver, schema, { migrate: true, clock: systemClock })
@@ -82,10 +85,20 @@ export class Installation {
 
     const captures = tables.map((table) => this.#captureSql(table, when))
     const steps = [upgradeSql(own), ...(replicates ? [publicationSql(own)] : []), ...captures]
-    await this.database.install().catch(async (error: unknown) => Promise.reject(await this.#explain(error, steps)))
+    const { missing, keyless = [] } = await inspectTables(executorFor(own.driver, own.call), this.#objects)
+    if (when === 'start' || missing.length + keyless.length > 0) {
+      await this.database.install().catch(async (error: unknown) => Promise.reject(await this.#explain(error, steps)))
+    }
+    // A restore creates triggers and publications last, and fails if they exist.
+    if (!(await this.#describe(tables)).isRecorded) {
+      const isLater = when === 'later'
+      if ((await this.database.awaitRestore(isLater)) && isLater) throw restoringError({ name: 'the change log' })
+    }
+    // The check of the key also locks the inbox, so a restore that begins now has to wait for the step.
+    const begin = `${LIMIT_WAIT} perform ${hasKeySql(own.name(), 'id')};`
     const failures: unknown[] = []
     for (const step of steps) {
-      const run = (): Promise<void> => own.runLocked('create', `${LIMIT_WAIT}\n${step}`)
+      const run = (): Promise<void> => own.runLocked('create', `${begin}\n${step}`)
       const running = when === 'start' ? whileLocked(systemClock, (error) => codeOf(error) === '55P03', run) : run()
       await running.catch((error: unknown) => failures.push(error))
     }

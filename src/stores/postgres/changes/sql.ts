@@ -48,7 +48,7 @@ const revokeSql = (table: string, condition: string): string => `declare role te
   end;`
 
 export const firstBatchSql = (log: string): string => `if not exists (select from ${log} where number = 0) then
-  insert into ${log} values (0, ${NOW}, '[]') on conflict do nothing;
+  insert into ${log} values (0, ${NOW}, '[]') on conflict (number) do nothing;
 end if;`
 
 /** Brings the trigger function up to date, and creates the sequence that counts unrecorded writes. */

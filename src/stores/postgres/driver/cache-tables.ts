@@ -8,6 +8,7 @@ import { codeOf } from './failure.js'
 import { denyApiRolesSql } from './http-api.js'
 import { hashed, identifier, literal, TABLE_BYTES_MAX } from './names.js'
 import { withCte } from './proxies.js'
+import { hasKeySql } from './restore.js'
 
 const TIMEOUT_MS = 30_000
 
@@ -39,10 +40,12 @@ export class CacheTables {
 
   /**
    * Makes a query count as a write, by adding a DELETE that matches no rows. If the connection leads to a standby, the
-   * query then fails, and the driver reconnects to the primary.
+   * query then fails, and the driver reconnects to the primary. The query also fails while a restore has not yet
+   * added `key` as the table's primary key. Until then, new rows would take the ids of restored rows.
    */
-  asWrite(query: string): string {
-    return withCte(`as_write as (delete from ${this.name()} where false)`, query)
+  asWrite(query: string, key?: string): string {
+    const check = key === undefined ? '' : ` and ${hasKeySql(this.name(), key)}`
+    return withCte(`as_write as (delete from ${this.name()} where false${check})`, query)
   }
 
   /** Queries the server's catalogs. */

@@ -45,23 +45,42 @@ end`)}`
  * Returns the names of the objects that exist. The query reads the catalog tables, so it sees a single snapshot. Calls
  * of `to_regclass` do not share a snapshot, and could see only half of a concurrent installation.
  */
-export async function existing(executor: Executor, { tables, functions }: Objects): Promise<string[]> {
-  const exists = (catalog: string, prefix: string) => (name: string) =>
-    `(exists (select from pg_${catalog} join pg_namespace n on n.oid = ${prefix}namespace
-      where nspname = (parse_ident(${literal(name)}))[1]::name and ${prefix}name = (parse_ident(${literal(name)}))[2]::name))::int`
-  const checks = [...tables.map(exists('class', 'rel')), ...functions.map(exists('proc', 'pro'))]
+export function existing(executor: Executor, { tables, functions }: Objects): Promise<string[]> {
+  const checks = [...tables.map(existsSql('class', 'rel')), ...functions.map(existsSql('proc', 'pro'))]
+  return passing(executor, [...tables, ...functions], checks)
+}
+
+const existsSql =
+  (catalog: string, prefix: string, condition = 'true') =>
+  (name: string): string =>
+    `(exists (select from pg_${catalog} o join pg_namespace n on n.oid = ${prefix}namespace
+      where nspname = (parse_ident(${literal(name)}))[1]::name and ${prefix}name = (parse_ident(${literal(name)}))[2]::name and ${condition}))::int`
+
+const isKeylessSql = existsSql(
+  'class',
+  'rel',
+  'not exists (select from pg_index where indrelid = o.oid and indisprimary)',
+)
+
+/** Returns the names whose check has the result 1. */
+async function passing(executor: Executor, names: readonly string[], checks: readonly string[]): Promise<string[]> {
   const { rows } = await executor.query(`select concat(${checks.join(', ')}) as found`)
-  return [...tables, ...functions].filter((_, i) => String(rows[0]?.[0])[i] === '1')
+  return names.filter((_, i) => String(rows[0]?.[0])[i] === '1')
 }
 
 export async function inspectTables(executor: Executor, objects: Objects): Promise<Condition> {
+  const { tables, functions } = objects
   const found = await existing(executor, objects)
-  const missing = objects.tables.filter((table) => !found.includes(table))
+  const missing = tables.filter((table) => !found.includes(table))
+  const wasInstalled = found.length > 0
+  // Without any of the functions, a table of this name may belong to another program.
+  const isOwn = functions.some((name) => found.includes(name))
+  const keyless = isOwn ? await passing(executor, tables, tables.map(isKeylessSql)) : []
   const { table = '', where } = objects.requiredRow ?? {}
   if (found.includes(table) && (await executor.query(`select 1 from ${table} where ${where}`)).rows.length === 0) {
-    missing.push(table)
+    return { missing: [...missing, table], wasInstalled, keyless, isEmptied: missing.length === 0 }
   }
-  return { missing, wasInstalled: found.length > 0 }
+  return { missing, wasInstalled, keyless }
 }
 
 /**

@@ -9,6 +9,7 @@ import { adapterOf, type PostgresClient } from './client.js'
 import { isReadOnly, serverBehind } from './failover.js'
 import { classify, codeOf } from './failure.js'
 import { viaPrimary } from './proxies.js'
+import { activity } from './restore.js'
 import { inTransaction } from './transaction.js'
 
 /**
@@ -27,6 +28,7 @@ export class PostgresDriver implements Driver {
   readonly adapter: Adapter
   readonly join = join
   readonly classify = classify
+  readonly activity = activity
   /** Whether each statement gets a READ COMMITTED, READ WRITE transaction, to override the session's defaults. */
   isolates = false
   readonly #client: PostgresClient

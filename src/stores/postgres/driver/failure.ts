@@ -6,6 +6,7 @@ import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
 import { driverErrorOf } from '../../shared/sql/orms.js'
+import { NO_PRIMARY_KEY } from '../../shared/sql/schema.js'
 
 const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
 
@@ -37,6 +38,8 @@ const ADVICE: readonly (readonly [string, string])[] = [
   ['42704', MISSING],
   ['42703', FOREIGN_TABLE],
   ['3F000', MISSING],
+  ['42P10', NO_PRIMARY_KEY], // from `on conflict`
+  ['42803', NO_PRIMARY_KEY], // from `hasKeySql`
 ]
 
 /**

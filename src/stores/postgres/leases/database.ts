@@ -3,8 +3,9 @@ import type { DatabaseOptions } from '../../shared/sql/database.js'
 import type { Call, Cells, Value } from '../../shared/sql/driver.js'
 import { type Versioned, VersionedDatabase } from '../../shared/sql/schema-version.js'
 import type { PostgresDriver } from '../driver/driver.js'
-import { literal, type Names } from '../driver/names.js'
-import { leasesSchema, tablesOf } from './schema.js'
+import type { Names } from '../driver/names.js'
+import { hasKeySql } from '../driver/restore.js'
+import { keysOf, leasesSchema, tablesOf } from './schema.js'
 
 export class LeaseDatabase extends VersionedDatabase {
   readonly driver: PostgresDriver
@@ -41,15 +42,17 @@ export class LeaseDatabase extends VersionedDatabase {
 
   /**
    * Builds the statement that calls a function. Its WHERE clause mentions every table of the store. So if any table is
-   * dropped, the next call fails, even if that call does not need the table. The check is cheap, because the server
-   * looks up the names only when it parses the statement.
+   * dropped or has no primary key, the next call fails, even if that call does not need the table. Without the keys, the
+   * functions could insert a row twice. The check is cheap, because the server makes it only when it parses the
+   * statement. It locks the tables in the same order as a restore, so that the two cannot deadlock.
    */
   #callText(name: string, version: number, values: readonly Value[]): string {
     const known = this.#callTexts.get(name + version)
     if (known !== undefined) return known
     const parameters = values.map((_, i) => `$${i + 1}`).join(', ')
-    const tables = tablesOf(this.names, version).map((table) => `${literal(table)}::regclass is not null`)
-    const text = `select * from ${this.names.fn(name, version)}(${parameters}) where ${tables.join(' and ')}`
+    const tables = tablesOf(this.names, version)
+    const checks = keysOf(this.names).flatMap(([table, key]) => (tables.includes(table) ? [hasKeySql(table, key)] : []))
+    const text = `select * from ${this.names.fn(name, version)}(${parameters}) where ${checks.join(' and ')}`
     this.#callTexts.set(name + version, text)
     return text
   }

@@ -73,7 +73,7 @@ create table if not exists ${meta} (
   version int not null,
   pruned_token bigint not null default 0
 );
-insert into ${meta} (version) values (${VERSION}) on conflict do nothing;
+insert into ${meta} (version) values (${VERSION}) on conflict (one) do nothing;
 `
 
 /**
@@ -124,6 +124,15 @@ export function schemaText(names: Names): string {
 /** Version 1 has no table of holders. */
 export const tablesOf = ({ leases, waiters, holders, ended, meta }: Names, version = VERSION): string[] =>
   version === 1 ? [leases, waiters, ended, meta] : [leases, waiters, holders, ended, meta]
+
+/** The columns of each table's primary key, in the order in which a restore drops the keys. */
+export const keysOf = ({ leases, waiters, holders, ended, meta }: Names): [table: string, key: string][] => [
+  [waiters, 'key, claim'],
+  [leases, 'key'],
+  [meta, 'one'],
+  [holders, 'key, claim'],
+  [ended, 'key, claim'],
+]
 
 export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
   // The function `withdraw` shows which versions were installed, even if the tables are gone. It has no table type in

@@ -16,7 +16,15 @@ import {
   type Result,
   type Statement,
 } from './driver.js'
-import { missingTablesError, reportRepair, type Schema } from './schema.js'
+import { awaitRestore, RESTORE_POLL_MS } from './restore.js'
+import {
+  type Condition,
+  missingTablesError,
+  NO_PRIMARY_KEY,
+  reportRepair,
+  restoringError,
+  type Schema,
+} from './schema.js'
 
 const RETRY_BACKOFF = { minMs: 2, maxMs: 50 }
 
@@ -36,6 +44,10 @@ export class Database<Answer extends Result = Result> {
    * Only this flag then shows that data was lost.
    */
   #hasSeenTables = false
+  /** The installation that a failed statement has started. It never rejects. */
+  #repairing: Promise<void> | undefined
+  /** How often an installation has waited for a restore. */
+  #waits = 0
 
   constructor(driver: Driver<Answer>, schema: Schema, options: DatabaseOptions) {
     this.#driver = driver
@@ -64,8 +76,10 @@ export class Database<Answer extends Result = Result> {
    */
   async attempt<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T> {
     const { clock, migrate } = this.#options
-    const endMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
+    let endMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
     let hasInstalled = false
+    // A restore of MySQL creates each table empty, and stops if a new row collides with a row that it then loads.
+    if (this.#repairing !== undefined) endMonoMs = await this.#awaitInstall(this.#repairing, call, endMonoMs)
     for (let attempt = 1; ; attempt++) {
       try {
         const answer = await send(Math.max(1, endMonoMs - clock.monoMs()))
@@ -76,8 +90,7 @@ export class Database<Answer extends Result = Result> {
         if (kind === 'missing' && !migrate) throw missingTablesError(this.#schema, error)
         if (kind === 'missing' && !hasInstalled) {
           hasInstalled = true
-          await this.install()
-          if (clock.monoMs() >= endMonoMs) throw installedTooLate(call, error)
+          endMonoMs = await this.#awaitInstall(this.#installMissing(), call, endMonoMs, error)
         } else if (kind !== 'conflict' || !(await this.#pauseBefore(endMonoMs, attempt))) throw error
       }
     }
@@ -117,7 +130,12 @@ export class Database<Answer extends Result = Result> {
    */
   async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)
-    await (tx === undefined ? this.install() : this.#install(tx))
+    await (tx === undefined ? this.#installMissing() : this.#install(tx))
+  }
+
+  /** Waits for a restore to end. Returns whether it may still be running. */
+  async awaitRestore(isSuspected: boolean): Promise<boolean> {
+    return (await this.#awaitRestore(isSuspected)).isBusy
   }
 
   /** Waits before a retry. `attempt` counts from 1. */
@@ -137,9 +155,53 @@ export class Database<Answer extends Result = Result> {
     return this.#options.clock.monoMs() < endMonoMs
   }
 
+  #installMissing(): Promise<void> {
+    const installing = this.install()
+    const clear = (): void => {
+      this.#repairing = undefined
+    }
+    this.#repairing ??= installing.then(clear, clear)
+    return installing
+  }
+
+  /** Returns the call's new deadline. The first second of a wait for a restore does not count towards its timeout. */
+  async #awaitInstall(installing: Promise<void>, call: Call, endMonoMs: number, cause?: unknown): Promise<number> {
+    const waits = this.#waits
+    await installing
+    const extendedMonoMs = endMonoMs + (this.#waits === waits ? 0 : RESTORE_POLL_MS)
+    if (this.#options.clock.monoMs() >= extendedMonoMs) throw installedTooLate(call, cause)
+    return extendedMonoMs
+  }
+
+  #awaitRestore(isSuspected: boolean): ReturnType<typeof awaitRestore> {
+    const read = () => this.#driver.activity(this.catalog(INSTALL_TIMEOUT_MS), this.#schema.database)
+    return awaitRestore(this.#options.clock, read, isSuspected)
+  }
+
+  /** Returns the condition of the tables once it is safe to create them. Throws while a restore is loading them. */
+  async #inspect(tx: Executor | undefined, hadSeenTables: boolean): Promise<Condition> {
+    const inspect = async (): Promise<Condition> => {
+      const condition = await this.#schema.inspect(tx ?? this.catalog(INSTALL_TIMEOUT_MS))
+      if (condition.keyless?.length) throw restoringError(this.#schema, NO_PRIMARY_KEY)
+      return condition
+    }
+    const first = await inspect()
+    if (first.missing.length === 0 && this.#repairing === undefined) return first
+    const isLoss = first.wasInstalled || hadSeenTables
+    if (tx !== undefined) {
+      // A wait would keep the application's locks, which the restore may need.
+      if (isLoss && (await this.#driver.activity(tx)).isRestoring) throw restoringError(this.#schema)
+      return first
+    }
+    if (!(await this.#awaitRestore(isLoss && first.isEmptied !== true)).hasWaited) return first
+    this.#waits++
+    const second = await inspect()
+    return { ...second, wasInstalled: first.wasInstalled }
+  }
+
   async #install(tx?: Executor): Promise<void> {
     const hadSeenTables = this.#hasSeenTables
-    const { missing, wasInstalled } = await this.#schema.inspect(tx ?? this.catalog(INSTALL_TIMEOUT_MS))
+    const { missing, wasInstalled } = await this.#inspect(tx, hadSeenTables)
     await this.#schema.create(tx)
     // Tables that were created in the application's transaction disappear if the application rolls back. That is no
     // loss of data, so such tables do not count as seen.

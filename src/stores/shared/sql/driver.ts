@@ -1,5 +1,6 @@
 // What the SQL layer needs of a database engine. Only an engine's driver handles timeouts, failover, proxies and
 // autocommit, so every feature treats them alike.
+import type { Activity } from './restore.js'
 
 export type Value = string | number | boolean | null | Uint8Array
 
@@ -55,6 +56,8 @@ export interface Driver<Answer extends Result = Result> {
   join(tx: unknown): Promise<Executor<Answer>>
   /** Takes a StoreError of `run`, or an error of the client library. */
   classify(error: unknown): FailureKind
+  /** Looks for signs of a restore. `database` defaults to that of the connection. */
+  activity(executor: Executor, database?: string): Promise<Activity>
 }
 
 /** Returns an executor that runs each statement with `run` of `runner`. */

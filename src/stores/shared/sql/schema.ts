@@ -12,6 +12,8 @@ export interface Schema {
   readonly command?: string
   /** The expression that returns the same SQL: "postgresRecordsSchema()". */
   readonly api?: string
+  /** The database of the tables, if it is not that of the connection. */
+  readonly database?: string | undefined
   /** What is lost with the tables, as a sentence without its full stop. */
   readonly loss: string
   /** Reads the catalog. Must not fail for a missing table, since that would abort a transaction. */
@@ -31,7 +33,18 @@ export interface Condition {
    * repair and not a first installation.
    */
   readonly wasInstalled: boolean
+  /** Whether all tables exist, and only a required row is missing. */
+  readonly isEmptied?: boolean
+  /** The tables that have no primary key. A restore of Postgres adds the keys after it has loaded all rows. */
+  readonly keyless?: readonly string[]
 }
+
+export const NO_PRIMARY_KEY =
+  'a table has no primary key, as during the restore of a backup. If no restore is running, run `holdfast doctor`'
+
+/** The error is transient: the call succeeds after the restore. */
+export const restoringError = ({ name }: Pick<Schema, 'name'>, reason = 'a backup is being restored'): StoreError =>
+  new StoreError(`cannot use ${name} yet: ${reason}`, { outcome: 'none' })
 
 export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, missing: readonly string[]): Trouble => ({
   code: 'HOLDFAST_TABLES_REPAIRED',

@@ -1,0 +1,34 @@
+// Recognizes the restore of a backup. `pg_restore` and `psql` drop the objects, create the tables, load the rows, and
+// add primary keys and triggers last.
+import type { Executor } from '../../shared/sql/driver.js'
+import type { Activity } from '../../shared/sql/restore.js'
+
+/**
+ * A condition that is always true and costs nothing to run. But the server refuses the statement if `key` is not the
+ * table's primary key, because only then may a query select columns that it does not group by.
+ */
+export const hasKeySql = (table: string, key: string): string =>
+  `(true or exists (select keyed.ctid from ${table} keyed group by ${key}))`
+
+/**
+ * Every role sees the names and locks of other sessions, but their statements only with the right to do so. A `psql`
+ * session can also be a person's. It counts as a restore only while it changes tables or sends the statements of a dump.
+ */
+const ACTIVITY = `with tools as (
+  select application_name = 'pg_restore'
+      or exists (select from pg_locks l where l.pid = a.pid and locktype = 'relation'
+        and mode in ('ShareLock', 'ShareRowExclusiveLock', 'AccessExclusiveLock'))
+      or (query ~ '^(DROP|CREATE|ALTER|COPY) [A-Z ]*\\S+[.]' and (state = 'active' or state_change > clock_timestamp() - interval '1s'))
+      as is_restoring,
+    exists (select from pg_locks l where l.pid = a.pid) as is_working
+  from pg_stat_activity a
+  where datname = current_database() and application_name in ('pg_restore', 'psql') and pid <> pg_backend_pid()
+)
+select coalesce(bool_or(is_restoring), false)::text as restoring, case when count(*) = 0 then '' else concat_ws(' ',
+  (select count(*) from pg_depend), case when bool_or(is_working) then clock_timestamp() end) end as stamp
+from tools`
+
+export async function activity(executor: Executor): Promise<Activity> {
+  const [isRestoring, stamp] = (await executor.query(ACTIVITY)).rows[0] ?? []
+  return { isRestoring: isRestoring === 'true', stamp: String(stamp) }
+}

@@ -1,0 +1,72 @@
+// A backup is restored while Holdfast is in use. The restore succeeds, and every feature works afterwards.
+import { execFile, spawn } from 'node:child_process'
+import { once as onceEmitted } from 'node:events'
+import { promisify } from 'node:util'
+import { afterAll, beforeAll, expect, it, vi } from 'vitest'
+import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
+import { once } from '../../../src/idempotency/index.js'
+import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
+import { pass } from '../../servers/mysql.js'
+import { programPath, requires } from '../../servers/programs.js'
+import { Bench, fresh, grantOf, request } from './harness.js'
+
+requires('mariadb', 'mariadb-dump')
+const bench = Bench.here()
+
+beforeAll(() => void vi.spyOn(process, 'emitWarning').mockImplementation(() => {}))
+afterAll(() => void vi.restoreAllMocks())
+
+const login = (database: string) => ['--no-defaults', '-h127.0.0.1', `-P${bench.server.port}`, '-uroot', database]
+
+/** Returns a function for each feature, which uses it once. */
+function featuresOn(database: string): Record<string, () => Promise<unknown>> {
+  const pool = bench.pool({ database })
+  const store = bench.store({}, pool)
+  const records = mysqlRecords(pool)
+  const fence = mysqlFence()
+  let log: Awaited<ReturnType<ChangeDatabase['open']>> | undefined
+  return {
+    async leases() {
+      await store.acquire(request('leader', 'a'))
+      await store.acquire(request('leader', fresh('waiter'), { queue: { pollMs: 1_000 } }))
+    },
+    records: () => once(records, { key: fresh(), fingerprint: 'f' }, () => 1),
+    fence: () => fence.transaction(pool, grantOf('report', 'a')),
+    async changes() {
+      log ??= await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
+      await log.maintain()
+    },
+  }
+}
+
+/** Returns the errors that the program has printed. */
+async function restore(database: string, backup: string): Promise<string> {
+  const child = spawn(programPath('mariadb'), login(database), { stdio: ['pipe', 'ignore', 'pipe'] })
+  let errors = ''
+  child.stderr.on('data', (text) => (errors += text))
+  child.stdin.on('error', () => {}).end(backup)
+  await onceEmitted(child, 'close')
+  return errors
+}
+
+it.each([
+  ['leases', 'a table is dropped', /^CREATE TABLE `holdfast_lease(_meta)?` /gm, 0.3],
+  ['leases', 'a table is empty', /^LOCK TABLES `holdfast_lease(_waiter)?` /gm, 0.3],
+  ['records', 'a table is dropped', /^CREATE TABLE `holdfast_record` /gm, 0.3],
+  ['changes', 'a table is dropped', /^CREATE TABLE `holdfast_changes(_log)?` /gm, 0.3],
+  ['changes', 'a followed table is being loaded', /^\/\*!40000 ALTER TABLE `items` ENABLE /gm, 2.5],
+])('a restore succeeds if %s are used while %s', async (feature, _, next, seconds) => {
+  const database = fresh('restored')
+  await bench.shared.query(`CREATE DATABASE ${database}`)
+  await bench.shared.query(`CREATE TABLE ${database}.items (id INT PRIMARY KEY)`)
+  const use = featuresOn(database)[feature] as () => Promise<unknown>
+  await use()
+  const { stdout: backup } = await promisify(execFile)(programPath('mariadb-dump'), login(database))
+  expect(backup).toMatch(new RegExp(next))
+  // Creation times are in whole seconds. The restore begins in a later second than the installation.
+  const restoring = restore(database, `DO SLEEP(1);\n${backup.replace(next, `DO SLEEP(${seconds});\n$&`)}`)
+  const isOver = () => Promise.race([restoring.then(() => true), pass(100).then(() => false)])
+  while (!(await isOver())) await use().catch(() => {})
+  expect(await restoring).toBe('')
+  await use()
+})
