@@ -58,17 +58,18 @@ export class Application {
     await npm(this.#folder, ['test', '--', `--cacheDirectory=${join(this.#folder, 'cache')}`], this.#env)
   }
 
-  /** Starts two processes at once, with the command that `npm start` runs after its build. */
-  async startTwo(env: NodeJS.ProcessEnv = {}): Promise<[Process, Process]> {
+  /** Starts a process with the command that `npm start` runs after its build. */
+  async start(env: NodeJS.ProcessEnv = {}): Promise<Process> {
     const { scripts } = JSON.parse(readFileSync(join(this.#folder, 'package.json'), 'utf8'))
     const main = scripts.start.replace(`${scripts.build} && node `, '')
-    const start = async () => {
-      const started = new Process(join(this.#folder, main), await freePort(), this.#folder, { ...this.#env, ...env })
-      this.processes.push(started)
-      await started.listens()
-      return started
-    }
-    return Promise.all([start(), start()])
+    const started = new Process(join(this.#folder, main), await freePort(), this.#folder, { ...this.#env, ...env })
+    this.processes.push(started)
+    await started.listens()
+    return started
+  }
+
+  startTwo(env: NodeJS.ProcessEnv = {}): Promise<[Process, Process]> {
+    return Promise.all([this.start(env), this.start(env)])
   }
 
   async count(query: string): Promise<number> {

@@ -9,8 +9,11 @@ export class AdminGuard implements CanActivate {
   canActivate(context: ExecutionContext) {
     const password = process.env.ADMIN_PASSWORD
     const expected = `Basic ${Buffer.from(`admin:${password}`).toString('base64')}`
-    const { authorization = '' } = context.switchToHttp().getRequest<IncomingMessage>().headers
-    if (password && timingSafeEqual(hash(authorization), hash(expected))) return true
+    const request = context.switchToHttp().getRequest<IncomingMessage & { user?: string }>()
+    if (password && timingSafeEqual(hash(request.headers.authorization ?? ''), hash(expected))) {
+      request.user = 'admin'
+      return true
+    }
     context.switchToHttp().getResponse<ServerResponse>().setHeader('www-authenticate', 'Basic realm="admin"')
     throw new UnauthorizedException()
   }

@@ -1,12 +1,15 @@
 import { Module } from '@nestjs/common'
 import { TypeOrmModule } from '@nestjs/typeorm'
 import { DataSource } from 'typeorm'
+import { addTransactionalDataSource, initializeTransactionalContext, StorageDriver } from 'typeorm-transactional'
 import { CreatePrices1700000000000 } from './create-prices.migration'
 import { Holdfast, HoldfastModule } from './holdfast.module'
 import { LeasesController } from './leases.controller'
 import { Price } from './price.entity'
 import { PricesController } from './prices.controller'
 import { PricesService } from './prices.service'
+
+initializeTransactionalContext({ storageDriver: StorageDriver.AUTO })
 
 @Module({
   imports: [
@@ -25,7 +28,9 @@ export class AppModule {
   constructor(
     private readonly holdfast: Holdfast,
     private readonly dataSource: DataSource,
-  ) {}
+  ) {
+    addTransactionalDataSource(dataSource)
+  }
 
   // Processes that start together migrate one after the other.
   async onModuleInit() {

@@ -1,21 +1,29 @@
 import { Injectable, Module } from '@nestjs/common'
 import { createLeases } from 'holdfast'
 import { createCache } from 'holdfast/cache'
-import { postgresFence, postgresStore } from 'holdfast/postgres'
+import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
 import { Pool } from 'pg'
+import { DataSource } from 'typeorm'
+import { typeormTransactions } from './typeorm-transactions'
 
 @Injectable()
 export class Holdfast {
-  readonly pool = new Pool({ connectionString: process.env.DATABASE_URL })
+  readonly pool = new Pool({ connectionString: process.env.DATABASE_URL }).on('error', console.error)
   readonly leases = createLeases({ store: postgresStore(this.pool, { schema: 'holdfast' }) })
   readonly fence = postgresFence({ schema: 'holdfast' })
-  readonly cache = createCache()
+  readonly records = postgresRecords(this.pool, { schema: 'holdfast' })
+  readonly cache = createCache({ ambientTransactions: typeormTransactions(() => this.dataSource.manager) })
+
+  constructor(private readonly dataSource: DataSource) {}
 
   onModuleInit = () => this.fence.install(this.pool)
-  // Running jobs finish here, while TypeORM is still connected.
-  beforeApplicationShutdown = () => this.leases.close()
-  // The HTTP server has closed, so no request needs the cache.
-  onApplicationShutdown = () => this.cache.close().finally(() => this.pool.end())
+
+  // The last request has finished. Running jobs finish here, while TypeORM is still connected.
+  async onApplicationShutdown() {
+    await this.leases.close()
+    await Promise.all([this.cache.close(), this.records.close()])
+    await this.pool.end()
+  }
 }
 
 @Module({ providers: [Holdfast], exports: [Holdfast] })

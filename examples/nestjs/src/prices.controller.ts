@@ -1,4 +1,17 @@
-import { Body, Controller, Get, NotFoundException, Param, ParseIntPipe, Put } from '@nestjs/common'
+import {
+  Body,
+  Controller,
+  Get,
+  NotFoundException,
+  Param,
+  ParseIntPipe,
+  Post,
+  Put,
+  UseGuards,
+  UseInterceptors,
+} from '@nestjs/common'
+import { AdminGuard } from './admin.guard'
+import { IdempotencyInterceptor } from './idempotency.interceptor'
 import { PricesService } from './prices.service'
 
 @Controller('prices')
@@ -16,5 +29,12 @@ export class PricesController {
   async set(@Param('product') product: string, @Body('cents', ParseIntPipe) cents: number) {
     await this.prices.set(product, cents)
     return { cents }
+  }
+
+  @Post(':product/raise')
+  @UseGuards(AdminGuard)
+  @UseInterceptors(IdempotencyInterceptor)
+  async raise(@Param('product') product: string, @Body('cents', ParseIntPipe) cents: number) {
+    return { cents: await this.prices.raise(product, cents) }
   }
 }

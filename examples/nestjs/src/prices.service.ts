@@ -1,8 +1,9 @@
-import { Injectable } from '@nestjs/common'
+import { Injectable, NotFoundException } from '@nestjs/common'
 import { Cron } from 'croner'
 import type { Grant } from 'holdfast'
 import { postgresChanges } from 'holdfast/postgres'
 import { DataSource } from 'typeorm'
+import { Transactional } from 'typeorm-transactional'
 import { Holdfast } from './holdfast.module'
 import { Price } from './price.entity'
 
@@ -37,6 +38,20 @@ export class PricesService {
 
   async set(product: string, cents: number) {
     await this.cached.update(product, () => this.dataSource.manager.upsert(Price, { product, cents }, ['product']))
+  }
+
+  // The lock is outside the transaction, so it is released after the commit.
+  raise(product: string, cents: number) {
+    return this.holdfast.leases.hold(`price:${product}`, ({ grant }) => this.raiseWith(grant, product, cents))
+  }
+
+  @Transactional()
+  private async raiseWith(grant: Grant, product: string, cents: number) {
+    await this.holdfast.fence.admit(this.dataSource.manager, grant)
+    const before = await this.get(product) // inside a transaction, this reads the database
+    if (before === undefined) throw new NotFoundException()
+    await this.set(product, before + cents)
+    return before + cents
   }
 
   recordHistory(grant: Grant, night: Date) {
