@@ -12,7 +12,8 @@ import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8')
-const blockOf = (page: string, name: string) => new RegExp(`^// ${name}[^]*?(?=^\`\`\`)`, 'm').exec(read(page))?.[0] ?? ''
+const blockOf = (page: string, name: string) =>
+  new RegExp(`^// ${name}[^]*?(?=^\`\`\`)`, 'm').exec(read(page))?.[0] ?? ''
 
 it.each(['docs/getting-started.md', 'examples/fastify/src/server.ts'])(
   'the handler of %s takes signals within a second for one request, and exits at a later one',
@@ -48,7 +49,8 @@ it('with the coordinator for node-cron, two processes run each scheduled time on
   const packages = { holdfast: '', pg: 'node_modules/pg', 'node-cron': 'test/clients/orms/node_modules/node-cron' }
   for (const [name, path] of Object.entries(packages)) symlinkSync(join(ROOT, path), join(cwd, 'node_modules', name))
   writeFileSync(join(cwd, 'leases.mjs'), blockOf('docs/getting-started.md', 'leases.mjs'))
-  const reportSkips = "for (const task of cron.getTasks().values()) task.on('execution:skipped', (e) => console.log(e.reason))"
+  const reportSkips =
+    "for (const task of cron.getTasks().values()) task.on('execution:skipped', (e) => console.log(e.reason))"
   writeFileSync(join(cwd, 'cron.mjs'), blockOf('docs/guides/migrating.md', 'cron.mjs') + reportSkips)
 
   const lines: string[] = []
@@ -59,7 +61,11 @@ it('with the coordinator for node-cron, two processes run each scheduled time on
     createInterface(child.stdout).on('line', (line) => lines.push(line))
     return { child, closed: once(child, 'close') }
   })
-  await waitUntil('two runs were left to the other process', () => lines.filter((line) => line === 'not-elected')[1], 100_000)
+  await waitUntil(
+    'two runs were left to the other process',
+    () => lines.filter((line) => line === 'not-elected')[1],
+    100_000,
+  )
   for (const { child } of children) child.kill('SIGTERM')
   expect((await Promise.all(children.map(({ closed }) => closed))).map(([code]) => code)).toEqual([0, 0])
   const times = lines.filter((line) => /^\d{4}-/.test(line))
