@@ -2,13 +2,16 @@
 import { Client, type LockClient } from './client/create-leases.js'
 import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
+import { checkBoolean } from './core/checks.js'
 import { ClosedError } from './core/errors.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
+import { OwnFacts } from './tasks/health/own-facts.js'
 import { inspectWithSchedule, withoutRegisters } from './tasks/inspect.js'
 import { Operator } from './tasks/operator.js'
 import { groupOf } from './tasks/partitions/group.js'
 import { LocalPartitions } from './tasks/partitions/partitions.js'
 import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
+import { Calendar } from './tasks/schedule/calendar.js'
 import { Schedules } from './tasks/schedule/schedule.js'
 import type { Schedule } from './tasks/schedule/times.js'
 import type { CurrentRun, ScheduleOptions } from './tasks/schedule/types.js'
@@ -75,14 +78,26 @@ export function createLeases(options: ClientOptions): OperatorClient {
 type OptionsAndWork<Options, Work> = [Work] | [Options, Work]
 
 class ClientWithTasks extends Client implements OperatorClient {
-  readonly #host: TaskHost = {
-    ...this.internals,
-    client: this,
-    tasks: new Set(),
-    inspect: (key) => this.#inspectForTask(key),
+  readonly #host: TaskHost
+  readonly #schedules: Schedules
+  readonly #operator: Operator
+
+  constructor(options: ClientOptions) {
+    super(options)
+    const { recordErrors = true } = options
+    this.#host = {
+      ...this.internals,
+      client: this,
+      calendar: new Calendar(this.internals.context),
+      recordErrors: checkBoolean('recordErrors', recordErrors),
+      tasks: new Set(),
+      inspect: (key) => this.#inspectForTask(key),
+    }
+    this.#schedules = new Schedules(this.#host)
+    this.#operator = new Operator(this.#host)
+    const ownFacts = new OwnFacts(this.#host)
+    this.#host.context.taskHealth = () => ownFacts.readings()
   }
-  readonly #schedules = new Schedules(this.#host)
-  readonly #operator = new Operator(this.#host)
 
   elect(name: string, ...rest: OptionsAndWork<LeaseOptions, LeaderWork>): Task {
     return elect(this.#host, name, ...withOptions(rest))

@@ -4,7 +4,7 @@ import { hidePasswordsIn } from '../core/passwords.js'
 
 export const EXIT = {
   ok: 0,
-  /** `show`: the key is unknown. `revoke`: the key is not held. */
+  /** `check`: there is a problem. `revoke`: the key is not held. Other commands: the key is unknown. */
   nothing: 1,
   /** An invalid option, name or store URL. */
   usage: 64,
@@ -12,7 +12,7 @@ export const EXIT = {
   unavailable: 69,
   /** An internal error. */
   internal: 70,
-  /** `run`: the key was still held when the wait ended. The command was not started. */
+  /** `run`: the key was still held when the wait ended. The command was not started. `forget`: the name is in use. */
   held: 75,
   /** `doctor`: at least one finding is a problem. */
   problem: 78,

@@ -4,6 +4,8 @@ import { readFileSync } from 'node:fs'
 import { Command, CommanderError } from 'commander'
 import { hidePasswords } from '../core/passwords.js'
 import { lookBeside } from './clients.js'
+import { addActions } from './commands/actions.js'
+import { addCheck } from './commands/check.js'
 import { addDemo } from './commands/demo.js'
 import { addDoctor } from './commands/doctor.js'
 import { addElect } from './commands/elect.js'
@@ -55,11 +57,13 @@ function program(): Command {
     addRun,
     addElect,
     addSchedule,
+    addCheck,
     addLs,
     addShow,
     addWatch,
     addUi,
     addRevoke,
+    addActions,
     addDoctor,
     addSchema,
   ])

@@ -8,6 +8,9 @@ import type { LocalQueues } from './local-queue.js'
 /** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_MS = 2_000
 
+/** How long `stop` and `close` wait for the record of a term's end. Without it, the leader seems to have died. */
+export const RECORDS_WAIT_MS = 1_000
+
 /** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
 export const FINISH_SHARE = 0.9
 
@@ -19,7 +22,7 @@ export async function close(
   closeStore: boolean,
   finishing: Promise<unknown> | undefined,
 ): Promise<void> {
-  const { held, withdrawals, store, timeline } = context
+  const { held, withdrawals, recordWrites, store, timeline } = context
   const untilMs = timeline.now() + drainMs
   context.stopping = true
   if (finishing !== undefined) await waitUntil(context, timeline.now() + FINISH_SHARE * drainMs, () => finishing)
@@ -29,6 +32,8 @@ export async function close(
   await waitUntil(context, untilMs, () => held.drained())
   const overdue = held.all().filter((lease) => lease.endError === undefined)
   for (const lease of overdue) lease.lose('closing')
+  if (recordWrites.size > 0)
+    await waitUntil(context, Math.min(untilMs, timeline.now() + RECORDS_WAIT_MS), () => Promise.all(recordWrites))
   await waitUntil(context, untilMs, () => withdrawals.settled())
   context.closed = true
   if (closeStore) await waitUntil(context, untilMs + STORE_CLOSE_MS, () => store.close())

@@ -43,6 +43,10 @@ export class Context {
   readonly aborts = new AbortHub()
   readonly held = new HeldLeases()
   readonly taskKinds = new TaskKinds()
+  /** The health of this client's tasks, for the metrics. */
+  taskHealth: (() => Iterable<Reading>) | undefined
+  /** The background writes in which tasks record how they are doing. None of them rejects. */
+  readonly recordWrites = new Set<Promise<void>>()
   readonly renewals: Renewals = new Renewals(this)
   readonly withdrawals: Withdrawals = new Withdrawals(this)
   /** `close()` was called: tasks start no new work. */
@@ -84,6 +88,7 @@ export class Context {
   }
 
   *readings(): Iterable<Reading> {
+    yield* this.taskHealth?.() ?? []
     if (!this.stopping) for (const [name, kind] of this.taskKinds.all()) yield { is: 'task', name, kind }
     const nowMs = this.timeline.now()
     for (const { key, endError, receivedMs } of this.held.all())

@@ -31,6 +31,19 @@ export interface ScheduleInfo {
    * `lastRun` was still going when the run came due.
    */
   readonly nextRun: Date | undefined
+  /** The cron pattern, or an interval such as `every 5 min`. */
+  readonly pattern?: string | undefined
+  readonly timezone?: string | undefined
+  /** The last ten runs, starting with `lastRun`. */
+  readonly runs?: readonly LastRun[]
+  /** When the last successful run ended. */
+  readonly lastSuccess?: Date | undefined
+  /** The runs that have failed since then. A run that a shutdown interrupted is not counted. */
+  readonly failuresInARow?: number
+  /** Set during a pause. */
+  readonly pausedAt?: Date | undefined
+  /** Set while a request of `runNow` waits for a process. */
+  readonly requestedAt?: Date | undefined
 }
 
 /** How a scheduled run ended. */
@@ -46,6 +59,10 @@ export interface LastRun {
   readonly holder: string
   /** Undefined while the run is going. */
   readonly outcome: RunOutcome | undefined
+  /** The class and the first line of the error, or why the run was interrupted. */
+  readonly error?: string | undefined
+  /** Set if `runNow` requested the run. */
+  readonly requested?: true | undefined
 }
 
 /** A process that holds a key. */

@@ -93,6 +93,8 @@ export interface ClientOptions extends LeaseOptions {
   onEvent?: EventListener | undefined
   /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
   keepWarnings?: boolean | undefined
+  /** Whether tasks store the class and the first line of their errors, for the page and the command. Default true. */
+  recordErrors?: boolean | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
   /** How many local handovers of a key may happen in a row before other processes get a turn. Default 16. */
@@ -134,6 +136,7 @@ export const CLIENT_OPTIONS = [
   'holder',
   'onEvent',
   'keepWarnings',
+  'recordErrors',
   'maxLocalWaiters',
   'maxHandovers',
   'drainMs',

@@ -3,48 +3,51 @@
 import type { Context } from '../client/context.js'
 import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
 import { storedNumber } from '../client/task-kinds.js'
-import { byText, KEY_BYTES_MAX, utf8Bytes } from '../core/keys.js'
+import { byText } from '../core/keys.js'
 import type { CallTimes } from '../core/repeats.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import { PROGRESS_SUFFIX, parseProgress } from './schedule/progress.js'
+import { fitsStore } from './cas-register.js'
+import { isRegister, type Records, scheduleFactsOf } from './health/records.js'
+import { CONTROL_SUFFIX, unlessDenied } from './schedule/control.js'
+import { PROGRESS_SUFFIX } from './schedule/progress.js'
 
-/** Returns the key of the schedule's register, or undefined if `key` is too long to be the name of a schedule. */
-export function progressKeyOf(key: string, keyBytesMax: number): string | undefined {
-  const progressKey = key + PROGRESS_SUFFIX
-  return utf8Bytes(progressKey) <= Math.min(KEY_BYTES_MAX, keyBytesMax) ? progressKey : undefined
-}
+const dateOf = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
 
-/**
- * Describes a scheduled job. `register` stores the job's last run, and `lease` is the record of the job's own key. The
- * last run may have no recorded end. If that run still holds the lease, it is in progress. If not, it was interrupted,
- * for example because its process died.
- */
-export function scheduleOf(register: LeaseRecord | null, lease: LeaseRecord | null): ScheduleInfo | undefined {
-  const progress = storedNumber(register, 'last') === undefined ? undefined : parseProgress(register?.meta ?? null)
-  if (progress === undefined) return undefined
-  const { run, next } = progress
-  const isRunning = lease?.state === 'held' && lease.token === run?.token
+/** Describes the scheduled job `name`. Returns undefined if there is none. */
+export function scheduleInfoOf(name: string, records: Records): ScheduleInfo | undefined {
+  const facts = scheduleFactsOf(name, records)
+  if (facts === undefined) return undefined
+  const runs = facts.runs.map(({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested }) => ({
+    scheduledFor: new Date(scheduledMs),
+    startedAt: new Date(startMs),
+    durationMs,
+    holder,
+    outcome: outcome === 'running' ? undefined : outcome,
+    error,
+    requested: isRequested || undefined,
+  }))
   return {
-    lastRun: run && {
-      scheduledFor: new Date(run.time),
-      startedAt: new Date(run.startedAt),
-      durationMs: run.durationMs,
-      holder: run.holder,
-      outcome: run.outcome ?? (isRunning ? undefined : 'interrupted'),
-    },
-    nextRun: next === undefined ? undefined : new Date(next),
+    lastRun: runs[0],
+    nextRun: dateOf(facts.nextMs),
+    pattern: facts.pattern,
+    timezone: facts.timezone,
+    runs,
+    lastSuccess: dateOf(facts.lastSuccessMs),
+    failuresInARow: facts.failuresInARow,
+    pausedAt: dateOf(facts.pausedMs),
+    requestedAt: dateOf(facts.requestedMs),
   }
 }
 
 export async function inspectWithSchedule(context: Context, key: string, times: CallTimes): Promise<LeaseInfo> {
-  const fullKey = context.prefix + key
-  const progressKey = progressKeyOf(fullKey, context.store.capabilities.keyBytesMax)
-  const [record, register] = await Promise.all([
-    inspectRecord(context, fullKey, times),
-    progressKey === undefined ? null : inspectRecord(context, progressKey, times),
-  ])
-  const schedule = scheduleOf(register, record)
-  return { ...infoOf(context, key, record), ...(schedule && { schedule }) }
+  const records = new Map<string, LeaseRecord | null>()
+  const read = async (each: string): Promise<void> => {
+    if (fitsStore(context, each)) records.set(each, await inspectRecord(context, context.prefix + each, times))
+  }
+  await Promise.all([read(key), read(key + PROGRESS_SUFFIX)])
+  if (records.get(key + PROGRESS_SUFFIX)) await read(key + CONTROL_SUFFIX).catch(unlessDenied)
+  const schedule = scheduleInfoOf(key, (each) => records.get(each))
+  return { ...infoOf(context, key, records.get(key) ?? null), ...(schedule && { schedule }) }
 }
 
 /** A key of a listing. `record` is null for a schedule that is not running. */
@@ -63,7 +66,10 @@ export interface Listed {
  * Removes the registers from a sorted listing. The register of a schedule (`name#last`) is replaced by an entry for
  * `name`, provided that `name` starts with `prefix`.
  */
-export async function* withoutRegisters(records: AsyncIterable<LeaseRecord>, prefix: string): AsyncIterable<Listed> {
+export async function* withoutRegisters(
+  records: AsyncIterable<LeaseRecord> | Iterable<LeaseRecord>,
+  prefix: string,
+): AsyncIterable<Listed> {
   // The keys of one task, such as `job` and `job#last`, must be handled together. Other keys can sort between them:
   // `job 2` does, because a space sorts before `#`. So this function collects all keys that have the same stem. The
   // stem ends before the first character that is `#` or sorts before `#`. In the example, all three keys have the stem
@@ -85,9 +91,10 @@ export async function* withoutRegisters(records: AsyncIterable<LeaseRecord>, pre
 function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): Listed[] {
   const listed = new Map<string, Listed>()
   for (const [key, record] of records) {
-    const [, name = '', suffix] = /^(.+)#(last|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
+    const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
+    if ((suffix === 'ctrl' || suffix === 'terms') && isRegister(key, record)) continue
     const lease = records.get(name) ?? null
-    const schedule = suffix === 'last' ? scheduleOf(record, lease) : undefined
+    const schedule = suffix === 'last' ? scheduleInfoOf(name, (each) => records.get(each)) : undefined
     const count = suffix === undefined ? undefined : storedNumber(records.get(`${name}#plan`), 'count')
     if (schedule !== undefined) {
       if (name.startsWith(prefix)) listed.set(name, { key: name, record: lease, schedule })

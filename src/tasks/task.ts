@@ -8,6 +8,7 @@ import { describeDuration } from '../core/durations.js'
 import { ClosedError, DrainTimeoutError, LeaseLostError } from '../core/errors.js'
 import { inLeaseSpan, telemetry, untraced } from '../core/telemetry.js'
 import type { Alarm } from '../core/timers.js'
+import type { Calendar } from './schedule/calendar.js'
 
 /** An election or a schedule that runs in the background. `leases.close()` stops it too. */
 export interface Task {
@@ -26,6 +27,9 @@ export interface Task {
 /** The client that a task belongs to. */
 export interface TaskHost extends ClientInternals {
   readonly client: LockClient
+  readonly calendar: Calendar
+  /** Whether the records of tasks may quote the application's errors. */
+  readonly recordErrors: boolean
   /** The tasks that `close` has to stop. */
   readonly tasks: Set<BackgroundTask>
   /**

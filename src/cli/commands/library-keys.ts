@@ -5,14 +5,28 @@
 import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
-import { progressKeyOf } from '../../tasks/inspect.js'
+import { TERMS_SUFFIX } from '../../tasks/election/terms.js'
+import type { Records } from '../../tasks/health/records.js'
 import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
+import { CONTROL_SUFFIX, unlessDenied } from '../../tasks/schedule/control.js'
+import { PROGRESS_SUFFIX } from '../../tasks/schedule/progress.js'
 import { holdersOf } from './records.js'
 
-/** Reads the record in which a schedule of this name stores its last run, if there is one. */
-export async function readProgress(store: LeaseStore, name: string): Promise<LeaseRecord | null> {
-  const key = progressKeyOf(name, store.capabilities.keyBytesMax)
-  return key === undefined ? null : store.inspect(key)
+/** Reads the key `name`, and the records that a schedule or an election of this name keeps. */
+export async function readRecords(store: LeaseStore, name: string): Promise<Records> {
+  const bytesMax = Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
+  const read = async (key: string) =>
+    [key, Buffer.byteLength(key) > bytesMax ? null : await store.inspect(key)] as const
+  const optional = (key: string) => read(key).catch((error: unknown) => [key, unlessDenied(error)] as const)
+  const records = new Map<string, LeaseRecord | null | undefined>(
+    await Promise.all([
+      read(name),
+      read(name + PROGRESS_SUFFIX),
+      optional(name + CONTROL_SUFFIX),
+      optional(name + TERMS_SUFFIX),
+    ]),
+  )
+  return (key) => records.get(key)
 }
 
 /** The field names are those of `show --json`. */

@@ -1,15 +1,18 @@
 // `holdfast ls`: lists leases with their holders and waiters.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
+import { type Problem, problemsOf } from '../../tasks/health/problems.js'
 import { type Listed, withoutRegisters } from '../../tasks/inspect.js'
-import { jsonText, log, shownName, table } from '../text.js'
+import { jsonText, log, roughDuration, shownName, table } from '../text.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
+import { problemsTable, readerOf } from './problems.js'
 import { leftOf, recordAsJson, waitingOf } from './records.js'
 import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 const HELP = `
-Columns: the key, its holder (or last holder), the fencing token, the time until the lease expires, how often the key
-was acquired, and the waiting clients in queue order. A key with several holders has a row for each.`
+Problems come first, as in holdfast check. Then the columns are: the key, its holder (or last holder), the fencing
+token, the time until the lease expires, how often the key was acquired, the waiting clients in queue order, and how
+long the holder has had the key. A key with several holders has a row for each.`
 
 export function addLs(program: Command): void {
   const command = program
@@ -20,17 +23,21 @@ export function addLs(program: Command): void {
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
   withStore(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
+    const { prefix, all = false } = options
+    const records: LeaseRecord[] = []
+    const facts = await withOpenStore(options, (_, store) =>
+      readerOf(store).read({ prefix, free: all, isPatient: true, onRecord: (record) => records.push(record) }),
+    )
+    const problems = problemsOf(facts)
     const listed: Listed[] = []
-    await withOpenStore(options, async (store) => {
-      const records = store.list({ prefix: options.prefix, free: options.all === true })
-      for await (const entry of withoutRegisters(records, options.prefix)) listed.push(entry)
-    })
+    for await (const entry of withoutRegisters(records, prefix)) listed.push(entry)
     const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
     if (options.json) {
-      process.stdout.write(jsonText(shown.map(asJson)))
+      process.stdout.write(jsonText(shown.map((entry) => asJson(entry, problems))))
       return
     }
-    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown))
+    if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
+    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, facts.nowMs))
     if (listed.length === 0) log('no leases are held')
     if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more, of partitions`)
   })
@@ -53,14 +60,17 @@ const NO_RECORD = {
   waiters: [],
 }
 
-const asJson = ({ key, record, schedule }: Listed): object => ({
+const asJson = ({ key, record, schedule }: Listed, problems: readonly Problem[]): object => ({
   key,
   ...(record === null ? NO_RECORD : recordAsJson(record)),
   schedule,
+  problems: problems.filter((problem) => problem.key === key),
 })
 
-function schedulesTable(listed: readonly Listed[]): string {
-  const rows = listed.flatMap(({ key, schedule }) => (schedule ? [[shownName(key), ...scheduleCells(schedule)]] : []))
+function schedulesTable(listed: readonly Listed[], nowMs: number): string {
+  const rows = listed.flatMap(({ key, schedule }) =>
+    schedule ? [[shownName(key), ...scheduleCells(schedule, nowMs)]] : [],
+  )
   return rows.length === 0 ? '' : `\n${table(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
 }
 
@@ -74,8 +84,9 @@ function asTable(records: readonly LeaseRecord[]): string {
       leftOf(record),
       String(record.changes),
       waitingOf(record),
+      record.state === 'held' ? roughDuration(record.heldMs) : '-',
     ])
-  return table(['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING'], rows, new Set(['TOKEN', 'CHANGES']))
+  return table(['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING', 'HELD'], rows, new Set(['TOKEN', 'CHANGES']))
 }
 
 /**

@@ -20,18 +20,24 @@ export const withStore = (command: Command): Command => command.option('--store 
 /** These commands do not retry a request, so they give a slow server a long timeout. */
 const PATIENT: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
 
-/** Runs `work` with an open store, without creating files or tables, and closes the store afterwards. */
+/**
+ * Runs `work` with an open store, without creating files or tables, and closes the store afterwards. The calls of
+ * `store` have long timeouts. `plain` is for a client, which sets its own.
+ */
 export async function withOpenStore<Value>(
   options: StoreOptions,
-  work: (store: LeaseStore) => Promise<Value>,
+  work: (store: LeaseStore, plain: LeaseStore) => Promise<Value>,
 ): Promise<Value> {
   const { store } = await connectAs(options, { reads: true })
   try {
-    return await work({
-      ...store,
-      inspect: (key) => store.inspect(key, PATIENT),
-      revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, PATIENT),
-    })
+    return await work(
+      {
+        ...store,
+        inspect: (key) => store.inspect(key, PATIENT),
+        revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, PATIENT),
+      },
+      store,
+    )
   } finally {
     await store.close()
   }

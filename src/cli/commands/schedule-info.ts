@@ -1,19 +1,51 @@
-// Formats the last and the next run of a schedule, for `ls` and `show`.
-import type { ScheduleInfo } from '../../index.js'
-import { roughDuration, shownName } from '../text.js'
+// Formats the runs of a schedule and the terms of an election, for `ls` and `show`.
+import type { LastRun, ScheduleInfo } from '../../index.js'
+import type { TermFacts } from '../../tasks/health/facts.js'
+import { duration } from '../../tasks/health/words.js'
+import { ON_TIME_MS } from '../../tasks/schedule/progress.js'
+import { printable, roughDuration, shownName, table } from '../text.js'
 
 /** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
-export function scheduleCells({ lastRun, nextRun }: ScheduleInfo): string[] {
+export function scheduleCells(schedule: ScheduleInfo, nowMs: number): string[] {
+  return [...runCells(schedule.lastRun), nextOf(schedule, nowMs)]
+}
+
+function runCells(lastRun: LastRun | undefined): string[] {
   return [
     timeOf(lastRun?.scheduledFor),
     lastRun === undefined ? '-' : shownName(String(lastRun.outcome ?? 'running')),
     timeOf(lastRun?.startedAt),
     lastRun?.durationMs === undefined ? '-' : roughDuration(lastRun.durationMs),
     lastRun === undefined ? '-' : shownName(String(lastRun.holder)),
-    timeOf(nextRun),
   ]
 }
 
-const timeOf = (date: Date | undefined): string => date?.toJSON()?.replace(/\.\d+Z$/, 'Z') ?? '-'
+function nextOf({ nextRun, pausedAt, requestedAt }: ScheduleInfo, nowMs: number): string {
+  const age = (date: Date): string => duration(nowMs - date.getTime())
+  const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_MS
+  const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? ' (overdue)' : ''}`
+  return requestedAt ? `${next}; a requested run has waited ${age(requestedAt)}` : next
+}
+
+export function runsTable(runs: readonly LastRun[]): string {
+  const rows = runs.map((run) => {
+    const [time, ...cells] = runCells(run)
+    return [`${time}${run.requested ? ' (requested)' : ''}`, ...cells, printable(run.error ?? '')]
+  })
+  return table(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
+}
+
+export function termsTable(terms: readonly TermFacts[]): string {
+  const rows = terms.map(({ holder, startMs, endMs, ending, error }) => [
+    shownName(holder),
+    timeOf(new Date(startMs)),
+    endMs === undefined ? '-' : roughDuration(Math.max(0, endMs - startMs)),
+    shownName(ending ?? '-'),
+    printable(error ?? ''),
+  ])
+  return table(['LEADER', 'STARTED', 'LASTED', 'ENDED', 'ERROR'], rows)
+}
+
+export const timeOf = (date: Date | undefined): string => date?.toJSON()?.replace(/\.\d+Z$/, 'Z') ?? '-'

@@ -1,46 +1,63 @@
-// `holdfast show KEY`: prints the holders and waiters of a key, the last run of a schedule, or the owners of
-// partitions.
+// `holdfast show KEY`: prints the holders and waiters of a key, the runs of a schedule, the terms of an election, or
+// the owners of partitions.
 import type { Command } from 'commander'
-import type { LeaseRecord } from '../../index.js'
+import type { LeaseRecord, ScheduleInfo } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
-import { scheduleOf } from '../../tasks/inspect.js'
+import { taskFactsOf } from '../../tasks/health/records.js'
+import { scheduleInfoOf } from '../../tasks/inspect.js'
 import { CliError, EXIT } from '../exit.js'
 import { jsonText, printable, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
-import { type PartitionOwners, readPartitions, readProgress } from './library-keys.js'
+import { type PartitionOwners, readPartitions, readRecords } from './library-keys.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 import { leftOf, recordAsJson, waitingOf } from './records.js'
-import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
+import { runsTable, SCHEDULE_FIELDS, scheduleCells, termsTable, timeOf } from './schedule-info.js'
 
 export function addShow(program: Command): void {
   const command = program
     .command('show')
     .usage('[options] KEY')
     .argument('<key>')
-    .description('show the holders of a key, the last run of a schedule, or the owners of partitions')
+    .description('show the holders of a key, the runs of a schedule, or the owners of partitions')
     .option('--json', 'print one JSON object')
     .addHelpText('after', `\nExits with ${EXIT.nothing} when the store knows nothing of the key.`)
   withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
-    const [record, owners, progress] = await withOpenStore(options, (store) =>
-      Promise.all([store.inspect(key), readPartitions(store, key), readProgress(store, key)]),
+    const [records, owners] = await withOpenStore(options, (store) =>
+      Promise.all([readRecords(store, key), readPartitions(store, key)]),
     )
-    const schedule = scheduleOf(progress, record)
-    if (!record && !owners && !schedule)
+    const nowMs = Date.now()
+    const record = records(key)
+    const schedule = scheduleInfoOf(key, records)
+    const task = taskFactsOf(key, records, nowMs)
+    const terms = task?.kind === 'leader' ? task.terms : undefined
+    if (!record && !owners && !schedule && !terms)
       throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
     if (options.json) {
-      process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, schedule }))
+      process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, schedule, terms }))
       return
     }
     const lines: Line[] = [['key', shownName(key)]]
     if (record) lines.push(...recordLines(record))
-    if (schedule) lines.push(...scheduleCells(schedule).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]))
+    if (schedule) lines.push(...scheduleLines(schedule, nowMs))
     if (owners) lines.push(...partitionLines(owners))
     process.stdout.write(lines.map(([name, value]) => `${name.padEnd(12)} ${value}\n`).join(''))
+    if (schedule?.runs?.length) process.stdout.write(`\n${runsTable(schedule.runs)}`)
+    if (terms?.length) process.stdout.write(`\n${termsTable(terms)}`)
   })
 }
 
 type Line = [name: string, value: string]
+
+function scheduleLines(schedule: ScheduleInfo, nowMs: number): Line[] {
+  const { pattern = '-', timezone, lastSuccess, failuresInARow } = schedule
+  return [
+    ['schedule', printable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
+    ['last success', timeOf(lastSuccess)],
+    ['failures', `${failuresInARow} in a row`],
+    ...scheduleCells(schedule, nowMs).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]),
+  ]
+}
 
 function recordLines(record: LeaseRecord): Line[] {
   const lines: Line[] = [

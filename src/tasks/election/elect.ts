@@ -12,6 +12,7 @@ import { mayHaveBeenApplied } from '../../core/store-call.js'
 import type { Alarm } from '../../core/timers.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
 import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+import { type EndTerm, TermLog } from './term-log.js'
 
 /** The function of a leader or of a partition's owner. It runs until `lease.signal` aborts. */
 export type LeaderWork<Held extends Lease = Lease> = (lease: Held) => PromiseLike<unknown>
@@ -26,13 +27,18 @@ export function elect(host: TaskHost, name: string, options: LeaseOptions, work:
   host.checkKey(name)
   checkOptions(options, TASK_OPTIONS)
   checkFunction('work', work)
-  host.settings(options)
-  const task = new BackgroundTask(host, name, (own) => campaign(host, own, options, (lease) => lead(host, lease, work)))
+  const log = new TermLog(host, name, host.settings(options))
+  const task = new BackgroundTask(host, name, async (own) => {
+    void log.keep(own.signal)
+    await campaign(host, own, options, (lease) => lead(host, lease, work), { beginTerm: (lease) => log.lead(lease) })
+    await log.settled()
+  })
   host.context.taskKinds.add(name, 'leader', task.done)
   return task
 }
 
 interface CampaignOptions {
+  beginTerm(lease: Lease): EndTerm
   /** Called after a failure, with the length of the pause before the retry. */
   onFailure?(pauseMs: number): void
   /**
@@ -48,7 +54,7 @@ export async function campaign(
   task: BackgroundTask,
   options: LeaseOptions,
   work: LeaderWork,
-  { onFailure, abandonsOverdue }: CampaignOptions = {},
+  { beginTerm, onFailure, abandonsOverdue }: CampaignOptions,
 ): Promise<void> {
   const { timeline } = host.context
   const waiting = {
@@ -64,10 +70,12 @@ export async function campaign(
     try {
       const lease = await host.client.acquire(task.key, waiting)
       const startedMs = timeline.now()
+      const recordEnd = beginTerm(lease)
       const termEnd = beforeMaxHold(host, lease, 1, () => (lease as LeaseHandle).close('maxHold'))
       if (!lease.signal.aborted) failure = await task.runWork(lease, () => work(lease), abandonsOverdue)
       host.context.alarms.cancel(termEnd)
       termMs = timeline.now() - startedMs
+      recordEnd(failure, task.stopped)
       await lease.release()
     } catch (cause) {
       if (!task.stopped) failure = { cause }

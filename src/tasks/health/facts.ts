@@ -98,7 +98,7 @@ export interface ElectionFacts extends KeyFacts {
   readonly vacancy: { readonly sinceMs: number | undefined } | undefined
 }
 
-/** A partition that is free, or whose owners fail right after their start. */
+/** A partition that is free, or whose owners keep failing. */
 export interface Unowned {
   readonly partition: number
   /** Known only for a partition that fails. */

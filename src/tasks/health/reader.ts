@@ -6,10 +6,13 @@ import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
 import { Calendar } from '../schedule/calendar.js'
 import type { Facts, LockFacts, TaskFacts } from './facts.js'
-import { nameOf, taskFactsOf } from './records.js'
+import { isRegister, nameOf, taskFactsOf } from './records.js'
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back. */
 export const LOOK_MS = 30_000
+const LOOK_POLL_MS = 1_000
+/** How many keys one poll of `look` reads. Further keys take turns. */
+const LOOK_KEYS_MAX = 100
 /** If a listing yields nothing for this long, a single read shows whether the store is down or only large. */
 const SILENCE_MS = 2_000
 const CALL_TIMEOUT_MS = 5_000
@@ -17,6 +20,8 @@ const LIST_TIMEOUT_MS = 120_000
 const PROBE_KEY = 'holdfast-probe'
 
 export interface ReadOptions extends ListOptions {
+  /** Waits for a silent store for as long as its client does. */
+  readonly isPatient?: boolean
   /** Receives each record of the listing. Its key is without the client's prefix. */
   onRecord?(record: LeaseRecord): void
 }
@@ -46,12 +51,46 @@ export class FactsReader {
     const records = new Map<string, LeaseRecord>()
     try {
       const list = () => this.#list(options, records, ended.signal)
+      if (options.isPatient) return this.#factsOf(records, await list())
       const listed = this.#context.caller.run('a listing', LIST_TIMEOUT_MS, list)
       const nowMs = await Promise.race([listed, this.#probe(records, ended.signal).then(() => listed)])
       return this.#factsOf(records, nowMs)
     } finally {
       ended.abort()
     }
+  }
+
+  /**
+   * Like `read`, for a caller that reads only once. A stuck key shows only while a caller waits for it. So if keys have
+   * been held for `stuckMs`, this method watches them for up to `lookMs`.
+   */
+  async look(options: ListOptions, stuckMs: number, lookMs: number): Promise<Facts> {
+    const { alarms, caller, store, prefix, timeline } = this.#context
+    const untilMs = timeline.now() + lookMs
+    const records = new Map<string, LeaseRecord>()
+    const facts = await this.read({ ...options, onRecord: (record) => records.set(record.key, record) })
+    const known = new Set([...facts.tasks, ...facts.locks].map(({ key }) => key))
+    const isSuspect = (record: LeaseRecord | null): record is LeaseRecord =>
+      record?.state === 'held' && newestOf(record).heldMs >= stuckMs
+    const suspects = [...records.values()]
+      .filter((record) => isSuspect(record) && !known.has(nameOf(record.key, (key) => records.get(key))))
+      .filter((record) => !isRegister(record.key, record))
+      .map(({ key }) => key)
+    const locks = [...facts.locks]
+    while (store.capabilities.fair && suspects.length > 0 && timeline.now() < untilMs) {
+      await sleep(alarms, Math.min(LOOK_POLL_MS, untilMs - timeline.now()))
+      const watched = suspects.splice(0, LOOK_KEYS_MAX)
+      const inspect = (key: string) =>
+        caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
+      const found = await Promise.all(watched.map(inspect))
+      for (const [index, key] of watched.entries()) {
+        const record = found[index] ?? null
+        if (!isSuspect(record)) continue
+        if (record.waiters.length === 0) suspects.push(key)
+        else locks.push(lockFactsOf(key, record, record.waiters.length))
+      }
+    }
+    return { ...facts, locks }
   }
 
   /** Returns the time at which the listing began. */
@@ -96,12 +135,19 @@ export class FactsReader {
       const record = records.get(key)
       if (task !== undefined) tasks.push(task)
       if (task !== undefined || record?.state !== 'held') continue
-      const { holder, heldMs, token } = record.holders?.at(-1) ?? record
+      const { token } = newestOf(record)
       const waited = record.waiters.length > 0 ? { token, waiters: record.waiters.length, seenMs } : earlier.get(key)
       if (waited?.token !== token || seenMs - waited.seenMs > LOOK_MS) continue
       this.#waited.set(key, waited)
-      locks.push({ kind: 'lease', key, holder, heldMs, waiters: waited.waiters })
+      locks.push(lockFactsOf(key, record, waited.waiters))
     }
     return { nowMs, tasks, locks }
   }
+}
+
+const newestOf = (record: LeaseRecord) => record.holders?.at(-1) ?? record
+
+function lockFactsOf(key: string, record: LeaseRecord, waiters: number): LockFacts {
+  const { holder, heldMs } = newestOf(record)
+  return { kind: 'lease', key, holder, heldMs, waiters }
 }

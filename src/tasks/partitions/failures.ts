@@ -1,7 +1,8 @@
 // The record of the partitions that fail, kept under the key `<name>#terms`, and the pure functions that change and read
 // it. A store does not say since when a key is free, so a reader could not tell a failure from a move without it.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
-import { failedAtStart, STEADY_MS, type StoredTerm } from '../election/terms.js'
+import { PAUSE_MS_MAX } from '../backoff.js'
+import { STEADY_MS, type StoredTerm } from '../election/terms.js'
 import type { Unowned } from '../health/facts.js'
 import { entriesWith, fitted, textOrNone, timeOrNone } from '../health/stored-text.js'
 
@@ -12,6 +13,8 @@ type Failing = {
   readonly partition: number
   readonly sinceAt: number
   readonly lastAt: number
+  /** How long the last owner worked before it failed. */
+  readonly termMs: number
   readonly holder: string
   readonly error?: string
 }
@@ -21,7 +24,7 @@ export type Failures = {
   readonly of: 'partitions'
   /** Oldest first. */
   readonly failing: readonly Failing[]
-  /** The end of the last term that did not fail at its start. */
+  /** The end of the last term that did not fail within its first minute. */
   readonly servedUntil: number
 }
 
@@ -37,9 +40,12 @@ export function withEnd(value: Json, partition: number, term: StoredTerm): Failu
   const { holder, error, startedAt, endedAt = startedAt } = term
   const recent = record.failing.filter(({ lastAt }) => endedAt - lastAt < SAME_FAILURE_MS)
   const others = recent.filter((entry) => entry.partition !== partition)
-  if (!failedAtStart(term)) return { ...record, failing: others, servedUntil: Math.max(record.servedUntil, endedAt) }
-  const sinceAt = recent.find((entry) => entry.partition === partition)?.sinceAt ?? startedAt
-  const failing = [...others, { partition, sinceAt, lastAt: endedAt, holder, ...(error !== undefined && { error }) }]
+  const termMs = endedAt - startedAt
+  if (term.ending !== 'failed' || termMs >= PAUSE_MS_MAX)
+    return { ...record, failing: others, servedUntil: Math.max(record.servedUntil, endedAt) }
+  const sinceAt = recent.find((entry) => entry.partition === partition)?.sinceAt ?? endedAt
+  const entry = { partition, sinceAt, lastAt: endedAt, termMs, holder, ...(error !== undefined && { error }) }
+  const failing = [...others, entry]
   failing.sort((a, b) => a.sinceAt - b.sinceAt || a.partition - b.partition)
   return fitted(failing, (kept) => ({ ...record, failing: kept }))
 }
@@ -52,6 +58,8 @@ export function unownedOf(
   nowMs: number,
 ): Unowned | undefined {
   const entry = record?.failing.find((each) => each.partition === partition && nowMs - each.lastAt < SAME_FAILURE_MS)
-  if (lease !== undefined && (entry === undefined || lease.heldMs >= STEADY_MS)) return undefined
+  // After repeated failures, a new owner counts only when it has lasted clearly longer than the previous one.
+  const provenMs = entry === undefined || entry.lastAt === entry.sinceAt ? 0 : entry.termMs + STEADY_MS
+  if (lease !== undefined && lease.heldMs >= provenMs) return undefined
   return { partition, sinceMs: entry?.sinceAt, holder: textOrNone(entry?.holder), error: textOrNone(entry?.error) }
 }

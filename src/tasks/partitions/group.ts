@@ -6,6 +6,7 @@ import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
 import type { LeaderWork } from '../election/elect.js'
+import { TermLog } from '../election/term-log.js'
 import { TASK_OPTIONS, type TaskHost } from '../task.js'
 import { PARTITIONS_MAX } from './plan.js'
 import type { PartitionLease, PartitionOptions } from './types.js'
@@ -26,6 +27,7 @@ export interface Group {
    */
   readonly membersKey: string
   readonly planRegister: CasRegister
+  readonly termLog: TermLog
   readonly leaseOptions: LeaseOptions
   readonly prepare: PartitionOptions['prepare']
   readonly work: LeaderWork<PartitionLease> | undefined
@@ -57,6 +59,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     pollMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
     planRegister: new CasRegister(host, `${name}#plan`, { callTimeoutMs, lateMs }),
+    termLog: new TermLog(host, name, { callTimeoutMs, lateMs }),
     leaseOptions,
     prepare,
     work,

@@ -49,6 +49,7 @@ export class Member {
       await sleep(host.context.alarms, pollMs, { signal: task.signal })
     }
     await this.#leave()
+    await this.#group.termLog.settled()
   }
 
   async #followPlan(): Promise<void> {

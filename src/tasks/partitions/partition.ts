@@ -142,10 +142,11 @@ export class Partition {
   }
 
   #campaign(): void {
-    const { host, keyOf, leaseOptions, pollMs, forceMoves } = this.#group
+    const { host, keyOf, leaseOptions, pollMs, forceMoves, termLog } = this.#group
     this.#freeSinceMs = undefined
     this.#election ??= new BackgroundTask(host, keyOf(this.number), async (task) => {
       await campaign(host, task, leaseOptions, (lease) => this.#own(task, lease), {
+        beginTerm: (lease) => termLog.own(this.number, lease),
         abandonsOverdue: forceMoves,
         onFailure: (pauseMs) => {
           this.#failingUntilMs = this.#now() + Math.max(pauseMs, pollMs)

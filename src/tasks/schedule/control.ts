@@ -1,5 +1,6 @@
 // An operator's wishes for a job, kept under the key `<name>#ctrl`. They have a record of their own, because a write to
 // `<name>#last` would keep a running job from recording its end, and because older versions overwrite that record.
+import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
 import { timeOrNone } from '../health/stored-text.js'
 
@@ -33,3 +34,8 @@ export function parseControl(value: Json): Control {
 
 /** The field `control` tells the record from an application's lock of the same key. */
 export const encodeControl = (control: Control): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
+
+/** Handles a failed read of the record. A login may be limited to the job's other keys, and the job must still run. */
+export function unlessDenied(error: unknown): undefined {
+  if (!isPermanent(error)) throw error
+}

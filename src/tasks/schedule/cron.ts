@@ -42,13 +42,13 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
  * Builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
  * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
  */
-export function timetableOf({ pattern, timezone }: ParsedCron): Timetable {
+export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
   const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
-  return { nextRun: (after) => cron.nextRun(after) }
+  return { pattern, timezone, nextRun: (after) => cron.nextRun(after) }
 }
 
 /** The parts of croner's `Cron` object that expose its pattern and options. */
-interface CronObject extends Partial<Timetable> {
+export interface CronObject extends Partial<Timetable> {
   getPattern?(): string | undefined
   readonly options?: Readonly<Record<string, unknown>>
 }

@@ -1,10 +1,8 @@
 // The past runs of a job, which `<name>#last` keeps beside the latest run, as pure functions.
 import type { RunFacts } from '../health/facts.js'
 import { ENTRIES_MAX, fitted, HOLDER_BYTES_MAX, shortened, textOrNone, timeOrNone } from '../health/stored-text.js'
+import type { Description } from './description.js'
 import type { Past, PastRun, Progress } from './progress.js'
-
-/** How a schedule was written in the code. */
-export type Description = Pick<Progress, 'pattern' | 'timezone'>
 
 /** The past, including the latest run. */
 export function pastWith({ past = { runs: [], failures: 0 }, run }: Pick<Progress, 'past' | 'run'>): Past {

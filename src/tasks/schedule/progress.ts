@@ -2,6 +2,7 @@
 import type { RunOutcome } from '../../client/inspect.js'
 import type { Json } from '../../protocol/contract.js'
 import { entriesWith } from '../health/stored-text.js'
+import type { Control } from './control.js'
 import { latestTime, type NextTime } from './times.js'
 
 export const PROGRESS_SUFFIX = '#last'
@@ -74,6 +75,8 @@ export interface Rules {
 export type Decision =
   | { readonly is: 'wait' }
   | { readonly is: 'too-late'; readonly time: number }
+  /** Like `too-late`, but the skip is recorded, because a requested run follows and makes up for it. */
+  | { readonly is: 'skip'; readonly time: number }
   | { readonly is: 'record-crash'; readonly run: RunRecord }
   | { readonly is: 'give-up'; readonly run: Run }
   | { readonly is: 'start' | 'restart'; readonly run: Run }
@@ -139,6 +142,13 @@ export function withNext({ next: _, ...progress }: Progress, afterMs: number, ru
   return next === Number.POSITIVE_INFINITY ? progress : { ...progress, next }
 }
 
+/** Skips the times that passed before the last pause ended. Returns `progress` itself if there are none. */
+export function afterPause(progress: Progress, { resumedAt }: Control, nowMs: number, rules: Rules): Progress {
+  if (resumedAt === undefined || resumedAt - nowMs > AHEAD_MS_MAX) return progress
+  const last = Math.min(resumedAt, nowMs)
+  return rules.next(dueAfter(progress, rules)) > last ? progress : withNext({ ...progress, last }, last, rules)
+}
+
 /** Whether `ended` may replace `stored`: both are about the same start, and no process has given that run up. */
 export function mayRecordLate({ run }: Progress, ended: Progress): boolean {
   return run?.token === ended.run?.token && run?.startedAt === ended.run?.startedAt && run?.outcome !== 'given-up'
@@ -148,15 +158,26 @@ export function mayRecordLate({ run }: Progress, ended: Progress): boolean {
  * Decides the next step. A run without a recorded end is treated as crashed. That is certain only if the caller holds
  * the job's lease; otherwise the run may still be going.
  */
-export function decide(progress: Progress, nowMs: number, rules: Rules): Decision {
+export function decide(progress: Progress, nowMs: number, rules: Rules, control: Control = {}): Decision {
   const { unfinished, run } = progress
+  const { pausedAt, requestedAt } = control
   if (run !== undefined && run.outcome === undefined) return { is: 'record-crash', run }
+  if (pausedAt !== undefined && requestedAt === undefined && !unfinished?.requested) return { is: 'wait' }
   if (rules.restartInterrupted && unfinished !== undefined) {
     const lastSeenMs = run === undefined ? unfinished.time : run.startedAt + (run.durationMs ?? 0)
     const isTooOld = nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN)
     if (isTooOld || unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished }
-    return { is: 'restart', run: { time: unfinished.time, starts: unfinished.starts + 1 } }
+    return { is: 'restart', run: { ...unfinished, starts: unfinished.starts + 1 } }
   }
+  const scheduled: Decision = pausedAt === undefined ? decideByTime(progress, nowMs, rules) : { is: 'wait' }
+  if (requestedAt === undefined) return scheduled
+  if (scheduled.is === 'too-late') return { is: 'skip', time: scheduled.time }
+  // A scheduled run goes first, but only one. Otherwise a job that is always due would never serve the request.
+  if (scheduled.is === 'start' && requestedAt >= (run?.startedAt ?? 0)) return scheduled
+  return { is: 'start', run: { time: requestedAt, starts: 1, requested: true } }
+}
+
+function decideByTime(progress: Progress, nowMs: number, rules: Rules): Decision {
   const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs

@@ -3,8 +3,8 @@ import { checkBoolean, checkDuration, checkFunction } from '../../core/checks.js
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
 import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
-import { Calendar } from './calendar.js'
 import { isCron, parseCron, problemsOf, timetableOf } from './cron.js'
+import { descriptionOf } from './description.js'
 import { PROGRESS_SUFFIX } from './progress.js'
 import { Reports } from './reports.js'
 import { Scheduler } from './scheduler.js'
@@ -16,18 +16,16 @@ const SAME_NAME = 'this client has another schedule of that name, and each time 
 /** The schedules of one client. */
 export class Schedules {
   readonly #host: TaskHost
-  readonly #calendar: Calendar
   /** For each schedule name, the task that was added last. A task is removed when it ends. */
   readonly #tasks = new Map<string, BackgroundTask>()
 
   constructor(host: TaskHost) {
     this.#host = host
-    this.#calendar = new Calendar(host.context)
   }
 
   add(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task {
     const host = this.#host
-    const calendar = this.#calendar
+    const { calendar } = host
     host.checkKey(name)
     const next = nextTimeOf(isCron(when) ? timetableOf(parseCron(when)) : when)
     // A faulty `nextRun` throws to the caller here, not later in the background.
@@ -39,6 +37,8 @@ export class Schedules {
     const callTimes = { callTimeoutMs, lateMs }
     const reports = new Reports(host.context.events, name)
     const job = {
+      name,
+      description: descriptionOf(when),
       maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
       restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
       finishOnShutdown: checkBoolean('finishOnShutdown', finishOnShutdown),

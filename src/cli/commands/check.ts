@@ -1,0 +1,36 @@
+// `holdfast check`: prints the store's problems, and says in its exit code whether there are any.
+import type { Command } from 'commander'
+import { problemsOf, THRESHOLDS } from '../../tasks/health/problems.js'
+import { factsOfFailure, LOOK_MS } from '../../tasks/health/reader.js'
+import { parseDuration } from '../duration.js'
+import { EXIT } from '../exit.js'
+import { exactDuration, jsonText } from '../text.js'
+import { asCliError, type StoreOptions, withOpenStore, withStore } from './options.js'
+import { problemsTable, readerOf } from './problems.js'
+
+const HELP = `
+Exits with ${EXIT.nothing} if there is a problem. A store that does not respond is a problem too.
+A stuck key shows only while a caller waits for it, so keys that have been held for five minutes are watched for --look.`
+
+export function addCheck(program: Command): void {
+  const command = program
+    .command('check')
+    .description('print the problems of locks, elections, schedules and partitions')
+    .option('--prefix <text>', 'only keys that start with this', '')
+    .option('--look <duration>', 'how long to watch keys that may be stuck', exactDuration(LOOK_MS))
+    .option('--json', 'print one JSON object')
+    .addHelpText('after', HELP)
+  withStore(command).action(async (options: StoreOptions & { prefix: string; look: string; json?: boolean }) => {
+    const lookMs = parseDuration('--look', options.look)
+    const facts = await withOpenStore(options, (_, store) =>
+      readerOf(store).look({ prefix: options.prefix }, THRESHOLDS.stuckMs, lookMs),
+    ).catch((error: unknown) => {
+      if (asCliError(error).exitCode !== EXIT.unavailable) throw error
+      return factsOfFailure(asCliError(error).message, Date.now())
+    })
+    const problems = problemsOf(facts)
+    const text = problems.length === 0 ? 'no problems\n' : problemsTable(problems)
+    process.stdout.write(options.json ? jsonText({ problems }) : text)
+    if (problems.length > 0) process.exitCode = EXIT.nothing
+  })
+}

@@ -1,0 +1,92 @@
+// Reads the facts of a client's own tasks for the metrics. It reads only the keys of those tasks, and only when metrics
+// are collected. A collection never waits for the store: it reports the previous read, and starts the next.
+import { awaitRecord } from '../../client/inspect.js'
+import type { HealthReading, LeaseKind, Readable, Reading } from '../../core/telemetry.js'
+import type { LeaseRecord } from '../../protocol/contract.js'
+import { fitsStore } from '../cas-register.js'
+import { TERMS_SUFFIX } from '../election/terms.js'
+import { parseFailures } from '../partitions/failures.js'
+import { CONTROL_SUFFIX } from '../schedule/control.js'
+import { PROGRESS_SUFFIX } from '../schedule/progress.js'
+import type { TaskHost } from '../task.js'
+import type { TaskFacts } from './facts.js'
+import { problemsOf } from './problems.js'
+import { taskFactsOf } from './records.js'
+
+const READ_EVERY_MS_MIN = 10_000
+
+/** The lease comes first, as in a listing. */
+const SUFFIXES: Record<LeaseKind, readonly string[]> = {
+  lease: [],
+  leader: ['', TERMS_SUFFIX],
+  schedule: ['', PROGRESS_SUFFIX, CONTROL_SUFFIX],
+  partition: ['#plan', '#members', TERMS_SUFFIX],
+}
+
+export class OwnFacts implements Readable {
+  readonly #host: TaskHost
+  #readings = new Map<string, Reading>()
+  /** Infinity during a read. */
+  #nextReadMs = Number.NEGATIVE_INFINITY
+
+  constructor(host: TaskHost) {
+    this.#host = host
+  }
+
+  *readings(): Iterable<Reading> {
+    const { closing, taskKinds, timeline } = this.#host.context
+    if (closing) return
+    if (timeline.now() >= this.#nextReadMs) void this.#readAll()
+    for (const [name, kind] of taskKinds.all())
+      yield this.#readings.get(name) ?? { is: 'health', name, kind, problems: [] }
+  }
+
+  async #readAll(): Promise<void> {
+    const { taskKinds, timeline } = this.#host.context
+    const startMs = timeline.now()
+    this.#nextReadMs = Number.POSITIVE_INFINITY
+    const readings = new Map<string, Reading>()
+    const read = async ([name, kind]: [string, LeaseKind]): Promise<void> => {
+      // While the store fails, the last facts stand. The client reports the store's failure itself.
+      const reading = await this.#read(name, kind).catch(() => this.#readings.get(name))
+      if (reading !== undefined) readings.set(name, reading)
+    }
+    await Promise.all(taskKinds.all().map(read))
+    this.#readings = readings
+    this.#nextReadMs = startMs + READ_EVERY_MS_MIN
+  }
+
+  async #read(name: string, kind: LeaseKind): Promise<Reading | undefined> {
+    const { context, calendar, settings, tasks } = this.#host
+    const records = new Map<string, LeaseRecord | null>()
+    const read = async (key: string): Promise<void> => {
+      if (context.closing || !fitsStore(context, key)) return
+      records.set(key, await awaitRecord(context, context.prefix + key, settings(undefined)))
+    }
+    const nowMs = calendar.now()
+    for (const suffix of SUFFIXES[kind]) await read(name + suffix)
+    // Each process reads the partitions that fail, and those that it should own and does not. Together the processes
+    // cover all partitions.
+    const partitions = new Set(parseFailures(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.failing.map(numberOf))
+    if (kind === 'partition') {
+      for (const { key, lease } of tasks) {
+        const suffix = key.startsWith(`${name}#`) ? key.slice(name.length + 1) : ''
+        if (/^\d+$/.test(suffix) && lease?.held !== true) partitions.add(Number(suffix))
+      }
+    }
+    await Promise.all(Array.from(partitions, (partition) => read(`${name}#${partition}`)))
+    const facts = taskFactsOf(name, (key) => records.get(key), nowMs, [...partitions])
+    if (facts === undefined) return undefined
+    const problems = problemsOf({ nowMs, tasks: [facts], locks: [] }).map((problem) => problem.name)
+    return { is: 'health', name, kind, problems, ...figuresOf(facts) }
+  }
+}
+
+const numberOf = ({ partition }: { readonly partition: number }): number => partition
+
+function figuresOf(facts: TaskFacts): Partial<HealthReading> {
+  if (facts.kind === 'partition') return { partitions: facts.count }
+  if (facts.kind === 'leader') return {}
+  const { lastSuccessMs, failuresInARow, pausedMs } = facts
+  return { lastSuccessMs, failuresInARow, isPaused: pausedMs !== undefined }
+}

@@ -1,0 +1,120 @@
+// One process's reads and writes of a job's two records: its progress, and the operator's wishes.
+import type { Lease } from '../../client/lease.js'
+import { sleep } from '../../core/sleep.js'
+import type { LeaseRecord } from '../../protocol/contract.js'
+import { CasRegister, type RegisterVersion } from '../cas-register.js'
+import { isRegister } from '../health/records.js'
+import type { BackgroundTask, TaskHost } from '../task.js'
+import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl, unlessDenied } from './control.js'
+import { encodeProgress } from './history.js'
+import type { Job } from './job.js'
+import { AHEAD_MS_MAX, afterPause, type Progress, parseProgress, type Rules } from './progress.js'
+
+/** The job's records, and the version of the progress that a write replaces. */
+export interface Stored {
+  readonly progress: Progress
+  readonly version: RegisterVersion
+  /** False if `progress` has yet to be written: the record is missing, or a pause has ended since its last write. */
+  readonly isCurrent: boolean
+  readonly control: Control
+}
+
+/** Stored progress that lies more than this far in the future is reported. */
+const AHEAD_MS_NORMAL = 60_000
+
+export class JobRecords {
+  readonly #host: TaskHost
+  readonly #task: BackgroundTask
+  readonly #job: Job
+  readonly #control: CasRegister
+  /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
+  #knownLast: number | undefined
+  /** The version of the operator's record that the latest `read` returned. */
+  #controlClaim: string | undefined
+  #controlReadMs = Number.NEGATIVE_INFINITY
+
+  constructor(host: TaskHost, task: BackgroundTask, job: Job) {
+    this.#host = host
+    this.#task = task
+    this.#job = job
+    this.#control = new CasRegister(host, job.name + CONTROL_SUFFIX, job.callTimes)
+  }
+
+  async read(rules: Rules): Promise<Stored> {
+    const { register, calendar, reports } = this.#job
+    const [version, record] = await Promise.all([register.read(), this.#readControl()])
+    const control = this.#controlOf(record)
+    this.#controlClaim = record?.claim
+    // If this write fails, the next read tries again.
+    if (control.askedAt !== undefined) this.#answer().catch(() => {})
+    const nowMs = calendar.now()
+    const found = parseProgress(version.value)
+    const aheadMs = (found?.last ?? nowMs) - nowMs
+    if (aheadMs > AHEAD_MS_NORMAL) reports.recordFromFuture(aheadMs)
+    const exists = found !== undefined && aheadMs <= AHEAD_MS_MAX
+    const known = exists ? found : { last: Math.min(this.#knownLast ?? rules.upSinceMs, nowMs) }
+    const progress = afterPause(known, control, nowMs, rules)
+    this.#knownLast = progress.last
+    return { progress, version, control, isCurrent: progress === found }
+  }
+
+  /** Returns undefined if another process has written since `previous`. Without a lease, it makes one attempt. */
+  async write(lease: Lease | undefined, progress: Progress, previous: Stored): Promise<Stored | undefined> {
+    const { register, description } = this.#job
+    const version = await register.write(encodeProgress(progress, description), previous.version, this.#patience(lease))
+    if (version === undefined) return undefined
+    this.#knownLast = progress.last
+    return { ...previous, progress, version, isCurrent: true }
+  }
+
+  /** Removes the request that was made at `time`. Returns false if it is gone. */
+  async takeRequest(lease: Lease, time: number): Promise<boolean> {
+    const written = await this.#control.update((record) => {
+      const control = this.#controlOf(record)
+      return control.requestedAt === time ? encodeControl({ ...control, requestedAt: undefined }) : undefined
+    }, this.#patience(lease))
+    return written !== undefined
+  }
+
+  /** Polls the operator's record. Resolves when it differs from the latest `read`, or when the signal aborts. */
+  async controlChange(signal: AbortSignal): Promise<void> {
+    const { alarms, timeline } = this.#host.context
+    for (;;) {
+      await sleep(alarms, Math.max(0, this.#controlReadMs + CONTROL_POLL_MS - timeline.now()), { signal })
+      if (signal.aborted) return
+      try {
+        const record = await this.#readControl()
+        if (record?.claim !== this.#controlClaim || this.#controlOf(record).askedAt !== undefined) return
+      } catch {
+        // The client reports a store that keeps failing, and the next poll tries again.
+      }
+    }
+  }
+
+  #readControl(): Promise<LeaseRecord | undefined> {
+    this.#controlReadMs = this.#host.context.timeline.now()
+    return this.#control.held().catch(unlessDenied)
+  }
+
+  #controlOf(record: LeaseRecord | undefined): Control {
+    return record !== undefined && isRegister(CONTROL_SUFFIX, record) ? parseControl(record.meta) : {}
+  }
+
+  /** Tells `forget` that this process has the schedule. */
+  #answer(): Promise<unknown> {
+    return this.#control.update((record) => {
+      const { askedAt, ...control } = this.#controlOf(record)
+      return askedAt === undefined ? undefined : encodeControl({ ...control, usedBy: this.#host.context.holder })
+    }, this.#patience(undefined))
+  }
+
+  /**
+   * A failed request is retried for one ttl at most. The retries end earlier if the lease's signal aborts or the task is
+   * stopped.
+   */
+  #patience(lease: Lease | undefined): () => boolean {
+    const { timeline } = this.#host.context
+    const untilMs = timeline.now() + this.#job.ttlMs
+    return () => lease?.signal.aborted === false && !this.#task.stopped && timeline.now() < untilMs
+  }
+}
