@@ -5,7 +5,24 @@ import { EXIT } from '../../src/cli/exit.js'
 import { place } from './harness.js'
 
 const page = readFileSync(new URL('../../docs/reference/cli.md', import.meta.url), 'utf8')
-const COMMANDS = ['demo', 'run', 'elect', 'schedule', 'ls', 'show', 'watch', 'ui', 'revoke', 'doctor', 'schema']
+const COMMANDS = [
+  'demo',
+  'run',
+  'elect',
+  'schedule',
+  'check',
+  'ls',
+  'show',
+  'watch',
+  'ui',
+  'revoke',
+  'run-now',
+  'pause',
+  'resume',
+  'forget',
+  'doctor',
+  'schema',
+]
 
 /** The section of the page about a command. */
 const section = (command: string) => page.split(/^## /m).find((part) => part.startsWith(`${command}\n`)) ?? ''

@@ -1,0 +1,45 @@
+// `check`, the problems in `ls`, the runs in `show`, and an operator's actions, on a SQLite file.
+import { expect, it } from 'vitest'
+import { place, waitUntil } from '../harness.js'
+
+it('a failing job is a problem in check and ls, shows its runs, and can be paused and requested', async () => {
+  const at = place()
+  expect(await at.holdfast('check')).toMatchObject({ code: 0, stdout: 'no problems\n' })
+  const worker = at.start('schedule', 'job', '* * * * * *', '--holder', 'a', '--', 'sh', '-c', 'exit 3')
+  await waitUntil('a failure', () => worker.stderr().includes('exited with 3'))
+  await waitUntil('a problem', async () => (await at.holdfast('check')).code === 1)
+  expect(await at.holdfast('forget', 'job')).toMatchObject({ code: 75, stderr: expect.stringContaining('in use by a') })
+  worker.kill('SIGTERM')
+  await worker.ended
+
+  const check = await at.holdfast('check', '--json')
+  const problem = { name: 'Run failed', key: 'job', detail: expect.stringContaining('COMMAND exited with 3') }
+  expect([check.code, JSON.parse(check.stdout).problems[0]]).toEqual([1, problem])
+  expect((await at.holdfast('ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
+
+  expect(await at.holdfast('pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
+  expect((await at.holdfast('run-now', 'job')).code).toBe(0)
+  const { stdout } = await at.holdfast('show', 'job')
+  expect(stdout).toContain('schedule     * * * * * * (UTC)\n')
+  expect(stdout).toMatch(/^next run +paused for \d+ \w+; a requested run has waited/m)
+  expect(stdout).toMatch(/^\S+Z +failed .* a +Error: .* COMMAND exited with 3$/m)
+  expect(await at.holdfast('resume', 'job')).toMatchObject({ code: 0, stdout: 'job is resumed\n' })
+})
+
+it('show prints the terms of an election, and forget deletes them', async () => {
+  const at = place()
+  const leader = at.start('elect', 'mailer', '--holder', 'a', '--', 'sh', '-c', 'echo x > started; exec sleep 600')
+  await waitUntil('a term', async () => /^LEADER .*\na /m.test((await at.holdfast('show', 'mailer')).stdout))
+  leader.kill('SIGTERM')
+  await leader.ended
+  expect(await at.holdfast('forget', 'mailer')).toMatchObject({ code: 0, stdout: 'mailer is forgotten\n' })
+  for (const action of ['forget', 'pause'])
+    expect(await at.holdfast(action, 'mailer')).toMatchObject({ code: 1, stderr: expect.stringMatching(/has no/) })
+})
+
+it('check calls a store that cannot be opened a problem, and a wrong URL bad usage', async () => {
+  const at = place()
+  const { code, stdout } = await at.holdfast('check', '--store', `sqlite:${at.file('missing/leases.db')}`)
+  expect([code, stdout]).toEqual([1, expect.stringMatching(/\nStore down +- .*missing/)])
+  expect((await at.holdfast('check', '--store', 'nonsense:')).code).toBe(64)
+})

@@ -1,0 +1,272 @@
+// Incidents in virtual time: what the tasks record, and which problems a new reader finds in those records.
+import { beforeEach, describe, expect, it } from 'vitest'
+import type { Lease } from '../../../src/index.js'
+import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { errorSummary } from '../../../src/tasks/health/stored-text.js'
+import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
+import { contextOf, DAY, HOUR, MINUTE, pause, SECOND, World } from './world.js'
+
+let world: World
+beforeEach(() => {
+  world = new World()
+})
+
+const fails = (message: string) => () => Promise.reject(new TypeError(message))
+const close = (node: Node) => world.finish(node.leases.close())
+
+describe('a schedule', () => {
+  it('keeps its pattern, its last ten runs and its last success, and is failed until a run succeeds', async () => {
+    const node = world.start({ holder: 'a' })
+    let runs = 0
+    node.leases.schedule('job', { cron: '* * * * *', timezone: 'Asia/Tokyo' }, async () => {
+      await pause(node, 20 * SECOND)
+      if (++runs > 1 && runs < 14) throw new TypeError(`no table ${runs}\n  at secret.js`)
+    })
+    await world.advanceTo(2.5 * MINUTE)
+    expect(await world.watch(11.4 * MINUTE, 7 * SECOND)).toEqual(['Run failed'])
+    expect(await world.problems()).toEqual([
+      'Run failed: 12 runs in a row have failed. The last failed on a: TypeError: no table 13',
+    ])
+    const facts = await world.task('schedule')
+    expect(facts).toMatchObject({ pattern: '* * * * *', timezone: 'Asia/Tokyo', failuresInARow: 12 })
+    expect(facts.lastSuccessMs).toBeCloseTo(MIDNIGHT + 80 * SECOND, -3)
+    expect(facts.runs).toHaveLength(10)
+    await world.advanceTo(14.95 * MINUTE)
+    expect(await world.problems()).toEqual([])
+    expect((await world.task('schedule')).runs.slice(0, 2)).toMatchObject([
+      { outcome: 'ok', scheduledMs: MIDNIGHT + 14 * MINUTE, durationMs: 20 * SECOND, holder: 'a', error: undefined },
+      { outcome: 'failed', error: 'TypeError: no table 13' },
+    ])
+  })
+
+  it('is missed while a run hangs or no process is up, and failed after a crash', async () => {
+    const node = world.start({ holder: 'a' })
+    node.leases.schedule('job', MINUTE, () => new Promise(() => {}))
+    await world.advanceTo(3.5 * MINUTE)
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Run missed: .* still going on a\.$/)])
+    node.process.crash()
+    await world.advance(MINUTE)
+    expect(await world.problems()).toEqual([
+      expect.stringMatching(/^Run failed: The last run was cut off on a: its process died/),
+      expect.stringMatching(/^Run missed: .* no process has started it\.$/),
+    ])
+  })
+
+  it('whose run a shutdown cuts off is a problem only if no other run follows', async () => {
+    const node = world.start()
+    node.leases.schedule('job', HOUR, untilAborted)
+    await world.advanceTo(HOUR + SECOND)
+    await close(node)
+    expect(await world.watch(4 * MINUTE, 30 * SECOND)).toEqual([''])
+    await world.advance(2 * MINUTE)
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* cut off by a shutdown/)])
+  })
+})
+
+describe('an election', () => {
+  it('whose function throws everywhere has no leader at every read, until a leader lasts', async () => {
+    let isBroken = true
+    const work = (lease: Lease) => (isBroken ? fails('no mail server')() : untilAborted(lease))
+    for (const holder of ['a', 'b', 'c']) world.start({ holder }).leases.elect('mailer', work)
+    await world.advance(2 * MINUTE)
+    expect(await world.watch(2 * MINUTE)).toEqual(['No leader'])
+    expect(await world.problems()).toEqual([
+      expect.stringMatching(
+        /^No leader: No leader for 4 min\. The last leader, \w, failed: TypeError: no mail server$/,
+      ),
+    ])
+    isBroken = false
+    await world.advance(80 * SECOND)
+    expect((await world.task('leader')).vacancy).toBeUndefined()
+  })
+
+  it('whose leaders are killed again and again keeps changing', async () => {
+    for (let kill = 0; kill < 7; kill++) {
+      const node = world.start()
+      const task = node.leases.elect('mailer', untilAborted)
+      await world.until(() => task.lease)
+      await world.advance(20 * SECOND)
+      if (kill < 6) node.process.crash()
+    }
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Leader keeps changing: .* stopped renewing\.$/)])
+  })
+
+  it('records how each term ended', async () => {
+    const node = world.start()
+    const works = [() => pause(node, 2 * SECOND), fails('broken'), untilAborted, untilAborted, untilAborted]
+    const task = node.leases.elect('mailer', (lease) => (works.shift() ?? untilAborted)(lease))
+    await world.until(() => works.length === 2)
+    await world.finish(world.observer.leases.revoke('mailer'))
+    await world.until(() => works.length === 1)
+    node.network.always('renew', { dropBefore: 'error' })
+    await world.until(() => works.length === 0)
+    await world.finish(task.stop())
+    node.process.crash()
+    const { terms } = await world.task('leader')
+    expect(terms.map(({ ending }) => ending)).toEqual(['stopped', 'lost', 'revoked', 'failed', 'returned'])
+  })
+
+  it('keeps its record while a candidate lives, and loses it after a week without one', async () => {
+    const node = world.start()
+    node.leases.elect('mailer', { ttlMs: 10 * DAY }, untilAborted)
+    await world.advance(8 * DAY)
+    expect(await world.keys()).toEqual(['mailer', 'mailer#terms'])
+    await close(node)
+    await world.advance(6.9 * DAY)
+    expect(await world.problems()).toEqual([expect.stringMatching(/^No leader: No leader for 6 days.* was stopped\.$/)])
+    await world.advance(0.2 * DAY)
+    expect(await world.keys()).toEqual([])
+  })
+
+  it('leads and closes in time while every request for its record hangs', async () => {
+    const faults = ({ request }: { request: unknown }) => ({ dropBefore: Object(request).key === 'mailer#terms' })
+    const node = world.start({ faults })
+    const task = node.leases.elect('mailer', untilAborted)
+    expect(await world.until(() => task.lease)).toBe(0)
+    const closedMs = world.time.nowMs
+    await close(node)
+    expect(world.time.nowMs - closedMs).toBeLessThanOrEqual(SECOND)
+    expect(world.events('work-failed')).toEqual([])
+  })
+
+  it("leaves an application's lock of the record's key alone, and works with the longest name", async () => {
+    const { leases } = world.start()
+    const lock = await world.finish(leases.acquire('mailer#terms'))
+    const tasks = ['mailer', 'x'.repeat(world.store.capabilities.keyBytesMax)].map((name) =>
+      leases.elect(name, untilAborted),
+    )
+    await world.advance(2 * MINUTE)
+    expect([lock.held, ...tasks.map(({ lease }) => lease?.held)]).toEqual([true, true, true])
+  })
+})
+
+describe('partitions', () => {
+  it.each([0, 15 * SECOND])('have no owner at every read if one fails after %i ms everywhere', async (afterMs) => {
+    let isBroken = true
+    for (const node of [world.start(), world.start()]) {
+      node.leases.partition('events', { count: 4 }, async (lease) => {
+        if (lease.partition !== 3 || !isBroken) return untilAborted(lease)
+        await pause(node, afterMs)
+        throw new Error('bad message')
+      })
+    }
+    await world.advance(2 * MINUTE)
+    expect(await world.watch(2 * MINUTE, 5 * SECOND)).toEqual(['No owner'])
+    expect(await world.problems()).toEqual([
+      expect.stringMatching(/^No owner: No owner for \d min: 1 of 4 partitions\. Partition 3 .*: Error: bad message$/),
+    ])
+    isBroken = false
+    await world.advance(2 * MINUTE)
+    expect(await world.problems()).toEqual([])
+  })
+})
+
+it('a deploy of seven processes is no problem, but their absence is', async () => {
+  const start = (): Node => {
+    const node = world.start()
+    node.leases.elect('mailer', untilAborted)
+    node.leases.partition('events', { count: 4 })
+    node.leases.schedule('job', 10 * SECOND, (run) => Promise.race([pause(node, 6 * SECOND), untilAborted(run)]))
+    return node
+  }
+  const nodes = Array.from({ length: 7 }, start)
+  await world.advance(70 * SECOND)
+  for (let replaced = 0; replaced < 7; replaced++) {
+    nodes.push(start())
+    const old = nodes.shift() as Node
+    void old.leases.close().then(() => old.process.crash())
+    expect(await world.watch(20, 0)).toEqual([''])
+    expect(await world.watch(3 * SECOND, 500)).toEqual([''])
+  }
+  await world.advance(70 * SECOND)
+  for (const node of nodes) await close(node)
+  expect(await world.watch(50 * SECOND, 10 * SECOND)).toEqual([''])
+  await world.advance(30 * SECOND)
+  expect(await world.watch(1)).toEqual(['No leader,No owner,Run missed'])
+})
+
+describe('a reader', () => {
+  it('finds a stuck key when a caller comes during its look, and does not wait if no key is old', async () => {
+    const [holder, caller] = [world.start({ holder: 'a' }), world.start()]
+    const look = () => world.finish(new FactsReader(contextOf(world.observer)).look({}, 5 * MINUTE, 30 * SECOND))
+    await world.finish(holder.leases.acquire(['account:7', 'idle']))
+    await look()
+    expect(world.time.nowMs).toBeLessThan(SECOND)
+    await world.advance(6 * MINUTE)
+    void pause(caller, 20 * SECOND).then(() => caller.leases.acquire('account:7').catch(() => {}))
+    expect((await look()).locks).toMatchObject([{ key: 'account:7', holder: 'a', waiters: 1 }])
+  })
+
+  it('rejects within seconds if the store is silent, but waits for a listing that is only slow', async () => {
+    world.observer.network.next('list', { delayBeforeMs: 30 * SECOND })
+    expect(await world.problems()).toEqual([])
+    world.observer.network.hang()
+    const fromMs = world.time.nowMs
+    await expect(world.facts()).rejects.toMatchObject({ code: 'STORE_ERROR' })
+    expect(world.time.nowMs - fromMs).toBeLessThan(8 * SECOND)
+  })
+})
+
+it("a process knows the problems of its own tasks without a listing, also of other processes' runs", async () => {
+  const node = world.start()
+  const other = world.start({ aheadMs: 500 })
+  other.leases.schedule('job', 2 * MINUTE, fails('broken'))
+  node.leases.schedule('job', 2 * MINUTE, () => {})
+  node.leases.elect('mailer', fails('broken'))
+  node.leases.partition('events', { count: 2 }, (lease) => (lease.partition ? fails('broken')() : untilAborted(lease)))
+  const health = () => [...contextOf(node).readings()].filter(({ is }) => is === 'health')
+  await world.advance(3 * MINUTE)
+  health()
+  await world.advance(SECOND)
+  expect(health()).toMatchObject([
+    { name: 'job', problems: ['Run failed'], failuresInARow: 1, isPaused: false },
+    { name: 'mailer', problems: ['No leader'] },
+    { name: 'events', problems: ['No owner'], partitions: 2 },
+  ])
+  expect(node.network.calls.filter(({ operation }) => operation === 'list')).toEqual([])
+})
+
+describe('the records', () => {
+  async function failEverything(options: { recordErrors?: boolean; holder?: string }, message: string) {
+    const { leases } = world.start(options)
+    leases.schedule('job', SECOND, fails(message))
+    leases.elect('mailer', fails(message))
+    leases.partition('events', { count: 12 }, fails(message))
+    await world.advance(40 * SECOND)
+    const metas = []
+    for (const key of ['job#last', 'mailer#terms', 'events#terms']) metas.push((await world.store.inspect(key))?.meta)
+    return metas.map((meta) => JSON.stringify(meta))
+  }
+
+  it('fit in 4 KiB with the longest names and errors', async () => {
+    for (const text of await failEverything({ holder: '€'.repeat(256) }, '"€\0\ud800'.repeat(5_000))) {
+      expect(text).toContain('TypeError')
+      expect(text).not.toMatch(/\\u/)
+      expect(Buffer.byteLength(text)).toBeLessThanOrEqual(4_096)
+    }
+  })
+
+  it('quote no error with recordErrors: false, and are hidden from list', async () => {
+    expect((await failEverything({ recordErrors: false }, 'private')).join()).not.toMatch(/private|TypeError/)
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* failed on \S+\.$/)])
+    await world.act('pause')
+    const list = async () => {
+      const keys = []
+      for await (const { key } of world.observer.leases.list()) keys.push(key)
+      return keys
+    }
+    expect((await world.finish(list())).filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual(['job'])
+  })
+
+  class QueryError extends Error {}
+  it.each([
+    [new QueryError('\nfirst\nsecond'), 'QueryError: first'],
+    [new Error('cannot reach redis://me:secret@host'), 'Error: cannot reach redis://me:***@host'],
+    [new Error(`${'x'.repeat(130)} redis://me:${'secret'.repeat(9)}@h`), `Error: ${'x'.repeat(130)} redis://me:***@h`],
+    ['text', 'text'],
+    [undefined, 'undefined'],
+    [Object.defineProperty({}, 'name', { get: () => JSON.parse('') }), 'an error that cannot be read'],
+  ])('keep the class and the first line of an error, without passwords (%#)', (thrown, summary) => {
+    expect(errorSummary(thrown)).toBe(summary)
+  })
+})

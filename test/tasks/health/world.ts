@@ -1,0 +1,55 @@
+// A cluster with a client for an operator, which reads the facts as a page that has just been opened does.
+import type { Context } from '../../../src/client/context.js'
+import type { OperatorClient } from '../../../src/index.js'
+import type { TaskFacts } from '../../../src/tasks/health/facts.js'
+import { problemsOf } from '../../../src/tasks/health/problems.js'
+import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
+
+export const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000]
+
+export const contextOf = ({ leases }: Pick<Node, 'leases'>): Context => Object(leases).internals.context
+
+export const pause = ({ process }: Node, ms: number): Promise<void> =>
+  new Promise((resolve) => process.clock.setTimer(ms, resolve))
+
+export class World extends Cluster {
+  readonly observer = this.start({ holder: 'operator' })
+
+  /** Lets time pass until `ms` after midnight. */
+  advanceTo(ms: number): Promise<void> {
+    return this.advance(ms - this.time.nowMs)
+  }
+
+  act(action: 'runNow' | 'pause' | 'resume' | 'forget', name = 'job'): Promise<boolean> {
+    return this.finish((this.observer.leases as OperatorClient)[action](name))
+  }
+
+  facts() {
+    return this.finish(new FactsReader(contextOf(this.observer)).read())
+  }
+
+  async task<Kind extends TaskFacts['kind']>(kind: Kind) {
+    return (await this.facts()).tasks.find((task) => task.kind === kind) as Extract<TaskFacts, { kind: Kind }>
+  }
+
+  async problems(): Promise<string[]> {
+    return problemsOf(await this.facts()).map(({ name, detail }) => `${name}: ${detail}`)
+  }
+
+  /** The names of the problems at each of the reads during `ms`. A read without a problem gives an empty string. */
+  async watch(ms: number, everyMs = 2 * SECOND): Promise<string[]> {
+    const seen = new Set<string>()
+    for (const untilMs = this.time.nowMs + ms; this.time.nowMs < untilMs; await this.advance(everyMs))
+      seen.add((await this.problems()).map((problem) => problem.split(':')[0]).join())
+    return [...seen]
+  }
+
+  async keys(): Promise<string[]> {
+    const keys: string[] = []
+    for await (const { key } of this.store.list()) keys.push(key)
+    return keys
+  }
+}
+
+export const sinceMidnight = (date: Date): number => date.getTime() - MIDNIGHT
