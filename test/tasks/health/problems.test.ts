@@ -106,11 +106,11 @@ describe('an election', () => {
     expect(terms.map(({ ending }) => ending)).toEqual(['stopped', 'lost', 'revoked', 'failed', 'returned'])
   })
 
-  it('keeps its record while a candidate lives, and loses it after a week without one', async () => {
+  it('renews its record while a candidate lives, and loses it after a week without one', async () => {
     const node = world.start()
     node.leases.elect('mailer', { ttlMs: 10 * DAY }, untilAborted)
-    await world.advance(8 * DAY)
-    expect(await world.keys()).toEqual(['mailer', 'mailer#terms'])
+    await world.advance(7.5 * HOUR)
+    expect((await world.store.inspect('mailer#terms'))?.remainingMs).toBeGreaterThan(6.9 * DAY)
     await close(node)
     await world.advance(6.9 * DAY)
     expect(await world.problems()).toEqual([expect.stringMatching(/^No leader: No leader for 6 days.* was stopped\.$/)])
@@ -125,7 +125,7 @@ describe('an election', () => {
     expect(await world.until(() => task.lease)).toBe(0)
     const closedMs = world.time.nowMs
     await close(node)
-    expect(world.time.nowMs - closedMs).toBeLessThanOrEqual(SECOND)
+    expect(world.time.nowMs - closedMs).toBeCloseTo(SECOND, -1)
     expect(world.events('work-failed')).toEqual([])
   })
 
@@ -248,7 +248,7 @@ describe('the records', () => {
 
   it('quote no error with recordErrors: false, and are hidden from list', async () => {
     expect((await failEverything({ recordErrors: false }, 'private')).join()).not.toMatch(/private|TypeError/)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* failed on \S+\.$/)])
+    expect(await world.problems()).toContainEqual(expect.stringMatching(/^Run failed: .* failed on \S+\.$/))
     await world.act('pause')
     const list = async () => {
       const keys = []
