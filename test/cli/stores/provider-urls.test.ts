@@ -209,9 +209,8 @@ it.each<[string, (url: string) => unknown, string]>([
   ['mysql://db/a?database=b', readMysqlUrl, 'uses the database "b" .* uses "a"'],
   ['redis://db?prefix=jobs', readRedisUrl, 'uses the prefix "jobs" .* uses "holdfast:"'],
   ['postgres://db/a?dbname=b', readPostgresUrl, 'ignores the parameter "dbname"'],
-  ['mysql://db/a?sslmode=verify-full', readMysqlUrl, 'does not check the host name .* sslmode=VERIFY_IDENTITY'],
   ['file:./dev.db', sqlitePath, 'looks for "./dev.db" in the working directory'],
-])('%s prints a warning, since it may not mean what its author expects', (url, read, text) => {
+])('%s prints a warning, since an application could lock elsewhere', (url, read, text) => {
   const printed = printedWarnings()
   read(url)
   expect(printed).toEqual([expect.stringMatching(`^HOLDFAST_URL_PARAMETER: the command ${text}`)])
@@ -228,4 +227,13 @@ it("Prisma's schema is used with a warning, unless holdfast.schema confirms it o
   expect(await postgres.plain.sql('select count(*)::int from shop.holdfast_lease')).toEqual([{ count: 1 }])
   expect(await run('schema=shop&holdfast.schema=public')).toMatchObject({ code: 0, stderr: '' })
   expect(await postgres.plain.sql("select from public.holdfast_lease where key = 'k'")).toHaveLength(1)
+})
+
+it('sslmode=verify-full on MySQL warns that it checks no host name, and names the spelling that does', async () => {
+  const { stderr } = await place().holdfast(
+    'ls',
+    '--store',
+    `mysql://root@127.0.0.1:${mysql.plain.port}/app?sslmode=verify-full`,
+  )
+  expect(stderr).toMatch(/^holdfast: warning: the command does not check the host name .* sslmode=VERIFY_IDENTITY/)
 })

@@ -265,7 +265,7 @@ describe('TLS and sockets', () => {
       expect(await at.holdfast('run', 'k', '--store', store(mine), '--', 'true')).toMatchObject({ code: 0, stderr: '' })
       const { code, stderr } = await at.holdfast('ls', '--store', store(''))
       expect(code).toBe(69)
-      expect(stderr).toMatch(/certificate.*\?ca=FILE\n$/)
+      expect(stderr).toMatch(/certificate.*\?ca=FILE, or /)
     } finally {
       await secure.stop()
     }

@@ -96,7 +96,7 @@ describe('Redis', () => {
     ['an unknown database', 'redis://:s3cret@AT/99', /; check the number of the database/],
     ['no TLS where it is needed', 'redis://:s3cret@TLS', /; one side speaks TLS and the other does not/],
     ['TLS where there is none', 'rediss://:s3cret@AT', /; a server without TLS never answers a rediss: URL$/],
-    ['a certificate of an unknown authority', 'rediss://:s3cret@TLS', /; give the certificate .* \?ca=FILE$/],
+    ['a certificate of an unknown authority', 'rediss://:s3cret@TLS', /; give the certificate .* \?ca=FILE, or /],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(url.replace('AT', at).replace('TLS', tls))).toMatch(reason)
   })

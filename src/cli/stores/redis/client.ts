@@ -115,7 +115,7 @@ const ADVICE: readonly Advice[] = [
   ],
   [
     /certificate|self-signed|CERT_/i,
-    'accept any server with ?ssl_cert_reqs=none, or better, give the certificate of its authority with ?ca=FILE',
+    'give the certificate of its authority with ?ca=FILE, or accept any server with ?ssl_cert_reqs=none',
   ],
   [
     /wrong version number|packet length too long|ECONNRESET|Socket closed unexpectedly/,
