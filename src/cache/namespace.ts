@@ -85,6 +85,9 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     const { reload = false } = options
     checkBoolean('reload', reload)
     if (reload) this.#source.loaderForMany() // throws if the namespace has no loader
+    if (reload && this.#owned !== undefined) {
+      this.#source.warn(`reload has no effect on "${this.#source.namespace}", which has owners`, 'Remove that option')
+    }
     const changes = this.#changesOf(keys, reload)
     this.#owned?.suspend(namesOf(changes))
     await transactions.submit(changes)

@@ -1,6 +1,6 @@
 // Keys can be secrets, so messages shorten them.
 import { expect, it } from 'vitest'
-import { createCache } from '../../src/cache/index.js'
+import { createCache, type LoadTimeoutError } from '../../src/cache/index.js'
 import { keyInMessage, nameInMessage } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
@@ -36,8 +36,13 @@ it('warnings and errors shorten the key, and error.key keeps it', async () => {
   ]
   for (version of [0, 1]) for (const namespace of namespaces) await namespace.get(TOKEN)
   const hung = cache.namespace('hung').get(TOKEN, () => new Promise(() => {}))
-  const error = await clock.advanceUntil(hung.catch((cause) => cause))
+  const error = await clock.advanceUntil(
+    hung.then(
+      () => undefined,
+      (cause: LoadTimeoutError) => cause,
+    ),
+  )
   await clock.advance(10_000)
-  expect(error.key).toBe(TOKEN)
-  expect([...printed, error.message]).toEqual(range(4).map(() => expect.stringContaining(' sess_4f9... ')))
+  expect(error?.key).toBe(TOKEN)
+  expect([...printed, error?.message]).toEqual(range(4).map(() => expect.stringContaining(' sess_4f9... ')))
 })

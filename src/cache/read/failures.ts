@@ -2,7 +2,6 @@
 // to its key. It affects other keys only if loads fail in general: several have failed, and none has succeeded since.
 import { chunks, groupBy } from '../../core/lists.js'
 import type { Time } from '../time.js'
-import type { Miss } from './flights.js'
 
 /** A failure is remembered for `FAILING_MS + loadTimeoutMs`. */
 export const FAILING_MS = 10_000
@@ -14,7 +13,11 @@ const KEYS_MAX = 10_000
 /** How many loads one read starts in the background. Later reads start the others. */
 const RETRIES_MAX = 100
 
-type Expired = Pick<Miss<unknown>, 'name' | 'unusable'>
+/** An expired entry: its name, and the first characters of its text. */
+interface Expired {
+  readonly name: string
+  readonly unusable: string
+}
 
 interface Failed {
   /** Identifies the expired entry. If another process has replaced the entry, the failure is outdated. */

@@ -4,7 +4,14 @@ import { runAsLoader } from '../async-slot.js'
 import type { Context } from '../context.js'
 import type { CacheKey } from '../types.js'
 import { FAILING_MS, GENERAL_FAILURES } from './failures.js'
-import type { Loader, Source, Target } from './source.js'
+import type { Loader, Target } from './loader.js'
+
+/** What the loads need from their namespace. */
+interface Source<Key> {
+  readonly loadTimeoutMs: number
+  readonly stats: Record<'loads' | 'failedLoads' | 'loadMs', number>
+  timeoutError(targets: readonly Target<Key>[], where?: 'transaction' | 'queue'): Error
+}
 
 interface Turn {
   /** Makes the load wait for a slot even if the cache and the database are healthy. */
@@ -16,13 +23,13 @@ interface Turn {
 
 export class Loads<Key extends CacheKey, Value> {
   readonly #context: Context
-  readonly #source: Source<Key, Value>
+  readonly #source: Source<Key>
   /** The entries whose loads have timed out since the last successful load. */
   readonly #timedOut = new Set<string>()
   #successes = 0
   #overloadedUntilMs = Number.NEGATIVE_INFINITY
 
-  constructor(context: Context, source: Source<Key, Value>) {
+  constructor(context: Context, source: Source<Key>) {
     this.#context = context
     this.#source = source
   }

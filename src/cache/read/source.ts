@@ -14,8 +14,11 @@ import { DURATION_RANGE } from '../options.js'
 import { mistake, report } from '../trouble.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
 import { Foreign } from '../write/foreign.js'
+import type { Loader, Target } from './loader.js'
 import { Loads } from './loads.js'
 import type { Payload } from './outcome.js'
+
+export type { Loader, Target }
 
 const TTL_MS = 60_000
 const NOT_FOUND_TTL_MS = 10_000
@@ -23,23 +26,6 @@ const LARGE_BYTES = 2 ** 20
 const VALUE_BYTES_MAX = 16 * 2 ** 20
 /** How many loads one `getMany` runs at once if the namespace has no `loadMany`. */
 const SINGLE_LOADS_MAX = 100
-
-/** A key, and the name of its entry in the store. */
-export interface Target<Key> {
-  readonly key: Key
-  readonly name: string
-}
-
-export interface Loader<Key, Value> {
-  /** Whether `run` takes more than one key. */
-  readonly takesMany: boolean
-  /** Set for reloads and verifications, whose loads are always limited. */
-  readonly isBackground?: boolean
-  /** The user's function. */
-  readonly origin: unknown
-  /** Returns the values in the order of the keys. */
-  run(targets: readonly Target<Key>[], signal: AbortSignal): Promise<Value[]>
-}
 
 /** A value that is ready to be stored. */
 export interface Prepared<Content extends Payload = string> {
@@ -92,7 +78,10 @@ export class Source<Key extends CacheKey, Value> {
     this.hasFunctions = typeof ttlMs === 'function' || tags !== undefined
     this.longestTtlMs = typeof ttlMs === 'function' ? Number.POSITIVE_INFINITY : ttlMs
     if (ttlMs === 0 && this.staleMs > 0) {
-      this.#warn(`"${namespace}" caches nothing, because ttlMs 0 also turns off the stale times`, 'Use ttlMs: 1')
+      this.warn(`"${namespace}" caches nothing, because ttlMs 0 also turns off the stale times`, 'Use ttlMs: 1')
+    }
+    if (options.owners !== undefined && options.hitsInTransactions) {
+      this.warn(`hitsInTransactions has no effect on "${namespace}", which has owners`, 'Remove that option')
     }
     addReadable(this)
   }
@@ -184,7 +173,7 @@ export class Source<Key extends CacheKey, Value> {
     report(this.#context.events, { type: 'load-failed', namespace: this.namespace, key, cause })
   }
 
-  #warn(summary: string, nextStep: string): void {
+  warn(summary: string, nextStep: string): void {
     warn(this.#context.time.clock, mistake(this.namespace, summary, nextStep))
   }
 
@@ -221,7 +210,7 @@ export class Source<Key extends CacheKey, Value> {
     const missing = unasked === undefined ? undefined : targets.find(({ name }) => !values.has(name))
     if (missing !== undefined) {
       const returned = `loadMany of "${this.namespace}" returned the key ${keyInMessage(unasked)}, which it was not asked for`
-      this.#warn(
+      this.warn(
         `${returned}, and ${keyInMessage(missing.key)} counts as not found`,
         'Return the keys as they were passed',
       )

@@ -1,8 +1,8 @@
 // Loads that fail, hang or outlive their ttl, and reads inside transactions, on a virtual clock.
 import { describe, expect, it } from 'vitest'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
-import type { GetOptions, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import type { GetOptions, Namespace, NamespaceOptions } from '../../../src/cache/types.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { printedWarnings } from '../../core/printed.js'

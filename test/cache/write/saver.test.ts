@@ -240,6 +240,20 @@ it('delete wins over earlier values, also one that is being saved, and a later s
   expect([await world.load(100), await world.load(2), await world.load(3)]).toEqual([undefined, undefined, 2])
 })
 
+it('deletes that wait for a running batch leave the pool to the application', async () => {
+  const world = await newWorld()
+  const gate = new Gate()
+  const items = itemsOf(world.newCache(), world.pool, { save: gate.pass, saveTimeoutMs: 60_000 })
+  await items.set(100, 1)
+  await gate.reached
+  const deletes = Promise.all(range(30).map((id) => items.delete(id)))
+  const waiting = () => world.count("pg_locks where locktype = 'advisory' and not granted")
+  await waitUntil('a delete waits', waiting)
+  expect(await waiting()).toBe(1)
+  gate.open()
+  await deletes
+})
+
 it('a delete behind a row lock lets other keys be saved, and a failed delete keeps the unsaved value', async () => {
   const world = await newWorld()
   const [items, lock] = [itemsOf(world.newCache(), world.pool, { saveTimeoutMs: 60_000 }), await lockRow(world, 1)]

@@ -1,0 +1,92 @@
+// The table of a write-behind journal in the simulated database, with the rules that write/journal.ts states.
+import type { JournalBackend, JournalScope, StoredEntry } from '../../../src/cache/write/journal.js'
+import type { Database } from './database.js'
+import type { Row } from './features.js'
+import type { History } from './history.js'
+
+const QUERY_MS = 5
+
+/** The writes of an open transaction. */
+type Transaction = (readonly [number, Row])[]
+
+const isReadable = ({ meets }: JournalScope, { needs }: StoredEntry) => needs.every((need) => meets.includes(need))
+
+export class Journals {
+  readonly #database: Database
+  readonly #history: History
+  readonly #writeRow: (key: number, version: number) => void
+  #entries: StoredEntry[] = []
+  #lastId = 0
+  #taking: Promise<unknown> | undefined
+
+  constructor(database: Database, history: History, writeRow: (key: number, version: number) => void) {
+    this.#database = database
+    this.#history = history
+    this.#writeRow = writeRow
+  }
+
+  /** Returns the journal of one process. */
+  open(release: number): JournalBackend<number, Row> {
+    const query = <Result>(effect: () => Result) => this.#database.query(QUERY_MS, effect)
+    return {
+      kind: 'journal',
+      everyMs: 500,
+      maxEntries: 500,
+      saveTimeoutMs: 10_000,
+      save: (tx: Transaction, rows) => {
+        if (rows.some(([, row]) => row.release !== release))
+          this.#history.violations.push(`release ${release} saved a value of another shape`)
+        tx.push(...rows)
+      },
+      delete: undefined,
+      append: (_, entries) =>
+        query(() => {
+          for (const entry of entries) {
+            this.#history.commit(Number(/\d+/.exec(entry.name)))
+            this.#entries.push({ ...entry, id: String(++this.#lastId) })
+          }
+        }),
+      newest: (_, names) =>
+        query(() => names.flatMap((name) => this.#entries.findLast((one) => one.name === name) ?? [])),
+      remaining: (_, ids) => query(() => ids.filter((id) => this.#entries.some((entry) => entry.id === id))),
+      backlog: (scope) =>
+        query(() => {
+          const foreign = this.#entries.find((entry) => !isReadable(scope, entry))
+          return {
+            ageMs: this.#entries.length > 0 ? 0 : undefined,
+            foreign: foreign && { ...foreign, ageMs: 0 },
+            isBlocked: foreign !== undefined && this.#entries.some((entry) => isReadable(scope, entry)),
+            other: undefined,
+          }
+        }),
+      take: async (request, use) => {
+        while (request.wait && this.#taking !== undefined) await this.#taking
+        if (this.#taking !== undefined) return false
+        const taking = this.#take(request, use)
+        this.#taking = taking.catch(() => {}).then(() => (this.#taking = undefined))
+        return taking
+      },
+      drop: () => Promise.reject(new Error('the simulation deletes no rows')),
+      isLockConflict: () => false,
+    }
+  }
+
+  async #take(...[request, use]: Parameters<JournalBackend<number, Row>['take']>): Promise<boolean> {
+    const taken = await this.#database.query(QUERY_MS, () => {
+      const blocked = new Set(request.except)
+      const next = this.#entries.filter((entry) => {
+        if (!isReadable(request, entry)) blocked.add(entry.name)
+        return !blocked.has(entry.name)
+      })
+      return next.slice(0, request.limit)
+    })
+    const tx: Transaction = []
+    await use(tx as never, taken)
+    await this.#database.query(QUERY_MS, () => {
+      request.signal.throwIfAborted()
+      for (const [key, { version }] of tx) this.#writeRow(key, version)
+      this.#entries = this.#entries.filter((entry) => !taken.includes(entry))
+    })
+    return taken.length === request.limit
+  }
+}
