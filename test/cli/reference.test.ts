@@ -48,7 +48,7 @@ describe('the reference page', () => {
 
   it('has a section for every command in --help', async () => {
     const { stdout } = await place().holdfast('--help')
-    const listed = [...stdout.matchAll(/^ {2}([a-z]+) /gm)].map(([, name]) => name).filter((name) => name !== 'help')
+    const listed = [...stdout.matchAll(/^ {2}([a-z-]+) /gm)].map(([, name]) => name).filter((name) => name !== 'help')
     expect(listed).toEqual(COMMANDS)
   })
 })
