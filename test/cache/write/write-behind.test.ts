@@ -81,6 +81,34 @@ it('saving one batch of a long journal reads only that batch, even if the table 
   expect(read).toBeLessThan(2_000)
 })
 
+it.each([false, true])(
+  'with coalesce %s, skipping foreign entries reads each a few times, despite wrong statistics',
+  async (coalesce) => {
+    const world = await newWorld()
+    const journal = postgresJournal(world.pool, { coalesce, save: async () => {} }) as JournalBackend<number, number>
+    const scope = { namespace: 'items', prefix: '', meets: [] }
+    const append = (names: readonly number[], needs: string[] = []) =>
+      journal.append(
+        scope,
+        names.map((n) => ({ name: `${n}`, text: '["0","0"]', needs })),
+      )
+    await append(range(10_000).fill(0))
+    await world.pool.query(
+      'alter table holdfast_journal set (autovacuum_enabled = false); analyze; delete from holdfast_journal',
+    )
+    await world.pool.query('vacuum analyze holdfast_journal')
+    await append(range(1_000), ['codec'])
+    await append([-1])
+    const countReads = `select (seq_tup_read + idx_tup_fetch + pg_stat_get_xact_tuples_fetched(relid))::int as read
+    from pg_stat_xact_user_tables where relname = 'holdfast_journal'`
+    const request = { ...scope, limit: 500, except: [], wait: true, signal: new AbortController().signal }
+    await journal.take(request, async (tx: PoolClient, entries) => {
+      expect(entries).toMatchObject([{ name: '-1' }])
+      expect((await tx.query(countReads)).rows[0].read).toBeLessThan(100_000)
+    })
+  },
+)
+
 it('coalesce saves only the newest value of each key', async () => {
   const world = await newWorld()
   const { cache, items } = open(world, { coalesce: true, maxEntries: 2 })
