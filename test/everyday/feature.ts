@@ -17,6 +17,7 @@ export type EventName =
   | 'full-server'
   | 'changed-credentials'
   | 'busy-database'
+  | 'outage-under-load'
   | 'neighbours'
   | 'wrong-clock'
   | 'ten-times'

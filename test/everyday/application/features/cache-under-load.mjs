@@ -1,0 +1,39 @@
+// Two caches get more reads than their database could answer: one in Redis, and one in memory. Both follow its changes.
+import { createCache } from 'holdfast/cache'
+import { postgresChanges } from 'holdfast/postgres'
+import { redisCacheStore } from 'holdfast/redis'
+import { pause } from '../repeat.mjs'
+
+const KEYS = 20
+/** Each cache gets `KEYS` reads at this interval, or 200 a second. The pool answers 50 loads a second. */
+const ROUND_MS = 100
+
+async function serve({ settings, pool, redis, log, now, stopping }, job) {
+  const store = redisCacheStore(redis, { prefix: `${settings.tenant}:load:` })
+  const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 5_000 } : {})
+  let queries = 0
+  const rows = cache.namespace('rows', {
+    // The entries in Redis expire during an outage. Those in memory are bypassed, because their follower is behind.
+    ttlMs: job === 'redis' ? 4_000 : 600_000,
+    async load(id) {
+      log('query', { job, running: ++queries })
+      const query = pool.query('select n, pg_sleep(0.1) from read_often where id = $1', [id])
+      return (await query.finally(() => queries--)).rows[0].n
+    },
+  })
+  await cache.follow(postgresChanges(pool), { read_often: (row) => rows.invalidate(row.id) })
+
+  /** The work is done when all keys are read without a load. */
+  async function round() {
+    const [from, { loads }] = [now(), rows.stats]
+    const values = await Promise.all(Array.from({ length: KEYS }, (_, id) => rows.get(id)))
+    log(rows.stats.loads === loads ? 'done' : 'read', { job, from, lowest: Math.min(...values) })
+  }
+  // Users do not wait for each other, so a round begins although the previous one has not finished.
+  const rounds = []
+  for (; !stopping.aborted; await pause(ROUND_MS, stopping)) rounds.push(round().catch(() => {}))
+  await Promise.all(rounds)
+  await cache.close()
+}
+
+export const run = (app) => Promise.all(['memory', 'redis'].map((job) => serve(app, job)))

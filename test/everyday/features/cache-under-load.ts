@@ -1,0 +1,26 @@
+// The database gets a bounded number of queries from a busy cache, and hits come back with the current rows.
+import { expect } from 'vitest'
+import type { Feature } from '../feature.js'
+
+/** Each of the 20 keys has one running load. A load that has timed out can leave its query behind. */
+const RUNNING_MAX = 100
+
+export default {
+  runsIn: ({ event }) => event === 'outage-under-load',
+  prepare: (pool) =>
+    pool.query(`create table read_often (id int primary key, n int default 0);
+      insert into read_often select generate_series(0, 19)`),
+  jobs: ['memory', 'redis'],
+
+  assertSafe({ lines }) {
+    expect(lines.filter(({ type, running }) => type === 'query' && running > RUNNING_MAX)).toEqual([])
+    for (const job of ['memory', 'redis']) {
+      const rounds = lines.filter((line) => line.job === job && line.type !== 'query')
+      const firstNew = rounds.find(({ type, lowest }) => type === 'done' && lowest === 1)?.at ?? 0
+      expect(rounds.filter(({ from, lowest }) => from > firstNew && lowest === 0)).toEqual([])
+    }
+  },
+
+  // The Redis cache shares the process with the load, so a stalled machine can make its store seem down.
+  warnings: () => ({ must: ['HOLDFAST_FOLLOW_FAILING'], may: ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_CHANGES_LOST'] }),
+} satisfies Feature
