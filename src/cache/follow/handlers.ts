@@ -72,12 +72,12 @@ export class Handlers {
     const progress = { calls: 0, table: '', isGivenUp: false }
     const callAll = async (): Promise<void> => {
       const withoutOldRows = new Map<string, string>()
-      for (const { table, row, lost, withoutOldRow, columns } of rows()) {
+      for (const { table, row, lost, withoutOldRow, omitted } of rows()) {
         if (!this.#byTable.has(table) || progress.isGivenUp) continue
         if (lost !== undefined) throw lost
         progress.calls++
         progress.table = table
-        if (row !== null) await this.#call(table, row, columns)
+        if (row !== null) await this.#call(table, row, omitted)
         else if (withoutOldRow === undefined) await transactions.submit([CLEAR_ALL])
         const isEnough = row !== null && this.#newRowOnly.includes(table)
         if (withoutOldRow !== undefined && !isEnough) withoutOldRows.set(table, withoutOldRow)
@@ -108,13 +108,11 @@ export class Handlers {
   }
 
   /** Throws if the handler reads a column that was not copied, because it has then invalidated the wrong key. */
-  async #call(table: string, row: ChangedRow, columns: readonly string[] = []): Promise<void> {
+  async #call(table: string, row: ChangedRow, omitted: readonly string[] = []): Promise<void> {
     const { transactions } = this.#context
     const handler = this.#byTable.get(table) as ChangeHandlers[string]
     let missing: string | undefined
-    for (const column of columns) {
-      // Two handlers can get the same row. The getter that was defined for the first is not enumerable, and is replaced.
-      if (Object.prototype.propertyIsEnumerable.call(row, column)) continue
+    for (const column of omitted) {
       const get = (): void => {
         missing ??= column
       }

@@ -84,6 +84,11 @@ function partsOf(position: string): [number: number, atUs: number] {
   return [Number(number), Number(atUs)]
 }
 
+function changeOf(table: string, row: ChangedRow | null, columns: readonly string[] = []): RowChange {
+  const omitted = row === null ? [] : columns.filter((column) => !Object.hasOwn(row, column))
+  return omitted.length === 0 ? { table, row } : { table, row, omitted }
+}
+
 class SqlLog implements ChangeLog {
   readonly id: string
   readonly #database: ChangeTables
@@ -209,7 +214,7 @@ class SqlLog implements ChangeLog {
       if (parsed.some(([name]) => name === '')) return lost(`${this.#database.inbox} was truncated or upgraded`)
       return parsed.flatMap(([name, ...rows]) =>
         this.#tables.flatMap((table, i) =>
-          names[i] === name ? rows.map((row) => ({ table, row, columns: columns[i] })) : [],
+          names[i] === name ? rows.map((row) => changeOf(table, row, columns[i])) : [],
         ),
       )
     } catch {

@@ -49,8 +49,8 @@ export interface RowChange {
   readonly lost?: unknown
   /** Set if the message lacks the old row, and says how to get it. `row` is then the new row, or null for a delete. */
   readonly withoutOldRow?: string
-  /** All columns of the table, if they are known. `row` may have only some of them. */
-  readonly columns?: readonly string[] | undefined
+  /** The columns of the table that were not copied into `row`. */
+  readonly omitted?: readonly string[]
 }
 
 export interface ChangeDatabase extends ChangeSource {

@@ -1,10 +1,10 @@
 // `holdfast doctor` for the Postgres triggers and replication slot that record row changes for `cache.follow`. Only the
 // change log with the default name is checked, and nothing is repaired.
 import { isIncompleteSql, memberSql, slotSql } from '../../../stores/postgres/changes/publication.js'
-import { isOutdatedSql } from '../../../stores/postgres/changes/sql.js'
+import { isOutdatedSql, revokeReadersSql } from '../../../stores/postgres/changes/sql.js'
 import { CacheTables } from '../../../stores/postgres/driver/cache-tables.js'
 import type { PostgresClient } from '../../../stores/postgres/driver/client.js'
-import { type Finding, finding, problem, type Rating, warning } from '../../doctor/finding.js'
+import { type Finding, finding, note, problem, type Rating, warning } from '../../doctor/finding.js'
 
 const WHAT = 'change log of follow'
 /** If a replication slot lags by more than this, its reader is missing or cannot keep up. */
@@ -15,12 +15,13 @@ export async function changeLogFindings(client: PostgresClient): Promise<Finding
   const own = new CacheTables(client, 'public', 'holdfast_changes', 'a check of the change log')
   const triggers = `from pg_trigger where tgname in ('${own.globalName}', '${own.globalName}_truncate')`
   const published = `from pg_class c where exists (select ${memberSql(own.globalName, 'c.oid')})`
-  const [[isUsed, failing, disabled, isOutdated, isBehind] = []] = await own.catalog(
+  const [[isUsed, failing, disabled, isOutdated, revoke, isBehind] = []] = await own.catalog(
     `select (exists (select ${triggers}) or exists (select ${published}) or exists (select ${slotSql(own)}))::text as used,
       (select coalesce(string_agg(c.oid::regclass::text, ', '), '') ${published}
         and relreplident = 'f' and ${isIncompleteSql('c.oid')}) as failing,
       (select coalesce(string_agg(distinct tgrelid::regclass::text, ', '), '') ${triggers} and tgenabled in ('D', 'R')) as disabled,
       (exists (select ${triggers}) and ${isOutdatedSql(own)})::text as outdated,
+      ${revokeReadersSql(own)} as readers,
       exists (select ${slotSql(own)} and case when not pg_is_in_recovery()
         then pg_current_wal_lsn() - confirmed_flush_lsn > ${BEHIND_BYTES} end)::text as behind`,
   )
@@ -32,6 +33,7 @@ export async function changeLogFindings(client: PostgresClient): Promise<Finding
   if (failing !== '') report(`updates fail on ${failing}`, conflict)
   if (disabled !== '') report(`disabled triggers on ${disabled}`, problem(`changes go unrecorded: ${repair}`))
   if (isOutdated === 'true') report('outdated triggers', warning(`writes fail if the log is dropped: ${repair}`))
+  if (revoke) report('other roles can read the copied rows', note(`unless they make backups, run: ${revoke}`))
   if (isBehind === 'true')
     report('the slot is over 1 GiB behind', warning('the disk fills up: start a follower, or drop the slot'))
   return findings.length > 0 ? findings : [finding(WHAT, 'in order')]

@@ -56,6 +56,7 @@ export function mysqlChanges(pool: MysqlPool | MysqlCallbackPool, options: Mysql
       query,
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
+      columnsOf: (name) => installation.allColumns.get(name),
       inspect: () => installation.inspect(),
       // After each statement, the driver checks in the session's status whether a transaction is open. mysql2 omits
       // that status from an answer with rows, and the driver then needs a second round trip to get it. With INTO, this

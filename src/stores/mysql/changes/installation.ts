@@ -41,6 +41,7 @@ interface Plan {
 export class Installation {
   readonly database: Database<Answer>
   readonly recordedNames = new Map<string, string>()
+  readonly allColumns = new Map<string, readonly string[]>()
   readonly #driver: MysqlDriver
   readonly #catalog: Executor<Answer>
   readonly #own: OwnTables
@@ -85,6 +86,10 @@ export class Installation {
       const names = table.columns.filter(([, type = '']) => !LEFT_OUT.test(type)).map(([column = '']) => column)
       if (when === 'start') checkColumnsExist(name, this.#columns.get(name), names)
       this.recordedNames.set(name, table.name)
+      this.allColumns.set(
+        name,
+        table.columns.map(([column = '']) => column),
+      )
     }
 
     const script = plans.flatMap(({ statements }) => statements)

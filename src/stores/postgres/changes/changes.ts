@@ -61,6 +61,7 @@ export function postgresChanges(client: PostgresClient, options: PostgresChanges
       nowUs: NOW,
       repair: (when) => installation.repair(when),
       recordedName: (name) => installation.recordedNames.get(name),
+      columnsOf: (name) => installation.allColumns.get(name),
       inspect: () => installation.inspect(),
       query,
       async append(number, atUs, records) {

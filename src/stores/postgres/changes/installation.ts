@@ -6,6 +6,7 @@ import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
 import type { Inspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import { warn } from '../../../core/warnings.js'
 import { Database } from '../../shared/sql/database.js'
 import { executorFor } from '../../shared/sql/driver.js'
 import { restoringError, type Schema } from '../../shared/sql/schema.js'
@@ -30,6 +31,8 @@ import {
   type FollowedTable,
   firstBatchSql,
   hasTriggersSql,
+  isOutdatedSql,
+  revokeReadersSql,
   treeSql,
   triggersSql,
   upgradeSql,
@@ -57,6 +60,7 @@ interface FoundTable extends FollowedTable {
 export class Installation {
   readonly database: Database
   readonly recordedNames = new Map<string, string>()
+  readonly allColumns = new Map<string, readonly string[]>()
   readonly #own: CacheTables
   readonly #wanted: Wanted
   readonly #objects: Objects
@@ -82,6 +86,8 @@ export class Installation {
     const absent = this.#wanted.tables.find((name) => !tables.some((table) => table.name === name))
     if (when === 'start') await this.#checkStart(tables, absent)
     for (const { name, recordedName } of tables) this.recordedNames.set(name, recordedName)
+    for (const { name, allColumns } of tables) this.allColumns.set(name, allColumns)
+    if (when === 'start') await this.#warnOfReaders()
 
     const captures = tables.map((table) => this.#captureSql(table, when))
     const steps = [upgradeSql(own), ...(replicates ? [publicationSql(own)] : []), ...captures]
@@ -134,6 +140,19 @@ export class Installation {
     if (this.#wanted.from !== 'replication') return
     await checkServer(this.#own)
     for (const { obstacle, wasFollowed } of tables) if (obstacle !== undefined && !wasFollowed) throw refusal(obstacle)
+  }
+
+  /** Warns only at an upgrade, because the access may be intended. `doctor` always lists it. */
+  async #warnOfReaders(): Promise<void> {
+    const own = this.#own
+    const [[revoke = ''] = []] = await own.catalog(`select ${revokeReadersSql(own)} where ${isOutdatedSql(own)}`)
+    if (revoke === '') return
+    warn(systemClock, {
+      code: 'HOLDFAST_CHANGE_LOG_READABLE',
+      key: own.name(),
+      summary: 'other roles can read the rows in the change log, even if the followed tables hide those rows from them',
+      nextStep: `To close the log, run "${revoke}", but leave out the roles that make backups`,
+    })
   }
 
   /** A migration can make a table unfit for replication. Triggers then record that table's changes instead. */

@@ -26,7 +26,7 @@ export function changeTablesSql(own: CacheTables): string {
   const create = (table: string, definition: string): string => `if to_regclass(${literal(table)}) is null then
   create table ${table} ${definition};
   -- Default privileges would show rows that the rights on the followed tables hide.
-  ${revokeSql(table, 'true')}
+  ${revokeSql(table)}
   execute ${literal(`grant select, insert, delete on ${table} to `)}
     || (select proowner::regrole::text from pg_proc where oid = ${functionOid(own)});
 end if;`
@@ -40,10 +40,10 @@ ${create(inbox, inboxDefinition)}
 ${create(log, '(number bigint primary key, at_us bigint not null, records text not null)')}`
 }
 
-/** Revokes all rights on `table` from each role that meets `condition`. The table's owner keeps its rights. */
-const revokeSql = (table: string, condition: string): string => `declare role text; begin
+/** Revokes all rights on `table` from every role except the table's owner. */
+const revokeSql = (table: string): string => `declare role text; begin
     for role in select distinct case grantee when 0 then 'public' else grantee::regrole::text end
-      from pg_class, aclexplode(relacl) acl where oid = to_regclass(${literal(table)}) and grantee <> relowner and ${condition}
+      from pg_class, aclexplode(relacl) acl where oid = to_regclass(${literal(table)}) and grantee <> relowner
     loop execute ${literal(`revoke all on ${table} from `)} || role || ' cascade'; end loop;
   end;`
 
@@ -53,20 +53,28 @@ end if;`
 
 /** Brings the trigger function up to date, and creates the sequence that counts unrecorded writes. */
 export function upgradeSql(own: CacheTables): string {
-  // If an earlier version of Holdfast created the inbox and the log, other roles may have access to them through
-  // default privileges. That access is revoked here. A role with the insert privilege keeps its access, because a
-  // running cache may be connected as that role.
-  const isReaderByDefault = `case grantee when 0 then true else not has_table_privilege(grantee, oid, 'insert')
-      and acl.grantee in (select given.grantee from pg_default_acl, aclexplode(defaclacl) given where defaclobjtype = 'r') end`
   return `if ${isOutdatedSql(own)} then
   ${createFunctionSql(own)}
-  ${revokeSql(own.name(), isReaderByDefault)}
-  ${revokeSql(own.name('_log'), isReaderByDefault)}
 end if;
 if to_regclass(${literal(own.name('_missed'))}) is null then
   create sequence ${own.name('_missed')};
   grant select, usage on sequence ${own.name('_missed')} to public;
 end if;`
+}
+
+/**
+ * Holdfast 0.2 left the inbox and the log open to default privileges. Postgres does not record where a privilege came
+ * from, and the reader may be a backup, so Holdfast revokes nothing itself. This SQL expression returns the statement
+ * that does, or an empty string. A role that may insert is left out, because a follower may run as that role.
+ */
+export function revokeReadersSql(own: CacheTables): string {
+  const tables = [own.name(), own.name('_log')]
+  return `(select coalesce(${literal(`revoke all on ${tables.join(', ')} from `)}
+      || string_agg(distinct case grantee when 0 then 'public' else grantee::regrole::text end, ', ') || ';', '')
+    from pg_class, aclexplode(relacl) acl
+    where oid in (${tables.map((table) => `to_regclass(${literal(table)})`).join(', ')}) and grantee <> relowner
+      and case grantee when 0 then true else not has_table_privilege(grantee, oid, 'insert')
+        and acl.grantee in (select given.grantee from pg_default_acl, aclexplode(defaclacl) given where defaclobjtype = 'r') end)`
 }
 
 const functionName = (own: CacheTables, columns?: readonly string[]): string =>

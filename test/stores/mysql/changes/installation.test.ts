@@ -140,6 +140,18 @@ it('a MySQL user with rights on the followed table alone writes to it, and canno
   }
 })
 
+it('a handler that reads a column of a type that triggers leave out is reported', async () => {
+  const pool = await newDatabase()
+  await pool.query('ALTER TABLE items ADD body MEDIUMTEXT')
+  const cache = hurriedCache()
+  await cache.follow(mysqlChanges(pool), { items: (row) => row.body.length })
+  await pool.query("UPDATE items SET body = 'text'")
+  expect(await waitUntil('the event', () => cache.events[0])).toMatchObject({
+    type: 'changes-lost',
+    cause: { message: expect.stringContaining('column body,') },
+  })
+})
+
 it('a record that is not JSON clears the cache, and the follower goes on', async () => {
   const pool = await newDatabase()
   const { cache, set } = await following(pool)

@@ -1,9 +1,10 @@
 // Migrations, locks and rights around a change log in Postgres: writes go on, and the follower finds out what it missed.
 import { randomBytes } from 'node:crypto'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-changes.js'
+import { SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { hurriedCache } from '../../../cache/follow/helpers.js'
 import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
@@ -169,7 +170,8 @@ describe('the repair step', () => {
     expect([await world.count('holdfast_changes_log'), (await log.inspect()).isBlind]).toEqual([2, false])
   })
 
-  it('upgrades the function of the first version, keeps its triggers, and closes the log to default readers', async () => {
+  it('upgrades the function of the first version, keeps its triggers, and only warns of default readers', async () => {
+    const printed = printedWarnings()
     const world = await newWorld()
     await openLog(world)
     await world.pool.query(`${FIRST_FUNCTION}; create role by_default login; create role by_name login; create role peer login;
@@ -181,8 +183,12 @@ describe('the repair step', () => {
     await openLog(world)
     expect(await triggers()).toEqual(before)
     const read = (role: string) => as(world, role).pool.query('select from holdfast_changes_log')
+    await Promise.all([read('by_default'), read('by_name'), read('peer')])
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CHANGE_LOG_READABLE: .* from by_default;/)])
+    const { advice = '' } = (await changeLogFindings(world.pool))[0] ?? {}
+    await world.pool.query(advice.slice(advice.indexOf('revoke all')))
     await expect(read('by_default')).rejects.toThrow('permission denied')
-    await Promise.all([read('by_name'), read('peer')])
+    expect(await doctor(world)).toBe('ok: in order')
     await world.pool.query('drop table holdfast_changes; update items set n = 1')
   })
 
@@ -203,6 +209,39 @@ describe('the repair step', () => {
       await until(1, n)
     }
     expect(cache.types()).toContain('follow-failed')
+  })
+
+  it('clears the cache and names the column if a handler reads one that is not copied', async () => {
+    const world = await newWorld()
+    const cache = hurriedCache()
+    const items = cache.namespace('items', { ...LASTING, load: world.load })
+    const rows: string[] = []
+    const handler = (row: ChangedRow) => rows.push(JSON.stringify([row, row.unknown, row.id === 2 && row.n]))
+    await cache.follow(postgresChanges(world.pool, { columns: { items: ['id'] } }), { items: handler })
+    await items.get(2)
+    await world.pool.query('delete from items where id = 1')
+    expect([await waitUntil('the row', () => rows[0]), cache.events]).toEqual(['[{"id":1},null,false]', []])
+    await world.pool.query('update items set n = 1 where id = 2')
+    await waitUntil('the new value', () => items.get(2))
+    expect(cache.events[0]).toMatchObject({
+      type: 'changes-lost',
+      cause: { message: expect.stringContaining('column n,') },
+    })
+  })
+
+  it('frees the slot when the pool fails, so that the server can shut down', async () => {
+    const world = await newWorld()
+    const log = await openLog(world, { from: 'replication' })
+    const position = await log.end()
+    await world.pool.query('update items set n = 1 where id = 1')
+    const slot = 'pg_replication_slots where active and database = current_database()'
+    await waitUntil('the stream', () => log.read(position).then(() => world.count(slot)))
+    await world.pool.query('alter table holdfast_changes_log rename number to away')
+    const disconnect = vi.spyOn(SlotStream.prototype, 'close')
+    onTestFinished(() => disconnect.mockRestore())
+    await expect(log.read(position)).rejects.toThrow()
+    expect(disconnect).toHaveBeenCalled()
+    await waitUntil('a free slot', async () => (await world.count(slot)) === 0)
   })
 
   it('creates a log that default privileges do not open', async () => {
