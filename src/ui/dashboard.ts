@@ -77,7 +77,7 @@ export class Dashboard {
       rangeMs,
       rows: rows.slice(0, ROWS_MAX).map((row) => ({
         ...row,
-        terms: row.kind === 'partition' ? [] : termsOf(poller.history, row, status.nowMs - rangeMs, TERMS_PER_ROW_MAX),
+        terms: row.kind === 'partition' ? [] : termsOf(snapshot, row, status.nowMs - rangeMs, TERMS_PER_ROW_MAX),
       })),
     }
   }
@@ -98,7 +98,7 @@ export class Dashboard {
     return {
       ...status,
       polledMs: status.polledMs && Math.max(status.polledMs, seenMs),
-      row: { ...row, terms: termsOf(poller.history, row, 0, TERMS_PER_KEY_MAX) },
+      row: { ...row, terms: termsOf(snapshot, row, 0, TERMS_PER_KEY_MAX) },
       task: taskOf(snapshot, key),
       lease: record &&
         oldest && {

@@ -7,6 +7,8 @@ import type { History, KeyHistory } from './history.js'
 import type { Kind, Partitions, Row, Schedule, Term } from './views.js'
 
 const WAITERS_SHOWN = 10
+/** A run starts within this time of the grant of its lease. */
+const SAME_START_MS = 900
 const ORDER: readonly Kind[] = ['leader', 'schedule', 'partition', 'lease']
 
 /** The state of the store at one poll. */
@@ -76,21 +78,33 @@ export function rowOf(snapshot: Snapshot, key: string): Row {
  * Returns the terms of a row, oldest first. A term is the period for which one holder had the key. Terms that had ended
  * by `afterMs` are left out. If more than `most` terms remain, those that ended first are left out too.
  */
-export function termsOf(history: History, { key, kind }: Row, afterMs: number, most: number): Term[] {
+export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number, most: number): Term[] {
+  const { history } = snapshot
   const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
-  const terms = histories.flatMap((each, partition) =>
-    (each?.terms ?? [])
-      .filter(({ end }) => end === undefined || end.atMs > afterMs)
-      .map(({ holder, token, startMs, unseen, unrenewedMs, end }): Term => {
-        const term = { holder, token, startMs, unseen, unrenewedMs, end }
-        return kind === 'partition' ? { ...term, partition } : term
-      }),
+  const seen = histories.flatMap((each, partition) =>
+    (each?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, end }): Term => {
+      const term = { holder, token, startMs, unseen, unrenewedMs, end }
+      return kind === 'partition' ? { ...term, partition } : term
+    }),
   )
+  const task = kind === 'schedule' ? taskOf(snapshot, key) : undefined
+  const terms = task?.kind === 'schedule' ? withRuns(seen, task) : seen
   const endOf = ({ end }: Term): number => end?.atMs ?? Number.MAX_SAFE_INTEGER
   return terms
+    .filter((term) => endOf(term) > afterMs)
     .sort((a, b) => endOf(a) - endOf(b))
     .slice(-most)
     .sort((a, b) => a.startMs - b.startMs)
+}
+
+/** Adds the recorded runs that no poll has seen, because they were short or came before the first poll. */
+function withRuns(seen: readonly Term[], { runs }: ScheduleFacts): Term[] {
+  const unseen = runs.flatMap(({ holder, startMs, durationMs }): Term[] => {
+    const isSeen = seen.some((term) => term.holder === holder && Math.abs(term.startMs - startMs) < SAME_START_MS)
+    if (isSeen || durationMs === undefined) return []
+    return [{ holder, token: startMs, startMs, unseen: 0, end: { atMs: startMs + durationMs, how: 'released' } }]
+  })
+  return [...seen, ...unseen]
 }
 
 function partitionsOf(history: History, name: string): (KeyHistory | undefined)[] {

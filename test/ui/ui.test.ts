@@ -199,7 +199,8 @@ describe('problems', () => {
     expect(await details()).toContainEqual(
       expect.stringMatching(/^hangs: A run was due \d+ s ago, but the previous run is still going on a/),
     )
-    const { task } = await keyOf(ui, 'fails')
+    const { task, row } = await keyOf(ui, 'fails')
+    expect(row.terms).toHaveLength(3)
     expect(task).toMatchObject({ failuresInARow: 3, runs: Array(3).fill({ outcome: 'failed', error: 'Error: no' }) })
   })
 
