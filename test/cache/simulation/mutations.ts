@@ -53,7 +53,7 @@ export const mutations: readonly Mutation[] = [
     seed: 0,
     patch: [
       'namespace.ts',
-      'if (this.#context.transactions.isInside) return this.#reader.readInTransaction(targets, loader)',
+      'if (this.#context.transactions.isInside) return this.#readInTransaction(targets, loader)',
       '',
     ],
   },
