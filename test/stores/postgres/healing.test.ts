@@ -16,6 +16,7 @@ import {
   postgresRecords,
   postgresStore,
 } from '../../../src/stores/postgres/index.js'
+import { RESTORE_POLL_MS } from '../../../src/stores/shared/sql/restore.js'
 import { waitUntil } from '../../servers/postgres.js'
 import { clientKinds } from './clients.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from './harness.js'
@@ -35,6 +36,9 @@ beforeEach(() => {
   passedMs += 120_000
   const monoMs = systemClock.monoMs.bind(systemClock)
   vi.spyOn(systemClock, 'monoMs').mockImplementation(() => monoMs() + passedMs)
+  // No restore is running, so the tests skip most of the wait for one.
+  const setTimer = systemClock.setTimer.bind(systemClock)
+  vi.spyOn(systemClock, 'setTimer').mockImplementation((ms, fire) => setTimer(ms === RESTORE_POLL_MS ? 1 : ms, fire))
   vi.spyOn(process, 'emitWarning').mockImplementation((message, options) => {
     if (Object(options).code === 'HOLDFAST_TABLES_REPAIRED') repairs.push(String(message))
   })

@@ -117,7 +117,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   const migrateTable = migrateOnce(own.driver, `${marker.sql};${denyApiRolesSql([table])}`)
 
   async function query(text: string, ...values: string[]): Promise<string[][]> {
-    const rows = await textRows(pool, own.asWrite(text), ...values)
+    const rows = await textRows(pool, own.asWrite(text, 'namespace, id'), ...values)
     migrateTable()
     return rows
   }

@@ -1,0 +1,153 @@
+// A backup is restored while Holdfast is in use. The restore succeeds, and every feature works afterwards.
+import { execFile, spawn } from 'node:child_process'
+import { once as onceEmitted } from 'node:events'
+import { promisify } from 'node:util'
+import type pg from 'pg'
+import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
+import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
+import type { JournalBackend } from '../../../src/cache/write/journal.js'
+import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
+import { doctorOfPostgres } from '../../../src/cli/stores/postgres/doctor.js'
+import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
+import { once } from '../../../src/idempotency/index.js'
+import { postgresChanges, postgresFence, postgresJournal, postgresRecords } from '../../../src/stores/postgres/index.js'
+import { pass } from '../../servers/postgres.js'
+import { programPath, requires } from '../../servers/programs.js'
+import { Bench, errorOf, fresh, granted, grantOf, request } from './harness.js'
+
+requires('pg_dump', 'pg_restore', 'psql')
+const bench = Bench.here()
+
+beforeAll(() => void vi.spyOn(process, 'emitWarning').mockImplementation(() => {}))
+afterAll(() => void vi.restoreAllMocks())
+
+/** Returns a function for each feature, which uses it once. */
+function featuresOn(pool: pg.Pool, tokens: number[]): (() => Promise<unknown>)[] {
+  const store = bench.store({}, pool)
+  const records = postgresRecords(pool)
+  const fence = postgresFence()
+  const journal = postgresJournal(pool, { save: async () => {} }) as JournalBackend<string, string>
+  let log: Awaited<ReturnType<ChangeDatabase['open']>> | undefined
+  return [
+    async () => {
+      const claim = fresh('claim')
+      tokens.push(await granted(store, 'report', claim, { ttlMs: 1 }))
+      await store.withdraw('report', claim)
+    },
+    () => once(records, { key: 'order', fingerprint: 'f', waitMs: 0 }, () => 1),
+    () => fence.transaction(pool, grantOf('report', 'a')),
+    () => journal.append({ namespace: 'n', prefix: '' }, [{ name: 'k', text: '["k","v"]' }]),
+    async () => {
+      log ??= await (postgresChanges(pool) as ChangeDatabase).open(['items'])
+      await log.maintain()
+      await log.end()
+    },
+  ]
+}
+
+async function newDatabase() {
+  const name = fresh('restored')
+  await bench.server.sql(`create database ${name}`)
+  const url = bench.server.url.replace(/postgres$/, name)
+  const pool = bench.pool({ max: 6 }, url)
+  await pool.query('create table items (id int primary key)')
+  const tokens: number[] = []
+  const features = featuresOn(pool, tokens)
+  const useAll = async () => {
+    for (const use of features) await use()
+    expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
+  }
+  await useAll()
+  return { url, pool, features, useAll }
+}
+
+const dump = async (url: string, ...flags: string[]) =>
+  (await promisify(execFile)(programPath('pg_dump'), [...flags, url], { encoding: 'buffer' })).stdout
+
+/** Returns the errors that the program has printed. */
+async function restore(program: 'psql' | 'pg_restore', flags: string[], input: Buffer | string): Promise<string> {
+  const child = spawn(programPath(program), flags, { stdio: ['pipe', 'ignore', 'pipe'] })
+  let errors = ''
+  child.stderr.on('data', (text) => (errors += text))
+  child.stdin.on('error', () => {}).end(input)
+  await onceEmitted(child, 'close')
+  return errors
+}
+
+/** Uses each feature again and again until `work` has ended. Calls may fail meanwhile. */
+async function whileUsing<T>(features: readonly (() => Promise<unknown>)[], work: () => Promise<T>): Promise<T> {
+  let isOver = false
+  const loops = features.map(async (use) => {
+    while (!isOver) await errorOf(use()).then(() => pass(100))
+  })
+  try {
+    return await work()
+  } finally {
+    isOver = true
+    await Promise.all(loops)
+  }
+}
+
+describe.concurrent('a restore succeeds while all features are in use', { timeout: 120_000 }, () => {
+  it.each([
+    ['it has dropped the tables', /^CREATE FUNCTION /m],
+    ['it has created the tables', /^COPY /m],
+    ['it has loaded the rows', /^ALTER TABLE ONLY \S+\n +ADD CONSTRAINT /m],
+    ['it has added the keys', /^CREATE TRIGGER /m],
+  ])('if psql is slow after %s', async (_, next) => {
+    const { url, features, useAll } = await newDatabase()
+    const backup = String(await dump(url, '--clean', '--if-exists'))
+    expect(backup).toMatch(next)
+    const slow = backup.replace(next, 'select pg_sleep(3);\n$&')
+    expect(await whileUsing(features, () => restore('psql', ['-X', '-q', url], slow))).toBe('')
+    await useAll()
+  })
+
+  it.each([[[]], [['--single-transaction']]])('with pg_restore --clean %j', async (flags) => {
+    const { url, features, useAll } = await newDatabase()
+    const backup = await dump(url, '--format=custom')
+    const restoring = () => restore('pg_restore', ['--clean', ...flags, '-d', url], backup)
+    expect(await whileUsing(features, restoring)).toBe('')
+    await useAll()
+  })
+})
+
+it('doctor names missing primary keys, and its SQL adds them and keeps the highest tokens', async () => {
+  const { url, pool, useAll } = await newDatabase()
+  const { rows: tables } = await pool.query("select tablename as name from pg_tables where tablename like 'holdfast%'")
+  await pool.query("insert into items values (1); insert into holdfast_lease_waiter values ('w', 1, 'c', 'h', 0, 0, 0)")
+  await pool.query('alter table holdfast_lease_waiter drop constraint holdfast_lease_waiter_key_place_key')
+  for (const { name } of tables) {
+    await pool.query(`alter table ${name} drop constraint ${name}_pkey`)
+    await pool.query(`insert into ${name} overriding system value select * from ${name}`)
+  }
+  const high = 8e15
+  await pool.query(`insert into holdfast_lease (key, token) values ('high', 1), ('high', ${high}), ('high', 2);
+    insert into holdfast_fence values ('high', 1, 'a'), ('high', ${high}, 'b'), ('high', 2, 'c');
+    insert into holdfast_lease_meta values (true, 2, 7);
+    insert into holdfast_journal overriding system value values ('n', 1, 'k', '["k","older",5,["61"]]')`)
+  const store = bench.store({}, pool)
+  expect(await errorOf(store.acquire(request('k', 'a')))).toMatchObject({
+    permanent: false,
+    message: expect.stringMatching(/no primary key.*holdfast doctor/),
+  })
+
+  const connection = await openPostgres(readPostgresUrl(url).target)
+  bench.closing({ close: connection.end })
+  const problems = async () =>
+    (await doctorOfPostgres(connection, store, {})).filter(
+      ({ level, what }) => level === 'problem' && what !== 'durability',
+    )
+  const [problem, ...others] = await problems()
+  expect(others).toEqual([])
+  for (const { name } of tables) expect(problem?.read).toContain(`"${name}"`)
+  expect(await restore('psql', ['-X', '-q', url], problem?.advice.replace(/^.*?(?=begin;)/, '') ?? '')).toBe('')
+
+  const valuesOf = async (text: string) => (await pool.query({ text, rowMode: 'array' })).rows.flat()
+  expect(await valuesOf("select token from holdfast_fence where resource = 'high'")).toEqual([String(high)])
+  expect(await valuesOf('select pruned_token from holdfast_lease_meta')).toEqual(['7'])
+  expect(await valuesOf('select entry::json->>1 from holdfast_journal order by id')).toEqual(['older', 'v', 'v'])
+  expect(await granted(store, 'high', 'a')).toBeGreaterThan(high)
+  await useAll()
+  expect(await problems()).toEqual([])
+})
