@@ -26,7 +26,12 @@ async function dumpAndRestore({ scene, server, servers }: Stage): Promise<string
   return (await run('psql', ['-X', '-q', url], backup.replace(/^COPY /m, 'select pg_sleep(2);\nCOPY '))).stderr
 }
 
-everyday('restored-backup', 'the restore succeeds, and work resumes', storesOf(['postgres'], ['mysql']), async (stage) => {
-  await stage.startTwo()
-  await stage.whileUnsafe(async () => expect(await dumpAndRestore(stage)).toBe(''))
-})
+everyday(
+  'restored-backup',
+  'the restore succeeds, and work resumes',
+  storesOf(['postgres'], ['mysql']),
+  async (stage) => {
+    await stage.startTwo()
+    await stage.whileUnsafe(async () => expect(await dumpAndRestore(stage)).toBe(''))
+  },
+)

@@ -31,7 +31,7 @@ export const withJobOptions = (command: Command): Command =>
     .option('--grace <duration>', 'the time from SIGTERM to SIGKILL (default: a tenth of --ttl, from 500ms to 10s)')
     .option('--timeout <duration>', 'end COMMAND when it has run this long (default: none)')
     .option('--holder <name>', 'the name of this process in ls and in messages (default: host:pid)')
-    .option('--quiet', 'print nothing while waiting, or for a skipped run; errors are still printed')
+    .option('--quiet', 'print nothing while waiting, for a skipped run, or about the URL; errors are still printed')
 
 /** Splits the positional arguments at the first `--`, which Commander has removed from them. */
 export function splitWords(words: readonly string[], usage: string): [before: string[], after: string[]] {

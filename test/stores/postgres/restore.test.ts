@@ -36,7 +36,7 @@ function featuresOn(pool: pg.Pool, tokens: number[]): (() => Promise<unknown>)[]
     },
     () => once(records, { key: 'order', fingerprint: 'f', waitMs: 0 }, () => 1),
     () => fence.transaction(pool, grantOf('report', 'a')),
-    () => journal.append({ namespace: 'n', prefix: '' }, [{ name: 'k', text: '["k","v"]' }]),
+    () => journal.append({ namespace: 'n', prefix: '', meets: [] }, [{ name: 'k', text: '["k","v"]', needs: [] }]),
     async () => {
       log ??= await (postgresChanges(pool) as ChangeDatabase).open(['items'])
       await log.maintain()
