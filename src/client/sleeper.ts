@@ -1,6 +1,7 @@
 // The sleep between two attempts to acquire a key. When the key may have become free, the store sends a wake-up, which
 // ends the sleep early. If the wake-up is lost, a timer still ends the sleep, so the caller is only delayed (G8).
 
+import { untraced } from '../core/telemetry.js'
 import type { Context } from './context.js'
 
 /** The pause before a failed watch is reopened. */
@@ -49,7 +50,9 @@ export class Sleeper {
   watch(claim: string): void {
     if (this.#watch !== undefined) return
     this.#watch = new AbortController()
-    void this.#listen(claim, this.#watch.signal)
+    const { signal } = this.#watch
+    // The store may open a connection for this subscription, and keep it for later callers.
+    void untraced(() => this.#listen(claim, signal))
   }
 
   /** Ends the subscription and the current sleep. */

@@ -27,6 +27,7 @@ export function storedNumber(record: LeaseRecord | null | undefined, field: stri
 
 export class TaskKinds {
   readonly #tasks = new Map<string, { readonly kind: LeaseKind; count: number }>()
+  onAdd: (() => void) | undefined
 
   /** `done` resolves when the task has ended. */
   add(name: string, kind: LeaseKind, done: Promise<void>): void {
@@ -34,6 +35,7 @@ export class TaskKinds {
     this.#tasks.set(name, entry)
     entry.count++
     void done.then(() => --entry.count === 0 && this.#tasks.delete(name))
+    this.onAdd?.()
   }
 
   kindOf(key: string): LeaseKind {

@@ -12,6 +12,7 @@ import type { Random } from '../core/random.js'
 import { Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { CallContext } from '../core/store-call.js'
+import { untraced } from '../core/telemetry.js'
 import type { CallOptions, LeaseStore } from '../protocol/contract.js'
 import type { LeaseSettings } from './options.js'
 
@@ -41,7 +42,7 @@ export class Withdrawals {
 
   add(key: string, claim: string, settings: LeaseSettings): void {
     this.#count(1)
-    void this.#withdraw(key, claim, settings).finally(() => this.#count(-1))
+    void untraced(() => this.#withdraw(key, claim, settings)).finally(() => this.#count(-1))
   }
 
   /** Resolves when `#open` is 0. Supports only one caller, which is `close()`. */

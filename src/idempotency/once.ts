@@ -9,7 +9,7 @@ import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import { type CallContext, type CallOptions, mayHaveBeenApplied } from '../core/store-call.js'
-import { inOnceSpan } from '../core/telemetry.js'
+import { inOnceSpan, untraced } from '../core/telemetry.js'
 import type { BeginRequest, Begun, End, Records, RunId } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
 import {
@@ -141,7 +141,7 @@ async function begin<T>(
   try {
     return result(await ask().catch((error) => repeats.late(error)))
   } catch (error) {
-    void withdraw(records, settings, request, time)
+    void untraced(() => withdraw(records, settings, request, time))
     if (!(error instanceof StoreError) || error.outcome === 'unknown') throw error
     // The store did not apply the retry, but it may have applied the first request. The error must therefore report the
     // outcome as unknown (G13).

@@ -14,16 +14,27 @@ import { pass, waitUntil } from '../servers/waiting.js'
 
 const shipped = (name: string): string => readFileSync(new URL(`../../monitoring/${name}`, import.meta.url), 'utf8')
 
+/** The other problems take minutes to arise. incidents.test.ts plays them in virtual time. */
+const STAGED = [
+  'HoldfastCacheBehind',
+  'HoldfastKeyStuck invoice',
+  'HoldfastLeaderKeepsChanging flapping',
+  'HoldfastRenewalsLate late',
+  'HoldfastRunFailed billing',
+  'HoldfastRunMissed report',
+]
+
 type Query = (expression: string) => Promise<{ metric: Record<string, string>; value: [number, string] }[]>
 
 /** Two jobs read the same processes. The job `collector` adds units to names, as the OpenTelemetry Collector does. */
 async function startPrometheus(ports: readonly number[]): Promise<Query> {
   const [folder, port] = [serverFolder('prometheus'), await freePort()]
   const rules = shipped('alerts.yaml')
-    .replaceAll(/(\[|offset )\d+[mh]/g, (_, before) => `${before}30s`)
+    .replaceAll(':1m]', ':1s]')
+    .replaceAll(/(\[|offset )\d+[mhd]/g, (_, before) => `${before}30s`)
     .replaceAll(/for: \d+m/g, 'for: 4s')
   const static_configs = [{ targets: ports.map((each) => `127.0.0.1:${each}`) }]
-  const regex = '(holdfast_.*_(?:duration|time|lag|age))(_bucket|_count|_sum|_total|)'
+  const regex = '(holdfast_.*_(?:duration|time|lag|age|success))(_bucket|_count|_sum|_total|)'
   const units = [{ source_labels: ['__name__'], regex, target_label: '__name__', replacement: `$\{1}_seconds$\{2}` }]
   const config = {
     global: { scrape_interval: '1s', evaluation_interval: '1s' },
@@ -71,7 +82,8 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
   const query = await startPrometheus(services.map(({ port }) => port))
   const fired = async () => {
     const alerts = await query('count_over_time(ALERTS{alertstate="firing"}[10m])')
-    return alerts.map(({ metric }) => `${metric.alertname} ${metric.holdfast_group}`).sort()
+    const names = alerts.map(({ metric }) => `${metric.alertname} ${metric.holdfast_group ?? ''}`.trim())
+    return [...new Set(names)].sort()
   }
 
   const isRead = async () => (await query('count(count_over_time(holdfast_lease_waiting[1m]) >= 6) >= 16')).length > 0
@@ -80,22 +92,19 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
   expect(services.map(({ stderr }) => stderr()).join('')).toBe('')
 
   for (const service of services) service.write('trouble\n')
-  await waitUntil('five alerts', async () => (await fired()).length >= 5, 90_000)
+  await waitUntil('the alerts', async () => (await fired()).length >= STAGED.length, 90_000)
   const panels: { targets: { expr: string }[] }[] = JSON.parse(shipped('grafana.json')).panels
   for (const { expr } of panels.flatMap(({ targets }) => targets)) {
     for (const job of ['exporter', 'collector']) {
-      const expression = expr.replaceAll('$job', job).replaceAll('$__rate_interval', '1m')
+      const expression = expr
+        .replaceAll('$job', job)
+        .replaceAll('$namespace', '.*')
+        .replaceAll('$__rate_interval', '1m')
       await waitUntil(expression, async () => (await query(expression)).some(({ value }) => Number(value[1]) >= 0))
     }
   }
   for (const name of ['follow_lag', 'unsaved_age', 'stale_entries_total'])
-    await waitUntil(name, async () => (await query(`holdfast_cache_${name} >= 1`)).length > 0)
+    await waitUntil(name, async () => (await query(`max_over_time(holdfast_cache_${name}[10m]) >= 1`)).length > 0)
   expect(await query('holdfast_lease_wait_duration_seconds_count{job="collector"}')).not.toEqual([])
-  expect(await fired()).toEqual([
-    'HoldfastKeyStuck invoice',
-    'HoldfastLeaderKeepsChanging flapping',
-    'HoldfastNoLeader mailer',
-    'HoldfastRenewalsLate late',
-    'HoldfastRunMissed report',
-  ])
+  expect(await fired()).toEqual(STAGED)
 }, 240_000)

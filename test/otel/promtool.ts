@@ -8,18 +8,22 @@ import { programPath } from '../servers/programs.js'
 
 export const RULES: string = fileURLToPath(new URL('../../monitoring/alerts.yaml', import.meta.url))
 
-/** The values of each series, one a minute, in the notation of `promtool`. */
+/** The values of each series, in the notation of `promtool`. */
 export type Series = Record<string, string>
 
 /**
  * Returns the labels of the alerts that fire at `minute` or in the `sinceMinutes` before it. `promtool` prints a result
  * only if it differs from the expected one, so this function expects none.
  */
-export function firing(series: Series, minute: number, sinceMinutes = 0): Record<string, string>[] {
+export function firing(
+  series: Series,
+  minute: number,
+  { sinceMinutes = 0, interval = '1m' } = {},
+): Record<string, string>[] {
   const alerts = 'ALERTS{alertstate="firing"}'
   const expr = sinceMinutes === 0 ? alerts : `max_over_time(${alerts}[${sinceMinutes}m])`
   const test = {
-    interval: '1m',
+    interval,
     input_series: Object.entries(series).map(([name, values]) => ({ series: name, values })),
     promql_expr_test: [{ expr, eval_time: `${minute}m`, exp_samples: [] }],
   }

@@ -8,7 +8,7 @@ import { once } from '../../src/idempotency/index.js'
 import { createLeases, systemClock } from '../../src/index.js'
 import '../../src/otel/index.js'
 import { memoryRecords, memoryStore } from '../../src/stores/memory/index.js'
-import { VirtualClock } from '../../src/testing/index.js'
+import { faultyStore, VirtualClock } from '../../src/testing/index.js'
 import { waitUntil } from '../servers/waiting.js'
 
 const spans = new InMemorySpanExporter()
@@ -109,6 +109,17 @@ it('renewals run outside the async context of the request that set the shared ti
   await waitUntil('a renewal', () => seen.length > 0)
   await lease.release()
   expect(seen[0]).toEqual([undefined, undefined])
+})
+
+it('the withdrawal of a failed request belongs to no trace', async () => {
+  const clock = new VirtualClock()
+  const store = faultyStore(memoryStore({ clock }), { clock })
+  store.always('acquire', { dropAfter: 'error' })
+  const withdraw = () => Promise.resolve(query())
+  const leases = createLeases({ store: { ...store, withdraw } as never, clock, onEvent() {} })
+  await clock.advanceUntil(request(() => leases.tryAcquire('report')).catch(() => {}))
+  await clock.advance(1_000)
+  expect(ancestors()[0]).toEqual([])
 })
 
 it('the timers of stores and caches fire in no trace', async () => {

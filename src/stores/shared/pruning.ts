@@ -3,6 +3,7 @@
 // starts a small pass. Later passes are frequent while they find rows to delete, and rare otherwise.
 import type { Clock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
+import { untraced } from '../../core/telemetry.js'
 import { warn } from '../../core/warnings.js'
 
 /** The size of the first pass. Every process pays for this pass, however short its life. */
@@ -70,7 +71,7 @@ export class Pruning<Place> {
   countWrite(): void {
     if (--this.#writesLeft > 0 || this.#running !== undefined) return
     this.#writesLeft = this.#interval
-    this.#running = this.#pass().finally(() => {
+    this.#running = untraced(() => this.#pass()).finally(() => {
       this.#running = undefined
     })
   }

@@ -1,7 +1,14 @@
-// Reads the facts of a client's own tasks for the metrics. It reads only the keys of those tasks, and only when metrics
-// are collected. A collection never waits for the store: it reports the previous read, and starts the next.
+// Reads the facts of a client's own tasks for the metrics. It reads only the keys of those tasks, and only with
+// `holdfast/otel`. A collection never waits for the store: it reports the previous read, and starts the next.
 import { awaitRecord } from '../../client/inspect.js'
-import type { HealthReading, LeaseKind, Readable, Reading } from '../../core/telemetry.js'
+import {
+  type HealthReading,
+  type LeaseKind,
+  type Readable,
+  type Reading,
+  telemetry,
+  untraced,
+} from '../../core/telemetry.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
 import { fitsStore } from '../cas-register.js'
 import { TERMS_SUFFIX } from '../election/terms.js'
@@ -31,14 +38,20 @@ export class OwnFacts implements Readable {
 
   constructor(host: TaskHost) {
     this.#host = host
+    // A process that keeps crashing may be scraped only once, so the first read starts with the tasks.
+    host.context.taskKinds.onAdd = () => telemetry.observer && queueMicrotask(() => this.#readIfDue())
   }
 
   *readings(): Iterable<Reading> {
-    const { closing, taskKinds, timeline } = this.#host.context
+    const { closing, taskKinds } = this.#host.context
     if (closing) return
-    if (timeline.now() >= this.#nextReadMs) void this.#readAll()
+    this.#readIfDue()
     for (const [name, kind] of taskKinds.all())
       yield this.#readings.get(name) ?? { is: 'health', name, kind, problems: [] }
+  }
+
+  #readIfDue(): void {
+    if (this.#host.context.timeline.now() >= this.#nextReadMs) void untraced(() => this.#readAll())
   }
 
   async #readAll(): Promise<void> {

@@ -54,14 +54,17 @@ if (role === 'cache') {
     void repeat(300, () => clock.get(1))
   })
 }
-if (role === 'hung') await leases.acquire(['invoice:42', 'mailer'])
+if (role === 'hung') await leases.acquire('invoice:42')
 console.log('ready')
 
 process.stdin.on('end', () => process.exit())
 await once(process.stdin, 'data')
 
 if (role === 'caller') void repeat(100, () => leases.acquire('invoice:42', { waitMs: 200 }))
-if (role === 'candidate') leases.elect('mailer', forever)
+if (role === 'candidate') {
+  leases.schedule('billing', 5_000, () => Promise.reject(new Error('no')))
+  leases.partition('orders', { count: 2 })
+}
 if (role === 'caller' || role === 'candidate') leases.elect('flapping', () => pass(1_050))
 if (role === 'hung') {
   const fence = redisFence(redis)

@@ -1,0 +1,295 @@
+// What a newly opened page, `holdfast check` and the shipped alerts say about each incident. Simulated processes play
+// the incident in virtual time, and their metrics go through the Prometheus exporter to `promtool`.
+import { metrics } from '@opentelemetry/api'
+import { PrometheusExporter, PrometheusSerializer } from '@opentelemetry/exporter-prometheus'
+import { MeterProvider } from '@opentelemetry/sdk-metrics'
+import { Command } from 'commander'
+import { Redis } from 'ioredis'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { createCache } from '../../src/cache/index.js'
+import { addCheck } from '../../src/cli/commands/check.js'
+import { connectAs } from '../../src/cli/connect.js'
+import { telemetry } from '../../src/core/telemetry.js'
+import { type LeaseClient, systemClock } from '../../src/index.js'
+import { OtelObserver } from '../../src/otel/observer.js'
+import { redisCacheStore } from '../../src/stores/redis/index.js'
+import { faultyStore } from '../../src/testing/index.js'
+import { createUi } from '../../src/ui/index.js'
+import { RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
+import { Cluster, type Node, untilAborted } from '../tasks/cluster.js'
+import { firing } from './promtool.js'
+
+// The command gets the simulated store instead of opening a URL.
+vi.mock('../../src/cli/connect.js', async (original) => ({ ...(await original<object>()), connectAs: vi.fn() }))
+
+const MINUTE = 60_000
+const SCRAPE_MS = 30_000
+
+/** The processes of an application. One exporter serves the metrics of all that are alive. */
+class Fleet extends Cluster {
+  readonly network = faultyStore(this.store, { clock: this.clock })
+  readonly #reader = new PrometheusExporter({ preventServerStart: true })
+  readonly #series = new Map<string, string[]>()
+  readonly #readables = new Map<Node, unknown[]>()
+  #scrapes = 0
+
+  constructor() {
+    super()
+    this.store = this.network
+    const realClock = { ...systemClock }
+    onTestFinished(() => void Object.assign(systemClock, realClock))
+    Object.assign(systemClock, this.clock)
+    metrics.disable()
+    metrics.setGlobalMeterProvider(new MeterProvider({ readers: [this.#reader] }))
+    telemetry.readables.clear()
+    telemetry.observer = new OtelObserver()
+  }
+
+  launch(begin: (leases: LeaseClient) => unknown): Node {
+    const before = telemetry.readables.size
+    const node = this.start()
+    begin(node.leases)
+    this.#readables.set(node, [...telemetry.readables].slice(before))
+    return node
+  }
+
+  kill(node: Node): void {
+    node.process.crash()
+    for (const readable of this.#readables.get(node) ?? []) telemetry.readables.delete(readable as never)
+  }
+
+  every(ms: number, call: () => unknown): void {
+    this.clock.setTimer(ms, () => {
+      Promise.resolve(call()).catch(() => {})
+      this.every(ms, call)
+    })
+  }
+
+  /** Without `isScraped`, the series disappear, as they do when the last process has exited. */
+  async pass(minutes: number, isScraped = true): Promise<void> {
+    for (let left = (minutes * MINUTE) / SCRAPE_MS; left > 0; left--, this.#scrapes++) {
+      await this.advance(SCRAPE_MS)
+      const text = isScraped ? new PrometheusSerializer().serialize((await this.#reader.collect()).resourceMetrics) : ''
+      for (const [, name = '', value = ''] of text.matchAll(/^(holdfast.*\}) (\S+)/gm)) {
+        const values = this.#series.get(name) ?? []
+        values[this.#scrapes] = value
+        this.#series.set(name, values)
+      }
+    }
+  }
+
+  /** The alerts that fire now. With `isEver`, those that have fired at any time. */
+  alerts(isEver: boolean): string[] {
+    const series = Array.from(this.#series, ([name, values]) => [
+      name,
+      `${Array.from(values, (v) => v ?? '_').join(' ')} stale`,
+    ])
+    const minutes = Math.floor(((this.#scrapes - 1) * SCRAPE_MS) / MINUTE)
+    const fired = firing(Object.fromEntries(series), minutes, {
+      sinceMinutes: isEver ? minutes : 0,
+      interval: `${SCRAPE_MS}ms`,
+    })
+    return fired.map(({ alertname, holdfast_group }) => `${alertname} ${holdfast_group ?? ''}`.trim()).sort()
+  }
+
+  /** The problems on a page that is opened now, and then stays open for `ms`. */
+  async page(ms: number): Promise<string[]> {
+    const ui = createUi({ leases: this.start().leases })
+    const ask = async () => (await ui.fetch(new Request('http://localhost/?data=list'))).json()
+    for (const endMs = this.clock.monoMs() + ms; this.clock.monoMs() < endMs; await this.advance(2_000))
+      await this.finish(ask())
+    return namesOf(await this.finish(ask()))
+  }
+
+  async check(): Promise<{ problems: string[]; exitCode: unknown }> {
+    const store = { ...this.start().network, close: async () => {} }
+    vi.mocked(connectAs).mockResolvedValue({ store, shown: 'memory' } as never)
+    const program = new Command()
+    addCheck(program)
+    const write = vi.spyOn(process.stdout, 'write').mockReturnValue(true)
+    try {
+      await this.finish(program.parseAsync(['check', '--json'], { from: 'user' }))
+      return { problems: namesOf(JSON.parse(String(write.mock.lastCall?.[0]))), exitCode: process.exitCode ?? 0 }
+    } finally {
+      write.mockRestore()
+      process.exitCode = undefined
+    }
+  }
+}
+
+const namesOf = (answer: unknown): string[] =>
+  (answer as { problems: { name: string; key: string }[] }).problems.map(({ name, key }) => `${name} ${key}`.trim())
+
+const forever = (): Promise<never> => new Promise(() => {})
+const failing = (): Promise<never> => Promise.reject(new Error('no such table'))
+
+function everyTask(leases: LeaseClient): void {
+  leases.schedule('billing', MINUTE, () => {})
+  leases.elect('mailer', untilAborted)
+  leases.partition('orders', { count: 2 }, untilAborted)
+}
+
+/** Two processes do the same for ten minutes. */
+const inTwo = (begin: (leases: LeaseClient) => unknown) => (fleet: Fleet) => {
+  fleet.launch(begin)
+  fleet.launch(begin)
+  return fleet.pass(10)
+}
+
+/** A client whose server has stopped. It is made in real time, before a fleet replaces the system clock. */
+let deadRedis: Redis
+beforeAll(async () => {
+  const server = await RedisServer.start()
+  deadRedis = new Redis(server.port, '127.0.0.1', { retryStrategy: () => null }).on('error', () => {})
+  await deadRedis.ping().finally(() => server.stop())
+  await waitUntil('the client has given up', () => deadRedis.status === 'end')
+})
+
+interface Incident {
+  readonly title: string
+  play(fleet: Fleet): Promise<void>
+  /** What the page and the command say. */
+  readonly problems: readonly string[]
+  readonly alerts: readonly string[]
+  /** How long the page may need. By default its first response counts. */
+  readonly pageMs?: number
+}
+
+const INCIDENTS: Incident[] = [
+  {
+    title: 'a failing job',
+    play: inTwo((leases) => leases.schedule('billing', MINUTE, failing)),
+    problems: ['Run failed billing'],
+    alerts: ['HoldfastRunFailed billing'],
+  },
+  {
+    title: 'a hung job',
+    play: inTwo((leases) => leases.schedule('billing', MINUTE, forever)),
+    problems: ['Run missed billing'],
+    alerts: ['HoldfastRunMissed billing'],
+  },
+  {
+    title: 'no worker',
+    async play(fleet) {
+      const worker = fleet.launch(everyTask)
+      await fleet.pass(2)
+      await fleet.finish(worker.leases.close())
+      await fleet.pass(7, false)
+    },
+    problems: ['No leader mailer', 'No owner orders', 'Run missed billing'],
+    alerts: ['HoldfastNoWorker billing', 'HoldfastNoWorker mailer', 'HoldfastNoWorker orders'],
+  },
+  {
+    title: 'a leader that throws',
+    play: inTwo((leases) => leases.elect('mailer', failing)),
+    problems: ['No leader mailer'],
+    alerts: ['HoldfastNoLeader mailer'],
+  },
+  {
+    title: 'a leader that is killed again and again',
+    async play(fleet) {
+      const launch = (): void => {
+        const node = fleet.launch((leases) =>
+          leases.elect('mailer', (lease) => {
+            fleet.clock.setTimer(20_000, () => [fleet.kill(node), launch()])
+            return untilAborted(lease)
+          }),
+        )
+      }
+      launch()
+      launch()
+      await fleet.pass(10)
+    },
+    problems: ['Leader keeps changing mailer'],
+    alerts: ['HoldfastLeaderKeepsChanging mailer'],
+  },
+  {
+    title: 'an only candidate that never lives to its second scrape',
+    async play(fleet) {
+      for (let starts = 0; starts < 9; starts++) {
+        const node = fleet.launch((leases) => leases.elect('mailer', untilAborted))
+        await fleet.pass(0.5)
+        fleet.kill(node)
+        await fleet.pass(1, false)
+      }
+      fleet.launch((leases) => leases.elect('mailer', untilAborted))
+      await fleet.pass(0.5)
+    },
+    problems: ['Leader keeps changing mailer'],
+    alerts: ['HoldfastLeaderKeepsChanging mailer'],
+  },
+  {
+    title: 'a partition without an owner',
+    play: inTwo((leases) =>
+      leases.partition('orders', { count: 4 }, (lease) => (lease.partition === 3 ? failing() : untilAborted(lease))),
+    ),
+    problems: ['No owner orders'],
+    alerts: ['HoldfastNoOwner orders'],
+  },
+  {
+    title: 'a stuck key among busy ones',
+    async play(fleet) {
+      let id = 100
+      fleet.launch((leases) => leases.hold('account:7', forever))
+      fleet.launch((leases) => {
+        fleet.every(30_000, () => leases.hold('account:7', () => {}))
+        fleet.every(1_000, () => leases.hold(`account:${id++}`, () => {}))
+      })
+      await fleet.pass(18)
+    },
+    problems: ['Key stuck account:7'],
+    alerts: ['HoldfastKeyStuck account'],
+    pageMs: 30_000,
+  },
+  {
+    title: 'the store down',
+    async play(fleet) {
+      fleet.launch(everyTask)
+      await fleet.pass(2)
+      fleet.network.hang()
+      await fleet.pass(10)
+    },
+    problems: ['Store down'],
+    alerts: ['HoldfastStoreDown'],
+    pageMs: 10_000,
+  },
+  {
+    title: 'the cache down',
+    async play(fleet) {
+      const cache = createCache({ store: redisCacheStore(deadRedis), clock: fleet.clock, onEvent() {} })
+      const users = cache.namespace('users', { load: (id: number) => id })
+      fleet.every(5_000, () => users.get(1))
+      await fleet.pass(6)
+    },
+    problems: [],
+    alerts: ['HoldfastCacheDown'],
+  },
+  {
+    title: 'a healthy deploy',
+    async play(fleet) {
+      const old = Array.from({ length: 7 }, () => fleet.launch(everyTask))
+      await fleet.pass(1)
+      for (const node of old) {
+        fleet.launch(everyTask)
+        await fleet.finish(node.leases.close())
+        await fleet.pass(0.5)
+      }
+      await fleet.pass(6)
+    },
+    problems: [],
+    alerts: [],
+  },
+]
+
+it.each(INCIDENTS)('the page, the command and the alerts agree on $title', async (incident) => {
+  const { play, problems, alerts, pageMs = 0 } = incident
+  const fleet = new Fleet()
+  await play(fleet)
+  const fired = fleet.alerts(alerts.length === 0)
+  expect({ alerts: fired, page: await fleet.page(pageMs), check: await fleet.check() }).toEqual({
+    alerts,
+    page: problems,
+    check: { problems, exitCode: Math.sign(problems.length) },
+  })
+})
