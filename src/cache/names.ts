@@ -7,7 +7,7 @@ import { isDate, isUint8Array } from 'node:util/types'
 import { InvalidArgumentError } from '../core/errors.js'
 import { isPlainObject } from '../core/options.js'
 import { CACHE_EPOCH } from './backend/contract.js'
-import type { CacheCodec, CacheTypes } from './types.js'
+import type { CacheCodec, CacheType, CacheTypes } from './types.js'
 
 /** The longest key, part of a key, or tag, in characters. */
 const LENGTH_MAX = 8_192
@@ -25,9 +25,25 @@ export const epochName = (namespace: string): string => `${CACHE_EPOCH}:${escape
 export const tagName = (text: string): string => `{meta}:tag:${text}`
 
 /** Returns the function that names the entries of a namespace. */
-export function entryNames(namespace: string): (key: unknown) => string {
+export function entryNames(namespace: string, types: CacheTypes = {}): (key: unknown) => string {
   const start = `{${escaped('name', namespace).replaceAll(':', '%3a;')}:`
-  return (key) => `${start}${keyText(key)}}`
+  if (Object.keys(types).length === 0) return (key) => `${start}${keyText(key)}}`
+  return (key) => `${start}${keyText(withInstances(key, (part) => typeOf(part, types)?.encode(part) ?? part))}}`
+}
+
+/** As for values, the class must match exactly. */
+const typeOf = (instance: object, types: CacheTypes): CacheType | undefined =>
+  Object.values(types).find((type) => Object.getPrototypeOf(instance) === type.class.prototype)
+
+/**
+ * Replaces the instances of classes in a key. An instance is named like its encoded form, so that an ObjectId from a
+ * document invalidates the entry that was read with the id from a URL.
+ */
+function withInstances(part: unknown, replace: (instance: object) => unknown, depth = 0): unknown {
+  if (typeof part !== 'object' || part === null || isDate(part) || isUint8Array(part) || depth > DEPTH_MAX) return part
+  if (Array.isArray(part)) return part.map((item) => withInstances(item, replace, depth + 1))
+  if (!isRecord(part)) return replace(part)
+  return Object.fromEntries(Object.entries(part).map(([name, one]) => [name, withInstances(one, replace, depth + 1)]))
 }
 
 export function tagText(tag: unknown): string {
@@ -43,7 +59,7 @@ export function keyText(key: unknown): string {
 }
 
 /** A key as messages show it. A key can be a secret such as a session token, so a long part is cut to its start. */
-export const keyInMessage = (key: unknown): string => shortened(keyText(key))
+export const keyInMessage = (key: unknown): string => shortened(keyText(withInstances(key, String)))
 
 /** The name of an entry as messages show it: the whole namespace, and the shortened key. */
 export const nameInMessage = (name: string): string => name.replace(/(?<=:).*/s, shortened)
@@ -54,12 +70,14 @@ const shortened = (text: string): string =>
     .replace(/(?<=^.{80}).+/s, '...')
 
 /** Copies a key that `keyText` has accepted. */
-export function copyOfKey<Key>(key: Key): Key {
+export function copyOfKey<Key>(key: Key, types: CacheTypes = {}): Key {
   if (typeof key !== 'object' || key === null) return key
-  if (Array.isArray(key)) return key.map(copyOfKey) as Key
+  if (Array.isArray(key)) return key.map((item) => copyOfKey(item, types)) as Key
   if (isDate(key)) return new Date(key) as Key
   if (isUint8Array(key)) return Uint8Array.prototype.slice.call(key) as Key
-  return Object.fromEntries(Object.entries(key).map(([name, part]) => [name, copyOfKey(part)])) as Key
+  const type = isRecord(key) ? undefined : typeOf(key, types)
+  if (type !== undefined) return type.decode(type.encode(key))
+  return Object.fromEntries(Object.entries(key).map(([name, part]) => [name, copyOfKey(part, types)])) as Key
 }
 
 /**
@@ -108,7 +126,11 @@ function partText(option: string, part: unknown, depth: number): string {
     throw new InvalidArgumentError('key', part, `must not be nested deeper than ${DEPTH_MAX} levels`)
   if (isRecord(part)) return `%(${membersText(option, part, depth + 1)}%)`
   if (!Array.isArray(part))
-    throw new InvalidArgumentError(option, part, `must be ${KINDS}, or plain data made of these`)
+    throw new InvalidArgumentError(
+      option,
+      part,
+      `must be ${KINDS}, or plain data made of these, or have its class in the option types`,
+    )
   return `%[${Array.from(part, (item, i) => `${partText(`${option}[${i}]`, item, depth + 1)},`).join('')}%]`
 }
 

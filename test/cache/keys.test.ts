@@ -1,8 +1,9 @@
 // Any plain data is a key, with a name of its own in the store. The types of keys and values are inferred.
 import fc from 'fast-check'
+import { ObjectId } from 'mongodb'
 import { expect, expectTypeOf, it } from 'vitest'
 import type { CacheKey, Namespace } from '../../src/cache/index.js'
-import { keyText } from '../../src/cache/names.js'
+import { keyInMessage, keyText } from '../../src/cache/names.js'
 import { openCache } from './helpers.js'
 
 it('keys of plain data reach the loader as they were, stay apart, and are invalidated by an equal key', async () => {
@@ -14,6 +15,19 @@ it('keys of plain data reach the loader as they were, stay apart, and are invali
   await things.invalidate(structuredClone(keys))
   await things.getMany(keys)
   expect(things.stats).toMatchObject({ loads: 2 * keys.length, hits: keys.length })
+})
+
+it('an ObjectId of `types` reaches the loader, is cached in values, and is the same key as its hex string', async () => {
+  const type = { class: ObjectId, encode: (id: ObjectId) => id.toHexString(), decode: ObjectId.createFromHexString }
+  const things = openCache({ types: { ObjectId: type } }).namespace('things', { load: (key: CacheKey) => ({ key }) })
+  const [a, b] = [new ObjectId(), new ObjectId()]
+  const keys = [a, b, { ids: [a] }]
+  for (const _ of [1, 2]) expect(await things.getMany(keys)).toStrictEqual(keys.map((key) => ({ key })))
+  await things.invalidate([a.toHexString(), { ids: [new ObjectId(a)] }])
+  await things.getMany(keys)
+  expect(things.stats).toMatchObject({ loads: 5, hits: 4 })
+  expect(keyInMessage({ id: a })).toBe(`id=${a.toHexString().slice(0, 8)}...`)
+  await expect(openCache().namespace('things').get(a, String)).rejects.toThrow('its class in the option types')
 })
 
 it('no key has a brace or a space in its name, which would break hash tags and messages', () => {

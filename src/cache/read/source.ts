@@ -70,7 +70,7 @@ export class Source<Key extends CacheKey, Value> {
     this.namespace = namespace
     this.options = options
     this.loads = new Loads(context, this)
-    this.nameOf = entryNames(namespace)
+    this.nameOf = entryNames(namespace, context.types)
     this.loadTimeoutMs = Math.ceil(options.loadTimeoutMs ?? 5_000)
     this.staleMs = Math.floor(Math.max(options.staleWhileRevalidateMs ?? 0, options.staleIfErrorMs ?? 0))
     this.shape = shapeOf(options.shapeVersion, options.codec, context.types)
@@ -92,7 +92,7 @@ export class Source<Key extends CacheKey, Value> {
 
   /** If the key is an object, it is copied, because the caller may change the object before the loader gets it. */
   target(key: Key): Target<Key> {
-    return { name: this.nameOf(key), key: copyOfKey(key) }
+    return { name: this.nameOf(key), key: copyOfKey(key, this.#context.types) }
   }
 
   /** Returns the loader for a single key: `load` if given, otherwise the namespace's `load` or `loadMany`. */

@@ -19,8 +19,8 @@ interface Encoding {
  * Needs are stored in the journal, so their texts must never change. They name a codec and the types, but not their
  * code: a rebuild can change the code's text, and must not strand a write.
  */
-export const needsOfEntry = (options: Encoding, payload: string): string[] =>
-  [shapeNeed(options), ...needsOf(payload)].map(printable)
+export const needsOfEntry = (options: Encoding, ...texts: string[]): string[] =>
+  [shapeNeed(options), ...new Set(texts.flatMap(needsOf))].map(printable)
 
 export const needsMet = (options: Encoding, types: CacheTypes): string[] =>
   [shapeNeed(options), ...needsMetBy(options.codec, types)].map(printable)

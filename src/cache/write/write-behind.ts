@@ -61,7 +61,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
     }
     this.#watcher = new SaveWatcher(context.time, this.#journal, this.#scope)
     this.#entries = {
-      keyOf: ({ text }) => decode(JSON.parse(text)[0]) as Key,
+      keyOf: ({ text }) => decode(JSON.parse(text)[0], undefined, context.types) as Key,
       valueOf: ({ text }) => source.decode(JSON.parse(text)[1]),
     }
     const saver = new Saver(context, this.#journal, this.#scope, this.#entries)
@@ -82,7 +82,8 @@ export class WriteBehind<Key extends CacheKey, Value> {
     if (deleting !== undefined) return deleting.then(() => this.set({ key, name }, value))
     const { options } = this.#source
     const { payload } = this.#source.prepare(key, value)
-    const entry = { name, text: JSON.stringify([encode(key), payload]), needs: needsOfEntry(options, payload) }
+    const texts = [encode(key, undefined, this.#context.types), payload]
+    const entry = { name, text: JSON.stringify(texts), needs: needsOfEntry(options, ...texts) }
     // Two kinds of write cannot share a batch with other callers. With `consistency: 'strong'`, a write takes its own
     // lock. Inside a transaction, a write belongs to the caller's transaction.
     if (options.consistency === 'strong' || this.#context.transactions.isInside) {

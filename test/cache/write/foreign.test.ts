@@ -83,6 +83,20 @@ it.each<[string, Release, Release]>([
   expect(await reading).toEqual({ [next.field ?? 'n']: 7 })
 })
 
+it('a key of a class in types is saved as an instance, and only by a release with that class', async () => {
+  const world = await newWorld()
+  const cache = openCache({ store: redisCacheStore(world.client, { prefix: world.url }), types })
+  const saved: unknown[] = []
+  const save = async (_: unknown, entries: readonly unknown[]) => void saved.push(...entries)
+  const writeBehind = postgresJournal<Count, number>(world.pool, { everyMs: AT_CLOSE, save })
+  await cache.namespace('items', { ...LASTING, load: () => 0, writeBehind }).set(new Count(1), 7)
+  const other = start(world, { everyMs: 20 })
+  await other.items.set(2, { n: 8 })
+  await waitUntil('the other key', () => world.load(2))
+  await cache.close()
+  expect([saved, other.cache.events]).toStrictEqual([[[new Count(1), 7]], []])
+})
+
 it('a read of a value that no process saves rejects with the cause, and nothing is cached for the key', async () => {
   const world = await newWorld()
   const writer = start(world, OLD)
