@@ -42,7 +42,7 @@ const SETTINGS = [
 /** What the programs import beside the clients of @holdfast/cli, in the versions that the tests use. */
 const IMPORTED = [
   ...versionsIn(root, ['libsql', 'postgres', 'redis', 'express', 'fastify', 'hono', '@types/express', '@types/pg']),
-  ...versionsIn(root, ['@opentelemetry/api']),
+  ...versionsIn(root, ['@opentelemetry/api', 'mongoose']),
   ...versionsIn(clients, ['@kubernetes/client-node', '@types/better-sqlite3', '@types/node']),
 ]
 

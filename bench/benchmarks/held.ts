@@ -5,7 +5,7 @@ import { collectGarbage } from '../harness/heap.js'
 import { growth, inParts, loadDuring } from '../measure/growth.js'
 
 const TTL_MS = 10_000
-const SIZES = { Redis: 10_000, Postgres: 2_000, MariaDB: 2_000, etcd: 1_000, NATS: 1_000 }
+const SIZES = { Redis: 10_000, Postgres: 2_000, MariaDB: 2_000, MongoDB: 100, etcd: 1_000, NATS: 1_000 }
 
 export default {
   title: 'Renewing held leases with a ttl of 10 s, and ten times as many',

@@ -7,7 +7,7 @@ import { spread } from '../harness/statistics.js'
 import { growth, inParts, loadDuring } from '../measure/growth.js'
 
 const TTL_MS = 600_000
-const SIZES = { Redis: 100, Postgres: 100, MariaDB: 100, etcd: 100, NATS: 100 }
+const SIZES = { Redis: 100, Postgres: 100, MariaDB: 100, MongoDB: 100, etcd: 100, NATS: 100 }
 /** From the first wait until all callers are queued, and poll at their lasting rate. */
 const SETTLE_MS = 2_000
 const RELEASED = 25

@@ -2,17 +2,20 @@
 import { setTimeout } from 'node:timers/promises'
 import type { LeaseStore } from 'holdfast'
 import { etcdStore } from 'holdfast/etcd'
+import { mongodbStore } from 'holdfast/mongodb'
 import { mysqlStore } from 'holdfast/mysql'
 import { natsStore } from 'holdfast/nats'
 import { postgresStore } from 'holdfast/postgres'
 import { redisStore } from 'holdfast/redis'
 import type { RowDataPacket } from 'mysql2/promise'
 import { EtcdServer } from '../../test/servers/etcd.js'
+import { MongodbServer } from '../../test/servers/mongodb.js'
 import { NatsServer } from '../../test/servers/nats.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import type { Defer, Sample, SampledSubject } from '../harness/benchmark.js'
 import { ownCpuMs, serverCpuMs } from './cpu.js'
+import { mongodbDb } from './mongodb.js'
 import { mysqlPool, startMysql } from './mysql.js'
 import { natsBucket } from './nats.js'
 import { DURABLE, postgresPool } from './postgres.js'
@@ -55,6 +58,13 @@ const SITES = {
       return Number(rows[0]?.Value) - ++readings
     }
     return { open: async () => mysqlStore(await mysqlPool(defer, server)), requests }
+  },
+  async MongoDB(defer) {
+    const server = await stopping(MongodbServer.start(), defer)
+    const observer = (await mongodbDb(defer, server)).admin()
+    let readings = 0
+    const requests = async () => Number((await observer.serverStatus()).network.numRequests) - ++readings
+    return { open: async () => mongodbStore(await mongodbDb(defer, server)), requests }
   },
   async etcd(defer) {
     const { url } = await stopping(EtcdServer.start([]), defer)

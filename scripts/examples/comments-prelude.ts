@@ -8,6 +8,7 @@ import * as etcd from 'holdfast/etcd'
 import * as http from 'holdfast/http'
 import * as idempotency from 'holdfast/idempotency'
 import * as memory from 'holdfast/memory'
+import * as mongodb from 'holdfast/mongodb'
 import * as mysql from 'holdfast/mysql'
 import * as postgres from 'holdfast/postgres'
 import * as redis from 'holdfast/redis'
@@ -32,6 +33,9 @@ declare global {
   var sqliteCanLoseWrites: typeof sqlite.sqliteCanLoseWrites
   var etcdStore: typeof etcd.etcdStore
   var etcdFence: typeof etcd.etcdFence
+  var mongodbStore: typeof mongodb.mongodbStore
+  var mongodbFence: typeof mongodb.mongodbFence
+  var mongodbRecords: typeof mongodb.mongodbRecords
   var mysqlStore: typeof mysql.mysqlStore
   var mysqlFence: typeof mysql.mysqlFence
   var mysqlSchema: typeof mysql.mysqlSchema
@@ -103,7 +107,7 @@ declare global {
   var log: (...about: unknown[]) => void
 }
 
-Object.assign(globalThis, core, etcd, http, idempotency, memory, mysql, postgres, redis, sqlite, testing, {
+Object.assign(globalThis, core, etcd, http, idempotency, memory, mongodb, mysql, postgres, redis, sqlite, testing, {
   Database: DatabaseSync,
   myStore: memory.memoryStore,
   wait: (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, ms)),

@@ -5,6 +5,7 @@ import pg from 'pg'
 import { Authority } from '../../test/servers/certificates.js'
 import { EtcdServer } from '../../test/servers/etcd.js'
 import { KubernetesServer } from '../../test/servers/kubernetes.js'
+import { MongodbServer } from '../../test/servers/mongodb.js'
 import { MysqlServer } from '../../test/servers/mysql.js'
 import { NatsServer } from '../../test/servers/nats.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
@@ -28,6 +29,7 @@ export async function startServers(): Promise<Servers> {
   const servers = await Promise.all([
     PostgresServer.start(),
     MysqlServer.start(),
+    MongodbServer.start(),
     EtcdServer.start(),
     EtcdServer.start(undefined, { args: authority.demandedBy('server'), fetch: authority.fetchAs('client') }),
     NatsServer.start(),
@@ -35,12 +37,13 @@ export async function startServers(): Promise<Servers> {
     RedisServer.start(),
     ...[1, 2, 3].map(() => RedisServer.start()),
   ])
-  const [postgres, mysql, etcd, secureEtcd, nats, kubernetes, redis, ...quorum] = servers
+  const [postgres, mysql, mongodb, etcd, secureEtcd, nats, kubernetes, redis, ...quorum] = servers
   const pool = mysql.pool()
   await pool.query(PRICES)
   await pool.end()
   const env = {
     MYSQL_URL: `mysql://root@127.0.0.1:${mysql.port}/test`,
+    MONGODB_URL: mongodb.url,
     REDIS_URL: `redis://127.0.0.1:${redis.port}`,
     REDIS_URLS: quorum.map(({ port }) => `redis://127.0.0.1:${port}`).join(','),
     ETCD_ENDPOINTS: etcd.url,

@@ -17,6 +17,7 @@ interface Packages {
   pg: typeof import('pg')
   postgres: { readonly default: typeof import('postgres') }
   'mysql2/promise': typeof import('mysql2/promise')
+  mongodb: typeof import('mongodb')
   '@nats-io/kv': typeof import('@nats-io/kv')
   '@nats-io/transport-node': typeof import('@nats-io/transport-node')
   '@kubernetes/client-node': KubernetesClient

@@ -81,11 +81,14 @@ interface Findings {
 export class FenceWaits {
   readonly #events: Events<FenceEvent>
   readonly #clock: Clock
+  readonly #advice: string | undefined
 
-  constructor({ onEvent, keepWarnings }: FenceEventOptions = {}, clock: Clock = systemClock) {
+  /** `advice` replaces that for SQL databases in all reports. */
+  constructor({ onEvent, keepWarnings }: FenceEventOptions = {}, clock: Clock = systemClock, advice?: string) {
     if (onEvent !== undefined) checkFunction('onEvent', onEvent)
     this.#events = new Events(onEvent, clock, keepWarnings)
     this.#clock = clock
+    this.#advice = advice
   }
 
   /** Runs `wait`, and reports it every 5 seconds. `wait` may call `acquire`, which adds the blockers to the reports. */
@@ -149,7 +152,7 @@ export class FenceWaits {
   }
 
   #reportWait(key: string, blockedMs: number, { because, connections }: Findings): void {
-    const advice = ADVICE[because]
+    const advice = this.#advice ?? ADVICE[because]
     const blocker = connections.length > 0 ? `connection ${connections.join(' or ')}` : 'another connection'
     this.#events.report(
       { type: 'fence-blocked', key, blockedMs, because, connections, advice },

@@ -16,6 +16,7 @@ import { printedWarnings } from '../core/printed.js'
 import { EtcdServer, enableUsers } from '../servers/etcd.js'
 import { removeFolder, serverFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
+import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
@@ -65,6 +66,7 @@ const STORES: Record<string, () => Promise<Refusing>> = {
     return { url: `quorum:${url}/0,${url}/1,${url}/2`, stop }
   },
   ...(process.env.HOLDFAST_SOAK && {
+    mongodb: async () => refusing('mongodb', await MongodbServer.standalone(), '/test'),
     'Redis Sentinel': async () => refusing('redis+sentinel', await RedisServer.start(), '/main'),
     'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.clustered()),
   }),

@@ -154,8 +154,8 @@ describe('store URLs', () => {
     ['kubernetes:No_secret', /^a kubernetes: URL names a namespace/],
     ['kubernetes:jobs?name=1', /has no parameter "name"; it takes kubeconfig, context/],
     [
-      'mongodb://me:secret@db/x',
-      /^unknown store scheme mongodb:; the URL of a store begins with one of sqlite:, redis:/,
+      'couchdb://me:secret@db/x',
+      /^unknown store scheme couchdb:; the URL of a store begins with one of sqlite:, redis:/,
     ],
     ['me:secret@db', /^unknown store scheme; the URL of a store begins with/],
     ['user secret@db', /must be named by a URL such as sqlite:\.\/leases\.db$/],

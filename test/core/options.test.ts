@@ -6,6 +6,7 @@ import { fileURLToPath } from 'node:url'
 import { runInNewContext } from 'node:vm'
 import { Redis } from 'ioredis'
 import Database from 'libsql'
+import { MongoClient } from 'mongodb'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, describe, expect, it } from 'vitest'
@@ -18,6 +19,7 @@ import * as etcd from '../../src/stores/etcd/index.js'
 import { inClusterLeases } from '../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesRole, kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryRecords, memoryStore } from '../../src/stores/memory/index.js'
+import * as mongodb from '../../src/stores/mongodb/index.js'
 import * as mysql from '../../src/stores/mysql/index.js'
 import { natsStore } from '../../src/stores/nats/index.js'
 import * as postgres from '../../src/stores/postgres/index.js'
@@ -36,6 +38,7 @@ const nowhere = join(folder, 'no-socket')
 const redisClient = new Redis({ path: nowhere, lazyConnect: true })
 const pgPool = new pg.Pool({ host: nowhere })
 const mysqlPool = createPool({ socketPath: nowhere })
+const mongoDb = new MongoClient(`mongodb://${encodeURIComponent(nowhere)}.sock`).db('test')
 const endpoints = ['http://etcd.test']
 const noFetch = () => Promise.reject(new Error('a request was sent'))
 const kv = Object.fromEntries(
@@ -76,6 +79,9 @@ const calls: Record<string, readonly [option: string, call: Call]> = {
   sqliteRecords: ['synchronous', (wrong) => sqlite.sqliteRecords(withWrong({ ...file }, wrong))],
   sqliteStore: ['retentionMs', (wrong) => sqlite.sqliteStore(withWrong({ ...file }, wrong))],
   sqliteTransactionRecords: ['table', (wrong) => sqlite.sqliteTransactionRecords(wrong)],
+  mongodbFence: ['collection', (wrong) => mongodb.mongodbFence(mongoDb, wrong)],
+  mongodbRecords: ['collection', (wrong) => mongodb.mongodbRecords(mongoDb, wrong)],
+  mongodbStore: ['collection', (wrong) => mongodb.mongodbStore(mongoDb, wrong)],
   mysqlFence: ['database', (wrong) => mysql.mysqlFence(wrong)],
   mysqlRecords: ['migrate', (wrong) => mysql.mysqlRecords(mysqlPool, wrong)],
   mysqlRecordsSchema: ['table', (wrong) => mysql.mysqlRecordsSchema(wrong)],
@@ -133,6 +139,7 @@ const stores: Record<string, LeaseStore & { prune?(options?: object): unknown }>
   etcd: etcd.etcdStore({ endpoints, fetch: noFetch }),
   sqlite: sqlite.sqliteStore(file),
   mysql: mysql.mysqlStore(mysqlPool),
+  mongodb: mongodb.mongodbStore(mongoDb),
   postgres: postgres.postgresStore(pgPool),
   quorum: quorumStore([memoryStore()]),
 }

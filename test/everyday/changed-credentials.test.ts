@@ -8,7 +8,7 @@ const PASSWORD = 'marked-password'
 everyday(
   'changed-credentials',
   'a refused login is reported without its password',
-  storesOf(['postgres', 'redis'], ['mysql']),
+  storesOf(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (stage) => {
     const [refused] = await Promise.all([stage.start({ user: `dropped:${PASSWORD}` }), stage.start()])
     await stage.saysSo()

@@ -22,7 +22,7 @@ export type EventName =
   | 'wrong-clock'
   | 'ten-times'
 
-export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'etcd' | 'nats' | 'kubernetes'
+export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'mongodb' | 'etcd' | 'nats' | 'kubernetes'
 
 /** A line of the application's log. `done` means that a job has done a piece of work. */
 export interface Line {

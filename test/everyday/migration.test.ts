@@ -1,4 +1,5 @@
 // A migration tool empties, then drops the tables that it does not know. On Redis, the database is flushed.
+import type { MongodbServer } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
 import { cli } from '../servers/redis.js'
 import { everyday, type Stage } from './stage.js'
@@ -13,6 +14,12 @@ async function remove(stage: Stage, verb: 'truncate table' | 'drop table'): Prom
     for (const { name } of (await stage.pool.query(TABLES)).rows) await stage.pool.query(`${verb} ${name} cascade`)
     return
   }
+  if (stage.scene.store === 'mongodb') {
+    const client = (stage.server as MongodbServer).client()
+    for (const one of await client.db('app').collections())
+      await (verb === 'drop table' ? one.drop() : one.deleteMany())
+    return client.close()
+  }
   const pool = (stage.server as MysqlServer).pool({ database: 'app' })
   for (const { name } of (await pool.query(TABLES))[0] as { name: string }[]) await pool.query(`${verb} ${name}`)
   return pool.end()
@@ -21,7 +28,7 @@ async function remove(stage: Stage, verb: 'truncate table' | 'drop table'): Prom
 everyday(
   'migration',
   'lost tables are repaired and reported',
-  storesOf(['postgres', 'redis'], ['mysql']),
+  storesOf(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (stage) => {
     const [old] = await stage.startTwo()
     await stage.whileUnsafe(() => remove(stage, 'truncate table'))

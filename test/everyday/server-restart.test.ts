@@ -6,7 +6,7 @@ import { storesOf } from './stores.js'
 everyday(
   'server-restart',
   'a long outage is reported, and work resumes',
-  storesOf(['postgres', 'redis'], ['mysql', 'etcd']),
+  storesOf(['postgres', 'redis'], ['mysql', 'mongodb', 'etcd']),
   async (stage) => {
     await stage.startTwo()
     const isRedis = stage.scene.store === 'redis'

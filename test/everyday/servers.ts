@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { EtcdCluster, EtcdServer } from '../servers/etcd.js'
 import { removeFolder, serverFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
+import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
@@ -29,6 +30,8 @@ const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
   redis: (port, user) => `redis://${user === undefined ? '' : `${user}@`}127.0.0.1:${port}`,
   quorum: (port, user) => URLS.redis(port, user),
   mysql: (port, user = 'root') => `mysql://${user}@127.0.0.1:${port}/app`,
+  mongodb: (port, user) =>
+    `mongodb://${user === undefined ? '' : `${user}@`}127.0.0.1:${port}/app?directConnection=true`,
   etcd: (port) => `http://127.0.0.1:${port}`,
   kubernetes: (port) => `https://127.0.0.1:${port}`,
   nats: (port) => `nats://127.0.0.1:${port}`,
@@ -52,6 +55,7 @@ async function startOtherStore({ store, event }: Scene): Promise<readonly Server
   if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
   if (store === 'nats') return hasSeveral ? NatsServer.cluster() : [await NatsServer.start()]
   if (store === 'kubernetes') return [await startKubernetes()]
+  if (store === 'mongodb') return [await MongodbServer.start()]
   if (store !== 'mysql') return undefined
   const server = await MysqlServer.start()
   const pool = server.pool()

@@ -8,7 +8,7 @@ import { storesOf } from './stores.js'
 everyday(
   'short-lives',
   'processes that make one call each get the work done',
-  ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
+  storesOf(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (stage) => {
     const live = async (isAlone = false) => (await stage.start({ shortLife: true, ttlMs: 30_000, isAlone })).exited()
     await Promise.all([live(), live()])
@@ -22,7 +22,7 @@ everydayOf(
   'lock',
   'short-lives',
   'a single attempt gets the key of a holder that crashed two ttls ago, and skips a holder that lives',
-  storesOf(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'etcd']),
+  storesOf(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'mongodb', 'etcd']),
   async (stage) => {
     const live = async () => {
       const process = await stage.start({ shortLife: true })

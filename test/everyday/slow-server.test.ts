@@ -9,7 +9,7 @@ import { storesOf } from './stores.js'
 everyday(
   'slow-server',
   'work is safe on a slow server, and resumes',
-  ['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'],
+  storesOf(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (stage) => {
     const proxies = (await stage.startTwo()).map((process) => process.proxyTo(stage.server))
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
@@ -22,7 +22,7 @@ everydayOf(
   'lock',
   'slow-server',
   'a lease with the default ttl is kept, and a new process gets one in a single attempt',
-  storesOf(['postgres', 'mysql', 'etcd', 'nats', 'kubernetes'], ['redis']),
+  storesOf(['postgres', 'mysql', 'etcd', 'nats', 'kubernetes'], ['redis', 'mongodb']),
   async (stage) => {
     const ttlMs = 30_000
     const disturb = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')

@@ -5,4 +5,4 @@ import type { StoreKind } from './feature.js'
 /** The stores of the full run, or the further stores that the soak adds. */
 export const storesOf = (inFullRun: StoreKind[], inSoak: StoreKind[]): StoreKind[] => (SOAK ? inSoak : inFullRun)
 
-export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'etcd', 'nats', 'kubernetes'])
+export const USUAL_STORES = storesOf(['postgres', 'redis'], ['mysql', 'mongodb', 'etcd', 'nats', 'kubernetes'])

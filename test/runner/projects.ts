@@ -27,7 +27,9 @@ const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|ports)
  * client, each feature on a real server, and the command. They need no package of test/clients.
  */
 export const ESSENTIALS: readonly string[] = [
-  ...['postgres', 'mysql', 'redis', 'etcd', 'nats', 'kubernetes'].map((name) => `stores/${name}/leases/conformance`),
+  ...['postgres', 'mysql', 'mongodb', 'redis', 'etcd', 'nats', 'kubernetes'].map(
+    (name) => `stores/${name}/leases/conformance`,
+  ),
   'stores/quorum/leases/conformance-redis',
   'stores/postgres/fence/fence',
   'stores/mysql/fence/fence',

@@ -52,6 +52,7 @@ export function soakPartOf(file: string): SoakPart | undefined {
 const ENGINES = new Map([
   ['postgres', /\bPostgresServer\b/],
   ['mysql', /\bMysqlServer\b/],
+  ['mongodb', /\bMongodbServer\b/],
   ['redis', /\bRedis(Server|Cluster|Replication)\b/],
   ['etcd', /\bEtcd(Server|Cluster)\b/],
   ['nats', /\bNatsServer\b/],

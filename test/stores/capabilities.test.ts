@@ -8,6 +8,7 @@ import type { StoreCapabilities } from '../../src/protocol/contract.js'
 import { etcdCapabilities } from '../../src/stores/etcd/index.js'
 import { kubernetesCapabilities } from '../../src/stores/kubernetes/index.js'
 import { memoryCapabilities } from '../../src/stores/memory/index.js'
+import { mongodbCapabilities } from '../../src/stores/mongodb/index.js'
 import { mysqlCapabilities } from '../../src/stores/mysql/index.js'
 import { natsCapabilities } from '../../src/stores/nats/index.js'
 import { postgresCapabilities } from '../../src/stores/postgres/index.js'
@@ -55,6 +56,12 @@ const rows: readonly Row[] = [
     title: 'MySQL',
     can: mysqlCapabilities,
     costs: 'one call, shared by concurrent operations (up to 500 renewals)',
+  },
+  {
+    id: 'mongodb',
+    title: 'MongoDB',
+    can: mongodbCapabilities,
+    costs: 'one majority write; one more write for a renewal or a contended key',
   },
   {
     id: 'etcd',

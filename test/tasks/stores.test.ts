@@ -6,12 +6,14 @@ import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { Redis } from 'ioredis'
+import { MongoClient } from 'mongodb'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, type LeaseClient, type LeaseStore, systemClock } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
+import { mongodbStore } from '../../src/stores/mongodb/index.js'
 import { mysqlStore } from '../../src/stores/mysql/index.js'
 import { natsStore } from '../../src/stores/nats/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
@@ -21,6 +23,7 @@ import { sqliteStore } from '../../src/stores/sqlite/index.js'
 import { createUi } from '../../src/ui/index.js'
 import { EtcdServer } from '../servers/etcd.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
+import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
@@ -73,6 +76,10 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
     const server = kept(await MysqlServer.start(), stop)
     return () => mysqlStore(kept(server.pool(), end))
   },
+  async mongodb() {
+    const { url } = kept(await MongodbServer.start(), stop)
+    return () => mongodbStore(kept(new MongoClient(url), (client) => client.close()).db())
+  },
   async etcd() {
     const { url } = kept(await EtcdServer.start(), stop)
     return () => etcdStore({ endpoints: [url] })
@@ -102,12 +109,13 @@ const TIME_ERRORS_MS: Record<string, number> = {
   redis: 100,
   postgres: 100,
   mysql: 100,
+  mongodb: 100,
   nats: 100,
   quorum: 100,
   etcd: 600,
   kubernetes: 600,
 }
-const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql']
+const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql', 'mongodb']
 
 describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   let clients: LeaseClient[]

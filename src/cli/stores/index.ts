@@ -30,6 +30,11 @@ export const SCHEMES: readonly Scheme[] = [
     load: () => import('./mysql/open.js'),
   },
   {
+    names: ['mongodb', 'mongodb+srv'],
+    forms: ['mongodb://[USER:PASSWORD@]HOST[:PORT],HOST,HOST/DATABASE, or mongodb+srv://'],
+    load: () => import('./mongodb/open.js'),
+  },
+  {
     names: ['nats', 'tls'],
     forms: ['nats://[USER:PASSWORD@|TOKEN@]HOST[:PORT],HOST,HOST[/BUCKET]'],
     load: () => import('./nats/open.js'),

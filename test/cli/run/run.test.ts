@@ -155,7 +155,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['an unknown option', ['--tll', '3s'], /unknown option '--tll' \(Did you mean --ttl\?\)/],
     ['an option without its value', ['--holder'], /--holder needs a value, and -- follows it/],
     ['an option in place of a value', ['--wait', '--ttl', '3s'], /--wait needs a value, and --ttl follows it/],
-    ['an unknown store', ['--store', 'mongodb://user:secret@host'], /unknown store scheme mongodb:/],
+    ['an unknown store', ['--store', 'couchdb://user:secret@host'], /unknown store scheme couchdb:/],
   ])('%s', async (_, options, message) => {
     const { holdfast, file } = place()
     const run = await holdfast('run', 'k', ...options, '--', 'touch', 'ran')

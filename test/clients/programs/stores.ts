@@ -9,6 +9,7 @@ import { etcdFence, etcdStore } from 'holdfast/etcd'
 import { fingerprintOf, once, onceInTransaction } from 'holdfast/idempotency'
 import { kubernetesStore } from 'holdfast/kubernetes'
 import { inClusterLeases } from 'holdfast/kubernetes/in-cluster'
+import { mongodbFence, mongodbRecords, mongodbStore } from 'holdfast/mongodb'
 import { mysqlFence, mysqlRecords, mysqlStore } from 'holdfast/mysql'
 import { natsStore } from 'holdfast/nats'
 import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
@@ -17,6 +18,8 @@ import { redisFence, redisRecords, redisStore } from 'holdfast/redis'
 import { sqliteFence, sqliteRecords, sqliteStore, sqliteTransactionRecords } from 'holdfast/sqlite'
 import { Cluster, Redis } from 'ioredis'
 import Libsql from 'libsql'
+import { MongoClient } from 'mongodb'
+import mongoose from 'mongoose'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import postgres from 'postgres'
@@ -58,6 +61,22 @@ export async function mysql(grant: Grant): Promise<void> {
   createLeases({ store: mysqlStore(pool) })
   await mysqlFence().admit(await pool.getConnection(), grant)
   await once(mysqlRecords(pool), options, async () => 1)
+}
+
+export async function mongodb(grant: Grant): Promise<void> {
+  const client = new MongoClient('mongodb://localhost')
+  const [db, session] = [client.db('shop'), client.startSession()]
+  const Price = mongoose.model('Price', new mongoose.Schema({ fence: Number }))
+  for (const either of [db, mongoose.connection]) createLeases({ store: mongodbStore(either) })
+  await mongodbFence(db).transaction(grant, (session) => db.collection('prices').deleteMany({}, { session }))
+  await mongodbFence(mongoose.connection).transaction(grant, (session) => Price.deleteMany({}, { session }))
+  await mongodbFence(db).admit(session, grant)
+  for (const prices of [Price, db.collection('prices')]) await mongodbFence(db).updateOne(prices, grant, {}, {})
+  await onceInTransaction(session, mongodbRecords(db), options, async () => 1)
+  // @ts-expect-error a client is not a database
+  mongodbStore(client)
+  // @ts-expect-error Mongoose is not its connection
+  mongodbStore(mongoose)
 }
 
 export async function redis(grant: Grant): Promise<void> {

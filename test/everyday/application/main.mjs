@@ -21,7 +21,7 @@ const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})
 const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', () => {})
-const { store, end } = await openStore(settings, redis)
+const { store, mongodb, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
@@ -34,6 +34,7 @@ async function runFeature(feature, index) {
     store,
     pool,
     redis,
+    mongodb,
     log,
     now,
 

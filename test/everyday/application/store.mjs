@@ -21,6 +21,11 @@ const OPENERS = {
     const pool = (await import('mysql2/promise')).createPool(url)
     return { store: (await import('holdfast/mysql')).mysqlStore(pool), end: () => pool.end().catch(ignore) }
   },
+  async mongodb([url]) {
+    const client = new (await import('mongodb')).MongoClient(url)
+    const mongodb = client.db()
+    return { store: (await import('holdfast/mongodb')).mongodbStore(mongodb), mongodb, end: () => client.close() }
+  },
   async etcd(endpoints) {
     return { store: (await import('holdfast/etcd')).etcdStore({ endpoints }), end: ignore }
   },

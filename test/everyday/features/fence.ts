@@ -4,7 +4,7 @@ import type { Feature } from '../feature.js'
 import lock from './lock.js'
 
 export default {
-  runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
+  runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mongodb'].includes(store),
   jobs: ['ledger'],
 
   assertSafe({ lines, storeWasUnsafe, event, store }) {

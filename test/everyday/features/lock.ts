@@ -25,7 +25,7 @@ export default {
         // The NATS client leaves a silent server only after several pings.
         return store === 'nats' ? { may: [FAILING] } : {}
       case 'migration':
-        return { must: store === 'redis' ? [LOST] : [LOST, REPAIRED] }
+        return { must: store === 'redis' || store === 'mongodb' ? [LOST] : [LOST, REPAIRED] }
       case 'full-server':
         return { may: [FAILING] }
       case 'changed-credentials':

@@ -3,7 +3,7 @@ import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
 export default {
-  runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
+  runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mongodb'].includes(store),
   jobs: ['payments'],
 
   assertSafe({ lines, storeWasUnsafe, event, store }) {

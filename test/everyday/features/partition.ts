@@ -4,7 +4,7 @@ import { assertTurns, storeWarnings } from '../turns.js'
 
 export default {
   // The other stores do not support `limit`.
-  runsIn: ({ store }) => ['postgres', 'redis', 'mysql'].includes(store),
+  runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
   jobs: ['orders-0', 'orders-1'],
   assertSafe: assertTurns,
   warnings: (scene) =>

@@ -6,7 +6,7 @@ import lock from './lock.js'
 export default {
   jobs: ['uploads'],
 
-  runsIn: ({ store }) => store === 'postgres' || store === 'redis' || store === 'mysql',
+  runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
 
   assertSafe({ lines, storeWasUnsafe }) {
     const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))

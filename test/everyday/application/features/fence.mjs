@@ -1,10 +1,15 @@
 // Each holder of `ledger` writes through a fence, and then tries the same with the grant that its process had before.
-// The fence is in Redis if the leases are, and otherwise in the application's database.
+// The fence is in Redis or MongoDB if the leases are, and otherwise in the application's database.
+import { mongodbFence } from 'holdfast/mongodb'
 import { postgresFence } from 'holdfast/postgres'
 import { redisFence } from 'holdfast/redis'
 import { repeat } from '../repeat.mjs'
 
-function fenceOf({ settings, pool, redis }) {
+function fenceOf({ settings, pool, redis, mongodb }) {
+  if (mongodb !== undefined) {
+    const fence = mongodbFence(mongodb)
+    return { install() {}, write: (grant) => fence.transaction(grant) }
+  }
   if (settings.store !== 'redis') {
     const fence = postgresFence()
     return { install() {}, write: (grant) => fence.transaction(pool, grant) }

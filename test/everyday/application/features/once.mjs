@@ -1,14 +1,17 @@
-// All processes charge the same payments: one for each 300 ms of the machine's clock. The records are in Redis if the
-// leases are, and otherwise in the application's database.
+// All processes charge the same payments: one for each 300 ms of the machine's clock. The records are in Redis or
+// MongoDB if the leases are, and otherwise in the application's database.
 import { once } from 'holdfast/idempotency'
+import { mongodbRecords } from 'holdfast/mongodb'
 import { postgresRecords } from 'holdfast/postgres'
 import { redisRecords } from 'holdfast/redis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
 const PERIOD_MS = 300
 
-const recordsOf = ({ settings, pool, redis }) =>
-  settings.store === 'redis' ? redisRecords(redis) : postgresRecords(pool)
+function recordsOf({ settings, pool, redis, mongodb }) {
+  if (mongodb !== undefined) return mongodbRecords(mongodb)
+  return settings.store === 'redis' ? redisRecords(redis) : postgresRecords(pool)
+}
 
 async function pay({ settings, log, now, stopping }, records, finish = () => pause(20)) {
   const key = `${settings.tenant}/payment-${Math.floor(now() / PERIOD_MS)}`

@@ -1,0 +1,96 @@
+// `mongodb:` and `mongodb+srv:`: leases as documents of a collection. The driver parses the URL's parameters.
+import type { MongoClient } from 'mongodb'
+import { messageOf } from '../../../core/causes.js'
+import { systemClock } from '../../../core/clock.js'
+import { hidePasswords } from '../../../core/passwords.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
+import { checkCollectionName } from '../../../stores/mongodb/driver/client.js'
+import { mongodbStore } from '../../../stores/mongodb/index.js'
+import { DEFAULT_COLLECTION } from '../../../stores/mongodb/leases/store.js'
+import { importClient } from '../../clients.js'
+import { readClock } from '../../doctor/clock.js'
+import { usageError } from '../../exit.js'
+import { type Open, owning } from '../scheme.js'
+import { LOGIN_MS } from '../slow-login.js'
+import { type Advice, CONNECT_MS, reach } from '../unreachable.js'
+import { readServerUrl, shownHosts } from '../url.js'
+import { mongodbRegisters } from './demo.js'
+import { doctorOfMongodb } from './doctor.js'
+
+const EXAMPLE = 'mongodb://USER:PASSWORD@HOST:27017/DATABASE'
+/** How long `close` waits for the driver, which first tells the server that its sessions have ended. */
+const CLOSE_MS = 1_000
+
+/** Returns the URL for the driver, without Holdfast's own parameter `collection`. */
+export function readMongodbUrl(url: string): { forDriver: string; collection: string; shown: string } {
+  const [, base = '', search = ''] = /^([^?]*)\??(.*)$/su.exec(url) ?? []
+  const parameters = search.split('&').filter((part) => part !== '')
+  // A stray "@" can come from a password with an unescaped "?". The driver would quote it in its error.
+  const isOwn = (part: string) => part.startsWith('collection=') || /^(?!appName=)[^@]*@/i.test(part)
+  const rules = { example: EXAMPLE, defaultPort: 27_017, manyHosts: true, isLenient: true, parameters: ['collection'] }
+  const { scheme, hosts, path, query } = readServerUrl(`${base}?${parameters.filter(isOwn).join('&')}`, rules)
+  // The driver would use the database `test`, where the application's own processes do not look for leases.
+  if (path.length !== 1 || path[0] === '') throw usageError(`a ${scheme}: URL must name one database, as in ${EXAMPLE}`)
+  const { collection = DEFAULT_COLLECTION } = query
+  const where = scheme === 'mongodb' ? shownHosts(hosts) : hosts.map(({ host }) => host).join()
+  const others = parameters.filter((part) => !isOwn(part)).join('&')
+  return {
+    forDriver: `${scheme}${base.slice(scheme.length)}${others && `?${others}`}`,
+    collection,
+    shown: `${scheme}://${where}/${path[0]}`,
+  }
+}
+
+export const open: Open = async (url) => {
+  const { forDriver, collection, shown } = readMongodbUrl(url)
+  const { module } = await importClient('a mongodb: URL', ['mongodb'])
+  let client: MongoClient
+  try {
+    checkCollectionName(collection)
+    const isSet = /[?&]serverSelectionTimeoutMS=/i.test(forDriver)
+    client = new module.MongoClient(forDriver, isSet ? {} : { serverSelectionTimeoutMS: CONNECT_MS })
+    client.db()
+  } catch (error) {
+    throw usageError(`the mongodb: URL is invalid: ${hidePasswords(messageOf(error).replaceAll(forDriver, shown))}`)
+  }
+  const db = client.db()
+  const within = (ms: number, work: () => Promise<unknown>) =>
+    withTimeLimit(systemClock, { ms, timedOut: () => new Error('ETIMEDOUT') }, work)
+  const store = owning(mongodbStore(db, { collection }), async () => {
+    await within(CLOSE_MS, () => client.close()).catch(() => {})
+  })
+  const clock = () => readClock(async () => (await store.timeMs?.('')) ?? Number.NaN)
+  return {
+    store,
+    shown,
+    ready: () =>
+      reach(
+        shown,
+        within(client.options.serverSelectionTimeoutMS + LOGIN_MS, () => connect(client)),
+        ADVICE,
+      ),
+    registers: ({ name }) => mongodbRegisters(db, name),
+    doctor: () => doctorOfMongodb(db, collection, clock),
+    clock,
+  }
+}
+
+/** If members respond but none is the primary, the driver only reports a timeout. */
+async function connect(client: MongoClient): Promise<void> {
+  await client.connect().catch((error) => {
+    const type: unknown = error.reason?.type
+    const isAnswered = type === 'ReplicaSetNoPrimary' && (error.reason.setName ?? null) !== null
+    if (!isAnswered || !/^Server selection timed out/.test(error.message)) throw error
+    throw new Error(`no primary of the replica set ${error.reason.setName} responds`, { cause: error })
+  })
+}
+
+const ADVICE: readonly Advice[] = [
+  [/Authentication failed/, 'check the user name and the password in the URL; a user of admin needs ?authSource=admin'],
+  [/no primary/, 'check the parameter replicaSet, and that a majority of the members is running'],
+  [/querySrv|queryTxt/, 'check the host name, and that this machine can look up SRV records'],
+  [/certificate|self-signed/i, 'name the file of its authority in ?tlsCAFile=FILE'],
+  [/before secure TLS|wrong version number/, 'the server does not use TLS: leave out tls=true'],
+  [/connection .* closed|ECONNRESET/, 'if the server requires TLS, add ?tls=true'],
+  [/ENOTFOUND|EAI_AGAIN/, "check the host names. To ignore the replica set's own names, add ?directConnection=true"],
+]

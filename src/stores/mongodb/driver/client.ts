@@ -1,0 +1,99 @@
+// The parts of the MongoDB driver and of Mongoose that Holdfast uses, typed structurally so that it imports neither.
+import { hasMethods } from '../../../core/checks.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+
+/** A `ClientSession` of the driver. */
+export interface MongodbSession {
+  inTransaction(): boolean
+}
+
+/** A `Db` of the package `mongodb`, as `client.db('shop')` returns it. */
+export interface MongodbDb<Session = MongodbSession> {
+  readonly databaseName: string
+  readonly client?: { startSession(): Session }
+  collection(name: string): unknown
+}
+
+/** A connection of Mongoose, such as `mongoose.connection`. It may be opened later. */
+export interface MongooseConnection<Session = MongodbSession> {
+  readonly readyState: number
+  startSession(): Promise<Session>
+}
+
+/** The database that holds Holdfast's collections. */
+export type MongodbDatabase<Session = MongodbSession> = MongodbDb<Session> | MongooseConnection<Session>
+
+export type Document = Readonly<Record<string, unknown>>
+
+export interface Collection {
+  find(filter: Document, options: object): { toArray(): Promise<Document[]> }
+  findOne(filter: Document, options: object): Promise<Document | null>
+  findOneAndUpdate(filter: Document, update: Document, options: object): Promise<Document>
+  updateOne(filter: Document, update: object, options: object): Promise<{ matchedCount: unknown }>
+  updateMany(filter: Document, update: Document, options: object): Promise<unknown>
+  deleteMany(filter: Document, options: object): Promise<{ deletedCount: unknown }>
+  bulkWrite(operations: readonly Document[], options: object): Promise<unknown>
+  createIndex(keys: Document, options: object): Promise<unknown>
+}
+
+export interface Session extends MongodbSession {
+  readonly client?: unknown
+  withTransaction<T>(run: (session: Session) => Promise<T>, options: object): Promise<T>
+  commitTransaction(): Promise<unknown>
+}
+
+export interface Db {
+  readonly client: {
+    withSession<T>(run: (session: Session) => Promise<T>): Promise<T>
+    /** Not a public part of the driver, so it is read only to explain a timeout. */
+    readonly topology?: { readonly description?: { readonly servers?: Map<string, ServerDescription> } }
+  }
+  collection(name: string, options: object): Collection
+  command(command: Document, options: object): Promise<Document>
+}
+
+interface ServerDescription {
+  readonly isWritable?: boolean
+  readonly error?: unknown
+}
+
+export interface Connection {
+  /** Undefined until the connection has been opened. Mongoose replaces it when the connection is opened again. */
+  readonly db: Db | undefined
+  readonly readyState: number
+  transaction<T>(run: (session: Session) => Promise<T>, options: object): Promise<T>
+}
+
+export const isMongoose = (source: Db | Connection): source is Connection => 'readyState' in source
+
+/** Throws InvalidArgumentError unless `given` is a `Db` or a Mongoose connection. */
+export function sourceOf(given: unknown): Db | Connection {
+  const object: object = Object(given)
+  if ('readyState' in object && hasMethods(object, 'transaction', 'useDb')) return object as Connection
+  if ('databaseName' in object && hasMethods(object, 'collection', 'command')) return object as unknown as Db
+  throw new InvalidArgumentError('db', given, `must be a Db of mongodb or a Mongoose connection${adviceFor(object)}`)
+}
+
+function adviceFor(object: object): string {
+  // A client's default database ignores the `dbName` of Mongoose, so two processes could lock in different databases.
+  if (hasMethods(object, 'db', 'startSession')) return ", not a client: pass client.db('NAME')"
+  if (hasMethods(object, 'createConnection')) return ': pass mongoose.connection'
+  if (hasMethods(object, 'then')) return ', not a promise: await it first'
+  return ", such as client.db('NAME') or mongoose.connection"
+}
+
+export function checkCollectionName(name: unknown): string {
+  if (typeof name === 'string' && /^(?!system\.|\.)(?!.*\.(\.|$))[^$\0]{1,120}$/.test(name)) return name
+  throw new InvalidArgumentError('collection', name, 'must be a collection name of 1 to 120 characters without "$"')
+}
+
+/** Throws InvalidArgumentError unless `given` is a session with an open transaction, on the client of `db`. */
+export function transactionOf(option: string, given: unknown, db: Db | undefined): Session {
+  const session = Object(given) as Session
+  if (!hasMethods(session, 'inTransaction') || !session.inTransaction()) {
+    const expected = 'must be a session with an open transaction, as session.withTransaction() passes it'
+    throw new InvalidArgumentError(option, given, expected)
+  }
+  if (session.client === db?.client) return session
+  throw new InvalidArgumentError(option, given, 'must be a session of the client whose database Holdfast was given')
+}

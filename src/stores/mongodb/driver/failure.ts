@@ -1,0 +1,67 @@
+// Turns the errors of the MongoDB driver into StoreErrors that say whether a write may have been applied.
+import { messageOf } from '../../../core/causes.js'
+import { HoldfastError, StoreError } from '../../../core/errors.js'
+import type { Db } from './client.js'
+
+export const DUPLICATE_KEY = 11_000
+export const WRITE_CONFLICT = 112
+
+/** The code of a server's error, which may be the cause of a StoreError. Classes differ between copies of the driver. */
+export const codeOf = (error: unknown): unknown =>
+  Object(error instanceof StoreError ? error.cause : error).code as unknown
+
+export const hasLabel = (error: unknown, label: string): boolean =>
+  (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
+
+const NOT_OURS = 'name a collection that only Holdfast uses, with the option `collection`'
+
+/** The errors that last until a setting is changed, by code or by name. The server has applied nothing. */
+const PERMANENT = new Map<unknown, string>([
+  [13, 'log in as a user with the role readWrite on this database'],
+  [18, 'check the user, the password and authSource'],
+  [73, 'check the names of the database and the collection'],
+  [121, `the collection has a validator: ${NOT_OURS}`],
+  [166, NOT_OURS],
+  ['MongoNotConnectedError', 'the client is closed: close Holdfast before the client'],
+  ['MongoTopologyClosedError', 'the client is closed, or its first connection failed: call client.connect()'],
+])
+
+/**
+ * Only the errors above prove that a write was not applied. The driver repeats a write by itself, so even an error that
+ * says that no server was found can follow an attempt that reached one.
+ */
+export function failure(error: unknown, what: string, writes: boolean): HoldfastError {
+  if (error instanceof HoldfastError) return error
+  const advice = PERMANENT.get(codeOf(error)) ?? PERMANENT.get(Object(error).name)
+  return new StoreError(`${what} failed in MongoDB: ${messageOf(error)}${advice === undefined ? '' : `; ${advice}`}`, {
+    outcome: writes && advice === undefined ? 'unknown' : 'none',
+    permanent: advice !== undefined,
+    cause: error,
+  })
+}
+
+/** The driver looks for a primary for 30 seconds before it says why it finds none, so the reason is read here. */
+export function timeoutError(db: Db, what: string, writes: boolean): StoreError {
+  const servers = [...(db.client.topology?.description?.servers?.values() ?? [])]
+  const cause = servers.find(({ error }) => error)?.error
+  const why = servers.some(({ isWritable }) => isWritable)
+    ? "check that a majority of the members is running, and that the client's pool has a free connection"
+    : `no primary is reachable${cause === undefined ? '' : ` (${messageOf(cause)})`}`
+  return new StoreError(`MongoDB did not respond to ${what} in time: ${why}`, { outcome: writes ? 'unknown' : 'none' })
+}
+
+/** A standalone server rejects transactions, and the driver wrongly advises `retryWrites=false`. */
+export function explainStandalone(error: unknown): unknown {
+  if (codeOf(Object(error).originalError ?? error) !== 20) return error
+  const message = 'a transaction needs a replica set, and this MongoDB server is standalone: start it with --replSet'
+  return new StoreError(message, { outcome: 'none', permanent: true })
+}
+
+/** With a collation, the server can take two different names for the same `_id`. */
+export function checkSameId(asked: string, found: unknown, collection: string): void {
+  if (found === asked) return
+  throw new StoreError(
+    `the collection ${collection} has a collation that treats "${asked}" and "${found}" as equal: use a collection without a collation`,
+    { outcome: 'none', permanent: true },
+  )
+}

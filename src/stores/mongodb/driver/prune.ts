@@ -1,0 +1,60 @@
+// Deletes the documents that are no longer needed. A TTL index cannot do that: it would also delete a long lease, which
+// is how a schedule stores its progress.
+import type { CallOptions } from '../../../protocol/contract.js'
+import type { Prunable } from '../../shared/pruning.js'
+import type { Documents } from './documents.js'
+import { PRIMARY_ONLY } from './driver.js'
+
+export interface Expiry<State> {
+  /** The indexed field by which a pass finds its candidates. */
+  readonly field: string
+  /** The highest value of `field` that makes a document a candidate. */
+  dueAt(nowMs: number): unknown
+  canDelete(state: State, nowMs: number): boolean
+  tokenOf(state: State): number
+}
+
+/** Tokens are the server's time in microseconds, so they rise even after their document is deleted. */
+export const microsecondsOf = (nowMs: number): number => nowMs * 1_000
+
+const INDEX_WAIT_MS = 2_000
+
+export function pruningOf<State>(
+  documents: Documents<State>,
+  { field, dueAt, canDelete, tokenOf }: Expiry<State>,
+  call?: CallOptions,
+): Prunable<string> {
+  const { driver, layout } = documents
+  return {
+    start: '',
+    rowsPerPass: 500,
+    async pass(limit, after) {
+      // Dropping the collection removes the index, so each pass creates it. Without it, a pass is only slower.
+      const indexing = driver.request('the creation of an index', { timeoutMs: INDEX_WAIT_MS })
+      if (!after) await driver.send(indexing, (to, limits) => to.createIndex({ [field]: 1 }, limits)).catch(() => {})
+
+      const request = driver.request('pruning', call)
+      const due = { [field]: { $lte: dueAt(await driver.timeMs(request)) } }
+      const candidates = await (after === undefined
+        ? documents.readAll(request, due, { limit })
+        : documents.readAll(request, { ...due, _id: { $gt: after } }, { limit, sort: { _id: 1 } }))
+      const keys = [...candidates.keys()]
+      if (keys.length === 0) return { forgotten: 0, last: undefined }
+
+      // The stamp gives the time of each document's own shard, and keeps a long lease out of the next passes.
+      const chosen = { _id: { $in: keys }, format: layout.format }
+      await driver.send(request, (to, limits) =>
+        to.updateMany(chosen, { $currentDate: { stamp: true } }, { ...PRIMARY_ONLY, ...limits }),
+      )
+      // After the clock was set back, only the document keeps the key's next token above its last one.
+      const $or = [...(await documents.readAll(request, chosen, { clock: 'stamp' }))]
+        .filter(([, { state, nowMs }]) => canDelete(state, nowMs) && tokenOf(state) < microsecondsOf(nowMs))
+        .map(([_id, { version }]) => ({ _id, version }))
+      const deleted = $or.length > 0 && (await driver.send(request, (to, limits) => to.deleteMany({ $or }, limits)))
+      return {
+        forgotten: deleted ? Number(deleted.deletedCount) : 0,
+        last: keys.length < limit ? undefined : keys.at(-1),
+      }
+    },
+  }
+}

@@ -1,0 +1,105 @@
+// Checks a token against the fence, in a transaction. MongoDB has no shared locks, and a transaction that only reads a
+// document conflicts with nothing. So a resource has several documents with the same token. Each transaction increments
+// a counter in one of them, and a higher token is written to all. The transactions of one holder then run side by side,
+// but each conflicts with the first transaction of the next holder.
+import type { Timer } from '../../../core/clock.js'
+import { deferred } from '../../../core/deferred.js'
+import { StaleTokenError } from '../../../core/errors.js'
+import { getOrInsert } from '../../../core/maps.js'
+import { systemRandom } from '../../../core/random.js'
+import { admits } from '../../../fence/fence.js'
+import { type FenceEventOptions, FenceWaits } from '../../../fence/waits.js'
+import type { Grant } from '../../../protocol/contract.js'
+import type { Collection, Db, Session } from '../driver/client.js'
+import { UPSERT } from '../driver/documents.js'
+import { type MongodbDriver, PRIMARY_ONLY } from '../driver/driver.js'
+import { checkSameId, codeOf, explainStandalone, WRITE_CONFLICT } from '../driver/failure.js'
+
+/** Never change this number: a process with fewer documents would not conflict with a process with more. */
+const DOCUMENTS = 16
+const ANNOUNCE_MS = 500
+/** `withTransaction` pauses for at most half a second. After a longer pause, the caller has stopped waiting. */
+const RETRY_WITHIN_MS = 1_000
+const ADVICE =
+  "Another transaction is open at this fence. If its process is frozen, MongoDB ends it after the server's transactionLifetimeLimitSeconds"
+
+/** MongoDB has no lock waits. A wait at the fence is a series of checks that end in a write conflict. */
+interface Wait {
+  readonly end: () => void
+  timer?: Timer
+}
+
+const idsOf = (resource: string): string[] => Array.from({ length: DOCUMENTS }, (_, n) => `${n} ${resource}`)
+
+export class Admissions {
+  readonly #driver: MongodbDriver
+  readonly #reports: FenceWaits
+  readonly #waits = new Map<string, Wait>()
+  #turn = Math.floor(systemRandom.unit() * DOCUMENTS)
+
+  constructor(driver: MongodbDriver, options: FenceEventOptions) {
+    this.#driver = driver
+    this.#reports = new FenceWaits(options, driver.clock, ADVICE)
+  }
+
+  /** Returns whether the token is new. The driver's errors pass unchanged, so that `withTransaction` retries. */
+  async admit(db: Db, session: Session, resource: string, grant: Grant): Promise<boolean> {
+    const id = `${grant.token} ${resource}`
+    this.#waits.get(id)?.timer?.cancel()
+    try {
+      const isNew = await this.#check(this.#driver.collection(db), session, resource, grant)
+      this.#waits.get(id)?.end()
+      return isNew
+    } catch (error) {
+      if (codeOf(error) === WRITE_CONFLICT) await this.#afterConflict(id, resource, grant)
+      else this.#waits.get(id)?.end()
+      throw explainStandalone(error)
+    }
+  }
+
+  async #afterConflict(id: string, resource: string, grant: Grant): Promise<void> {
+    const wait = getOrInsert(this.#waits, id, () => {
+      const ended = deferred()
+      void this.#reports.watch(resource, () => ended.promise)
+      const end = (): void => {
+        if (this.#waits.get(id)?.end === end) this.#waits.delete(id)
+        ended.resolve()
+      }
+      return { end }
+    })
+    await this.#announce(resource, grant)
+    wait.timer?.cancel()
+    wait.timer = this.#driver.clock.setTimer(RETRY_WITHIN_MS, wait.end)
+    wait.timer.keepAlive(false)
+  }
+
+  async #check(collection: Collection, session: Session, resource: string, { token, claim }: Grant): Promise<boolean> {
+    const ids = idsOf(resource)
+    const _id = ids[this.#turn++ % DOCUMENTS] as string
+    const seen = await collection.findOneAndUpdate({ _id }, { $inc: { admissions: 1 } }, { ...UPSERT, session })
+    checkSameId(_id, seen._id, this.#driver.name)
+    const admitted = { token: Number(seen.token ?? 0), claim: String(seen.claim) }
+    const highest = Math.max(admitted.token, Number(seen.announced ?? 0))
+    if (token < highest || !admits(admitted, { token, claim })) throw new StaleTokenError(resource, token, highest)
+    if (token === admitted.token) return false
+    const raise = (id: string) => ({
+      updateOne: { filter: { _id: id }, update: { $set: { token, claim } }, upsert: true },
+    })
+    await collection.bulkWrite(ids.map(raise), { session })
+    return true
+  }
+
+  /**
+   * An old holder whose transactions overlap would keep the new holder out for good. So the new holder stores its token
+   * outside the transaction, which the conflict has aborted, and lower tokens are stale from then on.
+   */
+  async #announce(resource: string, { token }: Grant): Promise<void> {
+    const lower = { _id: { $in: idsOf(resource) }, token: { $lt: token } }
+    const request = this.#driver.request('the announcement of a token', { timeoutMs: ANNOUNCE_MS })
+    await this.#driver
+      .send(request, (to, limits) =>
+        to.updateMany(lower, { $max: { announced: token } }, { ...PRIMARY_ONLY, ...limits }),
+      )
+      .catch(() => {}) // It waits for open transactions. The next conflict tries again.
+  }
+}

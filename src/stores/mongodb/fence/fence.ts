@@ -1,0 +1,143 @@
+// Fences for the application's own collections in MongoDB.
+import { backoffMs } from '../../../core/backoff.js'
+import { checkFunction } from '../../../core/checks.js'
+import { systemClock } from '../../../core/clock.js'
+import { checkOptions } from '../../../core/options.js'
+import { systemRandom } from '../../../core/random.js'
+import { singleFlight } from '../../../core/single-flight.js'
+import { sleep } from '../../../core/sleep.js'
+import { type AdmitOptions, inKeyOrder, resourceOf } from '../../../fence/fence.js'
+import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
+import type { FenceEventOptions } from '../../../fence/waits.js'
+import type { Grant } from '../../../protocol/contract.js'
+import { type Db, type MongodbDatabase, type MongodbSession, type Session, transactionOf } from '../driver/client.js'
+import { MAJORITY, MongodbDriver } from '../driver/driver.js'
+import { codeOf, failure, WRITE_CONFLICT } from '../driver/failure.js'
+import { Admissions } from './admission.js'
+import { inOneTransaction, isTransient } from './transaction.js'
+import { type MongodbFenceTarget, type MongodbUpdateOptions, updateOne } from './update-one.js'
+
+/** The options of `mongodbFence`. */
+export interface MongodbFenceOptions extends FenceEventOptions {
+  /** The collection with the last admitted token of each resource. Default `holdfast_fence`. */
+  readonly collection?: string
+}
+
+/** A fence in an application's MongoDB database. */
+export interface MongodbFence<ClientSession = MongodbSession> {
+  /** Creates the fence's collection. Only `admit` on a sharded cluster needs this. */
+  install(): Promise<void>
+  /**
+   * Opens a transaction, checks the grant or grants against the fence, runs `work` once, and commits. Pass the session
+   * to every read and write: a write without it is not fenced. Needs a replica set.
+   *
+   * If a later holder has written, the call rejects with StaleTokenError. If `work` fails, also with a write conflict,
+   * the call rolls back and rejects with that error.
+   */
+  transaction<Result = undefined>(
+    grant: Grant | readonly Grant[],
+    work?: (session: ClientSession) => Result | PromiseLike<Result>,
+  ): Promise<Result>
+  /**
+   * Checks the grant against the fence, in the open transaction of `session`. Call it first, and let its errors leave
+   * `withTransaction`: StaleTokenError rolls back, and the driver retries after a write conflict. Rejects with
+   * InvalidArgumentError outside a transaction.
+   */
+  admit(session: MongodbSession, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
+  /**
+   * Updates one document and stores the token in it, unless the document has a higher token: then the call rejects with
+   * StaleTokenError. `not matched` means that another condition of the filter was false. Works without a replica set.
+   */
+  updateOne(
+    collection: MongodbFenceTarget,
+    grant: Grant,
+    filter: object,
+    update: object,
+    options?: MongodbUpdateOptions,
+  ): Promise<'written' | 'no such row' | 'not matched'>
+}
+
+const AFTER_CONFLICT = { minMs: 5, maxMs: 200, jitter: 1 }
+const NAMESPACE_EXISTS = 48
+
+/**
+ * Keeps clients that have lost their lease from writing to the application's collections. `db` must belong to the
+ * client that writes them.
+ *
+ * @example
+ * ```ts
+ * import mongoose from 'mongoose'
+ * await mongoose.connect(process.env.MONGODB_URL ?? 'mongodb://localhost/shop')
+ * const Price = mongoose.model('Price', new mongoose.Schema({ cents: Number }))
+ * const fence = mongodbFence(mongoose.connection)
+ * await leases.hold('prices', async ({ grant }) => {
+ *   // Rolled back with StaleTokenError if a later holder has written.
+ *   await fence.transaction(grant, (session) => Price.updateMany({}, { $inc: { cents: 1 } }, { session }))
+ * })
+ * ```
+ */
+export function mongodbFence<ClientSession = MongodbSession>(
+  db: MongodbDatabase<ClientSession>,
+  options: MongodbFenceOptions = {},
+): MongodbFence<ClientSession> {
+  checkOptions(options, ['collection', 'onEvent', 'keepWarnings'])
+  const { collection = 'holdfast_fence' } = options
+  const driver = new MongodbDriver(db, collection, systemClock)
+  const admissions = new Admissions(driver, options)
+  const transactions = new FencedTransactions()
+  let isInstalled = false
+
+  /** Transactions that create the collection themselves would conflict only at their commit, after `work` has run. */
+  const install = singleFlight(async () => {
+    await driver
+      .send(driver.request("the creation of the fence's collection"), (_, limits, opened) =>
+        opened.command({ create: collection, ...MAJORITY }, limits),
+      )
+      .catch((error: unknown) => {
+        if (codeOf(error) !== NAMESPACE_EXISTS) throw error
+      })
+    isInstalled = true
+  })
+
+  /** Repeats the check while other transactions hold the fence. Each of them ends within the server's own limit. */
+  async function transact<T>(grants: readonly Grant[], use: (get: () => Session, locks: FenceLock[]) => Promise<T>) {
+    for (let attempt = 1; ; attempt++) {
+      if (!isInstalled) await install()
+      const opened = await driver.opened(driver.request('a fenced transaction'))
+      let isAdmitted = false
+      try {
+        return await inOneTransaction(driver.source, async (session) => {
+          const locks: FenceLock[] = []
+          for (const grant of grants) {
+            locks.push((await admissions.admit(opened, session, grant.key, grant)) ? 'exclusive' : 'shared')
+          }
+          isAdmitted = true
+          // An object would be wrapped in a guard for SQL connections, and the driver compares sessions by identity.
+          return use(() => session, locks)
+        })
+      } catch (error) {
+        if (isAdmitted) throw error
+        if (codeOf(error) !== WRITE_CONFLICT) throw failure(error, 'the check of the fence', false)
+      }
+      await sleep(systemClock, backoffMs(attempt, AFTER_CONFLICT, systemRandom.unit()))
+    }
+  }
+
+  const repair = async (error: unknown) => isTransient((error as Error).cause)
+
+  return {
+    install,
+    updateOne,
+
+    async transaction(grant, work) {
+      if (work !== undefined) checkFunction('work', work)
+      return transactions.run({ transact, repair }, grant, work && ((get) => work(get() as ClientSession)))
+    },
+
+    async admit(given, grant, admitOptions) {
+      const grants = inKeyOrder(grant, admitOptions)
+      const session = transactionOf('session', given, driver.db)
+      for (const one of grants) await admissions.admit(driver.db as Db, session, resourceOf(one, admitOptions), one)
+    },
+  }
+}

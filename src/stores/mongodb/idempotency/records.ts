@@ -1,0 +1,139 @@
+// Idempotency records in MongoDB, with one document for each key. idempotency/protocol.ts decides, by the server's
+// clock. `onceInTransaction` writes them in the application's transaction.
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type { BeginRequest, Records, RecordsCapabilities, TransactionRecords } from '../../../idempotency/contract.js'
+import * as protocol from '../../../idempotency/protocol.js'
+import type { CallOptions } from '../../../protocol/contract.js'
+import { recordsClosedError } from '../../shared/common.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { type Db, type MongodbDatabase, type MongodbSession, transactionOf } from '../driver/client.js'
+import { Documents, type Layout } from '../driver/documents.js'
+import { MAJORITY, MongodbDriver, type Request } from '../driver/driver.js'
+import { type Expiry, microsecondsOf, pruningOf } from '../driver/prune.js'
+
+/** The options of `mongodbRecords`. */
+export interface MongodbRecordsOptions {
+  /** The collection of the records, which is created at the first use. Default `holdfast_records`. */
+  readonly collection?: string
+  /** For timeouts. Default: the system clock. */
+  readonly clock?: Clock
+  /** For versions and jitter. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** Idempotency records in MongoDB. */
+export interface MongodbRecords extends Records, TransactionRecords<MongodbSession> {}
+
+/** What idempotency records in MongoDB support. */
+export const mongodbRecordsCapabilities: RecordsCapabilities = {
+  clock: 'server',
+  survives: ['client restart', 'store restart', 'fail-over', 'power loss'],
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+type State = protocol.RecordState | undefined
+type Decide<Answer> = (record: State, nowMs: number) => protocol.RecordStep<Answer>
+
+const LAYOUT: Layout<State> = {
+  format: 'holdfast record 1',
+  // A response such as `done` needs no swap. Without a majority, it could report a result that a failover then undoes.
+  stampConcern: MAJORITY,
+  initial: { keepMs: 0 },
+  decode: ({ state }) => (typeof state === 'string' ? JSON.parse(state) : undefined),
+  encode: (record) => ({ state: JSON.stringify(record), keepMs: record?.keepMs ?? 0 }),
+}
+
+const EXPIRY: Expiry<State> = {
+  field: 'keepMs',
+  dueAt: (nowMs) => nowMs,
+  canDelete: (record, nowMs) => nowMs >= (record?.keepMs ?? 0),
+  tokenOf: (record) => record?.token ?? 0,
+}
+
+/**
+ * Idempotency records for `once` and `onceInTransaction`, in MongoDB 6.0 or newer. `onceInTransaction` needs a replica
+ * set, and a session of the client that `db` belongs to.
+ *
+ * Throws InvalidArgumentError for invalid options, and unless `db` is a `Db` or a Mongoose connection.
+ *
+ * @example
+ * ```ts
+ * import mongoose from 'mongoose'
+ * await mongoose.connect(process.env.MONGODB_URL ?? 'mongodb://localhost/shop')
+ * const records = mongodbRecords(mongoose.connection)
+ * const receipt = await once(records, { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }, () => charge(100))
+ * ```
+ */
+export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptions = {}): MongodbRecords {
+  checkOptions(options, ['collection', 'clock', 'random'])
+  const { collection = 'holdfast_records', clock = systemClock, random = systemRandom } = options
+  const driver = new MongodbDriver(db, collection, clock)
+  const documents = new Documents(driver, LAYOUT, random)
+  const pruning = new Pruning(pruningOf(documents, EXPIRY), { clock, name: 'the idempotency records in MongoDB' })
+  let closed = false
+
+  function begin(what: string, call?: CallOptions): Request {
+    if (closed) throw recordsClosedError()
+    return driver.request(what, call)
+  }
+
+  const step = async <Answer>(key: string, call: CallOptions | undefined, decide: Decide<Answer>) =>
+    documents.step(key, begin('a write of a record', call), onState(decide))
+
+  async function stepIn<Answer>(tx: MongodbSession, key: string, decide: Decide<Answer>): Promise<Answer> {
+    if (closed) throw recordsClosedError()
+    const session = transactionOf('tx', tx, driver.db)
+    return documents.stepIn(session, driver.collection(driver.db as Db), key, onState(decide))
+  }
+
+  const counted = <Answer>(answer: Answer): Answer => {
+    pruning.countWrite()
+    return answer
+  }
+
+  return {
+    name: 'mongodb',
+    contract: 1,
+    capabilities: mongodbRecordsCapabilities,
+    begin: (request, call) => step(request.key, call, beginning(request)).then(counted),
+    extend: ({ key, claim }, ttlMs, retentionMs, call) =>
+      step(key, call, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
+    finish: ({ key, claim }, end, retentionMs, call) =>
+      step(key, call, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+    withdraw: ({ key, claim }, call) =>
+      step<void>(key, call, (record, nowMs) => ({
+        record: protocol.withdraw(record, claim, nowMs),
+        answer: undefined,
+      })),
+    async inspect(key, call) {
+      const seen = await documents.read(key, begin('an inspection', call))
+      return seen === undefined ? null : protocol.view(key, seen.state, seen.nowMs)
+    },
+    async prune(call) {
+      begin('pruning')
+      return pruneAll(pruningOf(documents, EXPIRY, call))
+    },
+    inTransaction: {
+      begin: (tx, request) => stepIn(tx, request.key, beginning(request)).then(counted),
+      finish: (tx, { key, claim }, end, retentionMs) =>
+        stepIn(tx, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+    },
+    async close() {
+      closed = true
+      await pruning.close()
+    },
+  }
+}
+
+const beginning = (request: BeginRequest) => (record: State, nowMs: number) =>
+  protocol.begin(record, request, nowMs, (previous) => Math.max(previous + 1, microsecondsOf(nowMs)))
+
+const onState =
+  <Answer>(decide: Decide<Answer>) =>
+  (before: State, nowMs: number) => {
+    const { record, answer } = decide(before, nowMs)
+    return { state: record, answer }
+  }

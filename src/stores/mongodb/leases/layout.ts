@@ -1,0 +1,42 @@
+// How the state of a key is stored in its document. The state is one JSON string, so that neither the names in `meta`
+// nor the client's options for numbers can change it.
+import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import type { Document } from '../driver/client.js'
+import type { Layout } from '../driver/documents.js'
+import { PRIMARY_ONLY } from '../driver/driver.js'
+import { microsecondsOf } from '../driver/prune.js'
+
+export const RULES: protocol.Rules = {
+  nextToken: (previous, _floor, nowMs) => protocol.microsecondToken(previous, 0, microsecondsOf(nowMs)),
+  endedRetentionMs: protocol.ENDED_RETENTION_MS,
+}
+
+const storedState = ({ state }: Document): protocol.KeyState =>
+  typeof state === 'string' ? JSON.parse(state) : protocol.unknownKey()
+
+/**
+ * The fast path stores an acquire as `request`, with its time, instead of the resulting state. Every reader applies the
+ * request to the stored state, and so gets the same result. The next swap removes the request.
+ */
+export const applyRequest = (document: Document): protocol.Step<Granted | Refused> =>
+  protocol.acquire(
+    storedState(document),
+    JSON.parse(String(document.request)) as AcquireRequest,
+    Number(document.requestedAt),
+    RULES,
+  )
+
+export const LAYOUT: Layout<protocol.KeyState> = {
+  format: 'holdfast lease 1',
+  // Every grant and renewal ends with a swap, which waits for a majority.
+  stampConcern: PRIMARY_ONLY,
+  decode: (document) => (document.request ? applyRequest(document).state : storedState(document)),
+  encode: (state, nowMs) => ({
+    state: JSON.stringify(state),
+    request: null,
+    // The fast path tests these two fields on the server.
+    busy: !protocol.isForgettable(state, nowMs),
+    lastEnded: state.lastEnded,
+  }),
+}

@@ -1,0 +1,225 @@
+// The store of leases in MongoDB, with one document for each key. protocol.ts decides, by the server's clock.
+import { checkInteger } from '../../../core/checks.js'
+import { type Clock, systemClock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { JobQueue } from '../../../core/job-queue.js'
+import { KEY_BYTES_MAX } from '../../../core/keys.js'
+import { getOrInsert } from '../../../core/maps.js'
+import { checkOptions } from '../../../core/options.js'
+import { type Random, systemRandom } from '../../../core/random.js'
+import type { CallOptions, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
+import * as protocol from '../../../protocol/protocol.js'
+import { checkingOptions } from '../../shared/call-options.js'
+import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
+import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { PolledWatches } from '../../shared/watches/polled-watches.js'
+import type { MongodbDatabase } from '../driver/client.js'
+import { MongodbDriver, type Request } from '../driver/driver.js'
+import { type Expiry, pruningOf } from '../driver/prune.js'
+import { FastPath } from './fast-path.js'
+import { RULES } from './layout.js'
+
+/** The options of `mongodbStore`. */
+export interface MongodbStoreOptions {
+  /** The collection of the leases, which is created at the first use. Default `holdfast_leases`. */
+  readonly collection?: string
+  /** How long the document of a free key is kept, in ms. Its tokens keep rising afterwards. Default: 24 hours. */
+  readonly retentionMs?: number
+  /** How long a withdrawn claim is remembered, in ms, or for twice the TTL if that is longer. Default: 60,000. */
+  readonly endedRetentionMs?: number
+  /** For timeouts and background work. Default: the system clock. */
+  readonly clock?: Clock
+  /** For versions and jitter. Default: the platform's generator. */
+  readonly random?: Random
+}
+
+/** A store in MongoDB. */
+export interface MongodbStore extends LeaseStore {
+  /** Deletes the free keys last used more than `olderThanMs` ago (default: `retentionMs`), and returns their number. */
+  prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
+  /** Yields when the key may be free for this claim, found by polling. */
+  watch(key: string, options: WatchOptions): AsyncIterable<void>
+}
+
+/** What the MongoDB store supports. */
+export const mongodbCapabilities: StoreCapabilities = {
+  clock: 'server',
+  tokens: 'microseconds',
+  holdSurvives: ['client restart', 'store restart', 'fail-over', 'power loss'],
+  tokensSurvive: ['pruning', 'store restart', 'fail-over', 'data loss'],
+  ttlMsMin: 1,
+  ttlMsGrain: 1,
+  wakeUp: 'look',
+  fair: true,
+  limit: true,
+  lastRenewal: true,
+  tokenFloor: false,
+  keyBytesMax: KEY_BYTES_MAX,
+}
+
+export const DEFAULT_COLLECTION = 'holdfast_leases'
+const KEYS_PER_PAGE = 200
+/** Leaves most of the driver's default pool of 100 connections to the application. */
+const RENEWALS_AT_ONCE = 32
+/** No renewal starts after this share of its call's timeout, so that the finished ones are reported in time. */
+const RENEWALS_START_WITHIN = 0.75
+
+/**
+ * A store of leases in MongoDB 6.0 or newer. It ignores the read preference and the write concern of the client.
+ *
+ * Throws InvalidArgumentError for invalid options, and unless `db` is a `Db` or a Mongoose connection.
+ *
+ * @example
+ * ```ts
+ * import mongoose from 'mongoose'
+ * await mongoose.connect(process.env.MONGODB_URL ?? 'mongodb://localhost/shop')
+ * const leases = createLeases({ store: mongodbStore(mongoose.connection) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * ```
+ */
+export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions = {}): MongodbStore {
+  checkOptions(options, ['collection', 'retentionMs', 'endedRetentionMs', 'clock', 'random'])
+  const { collection = DEFAULT_COLLECTION, clock = systemClock, random = systemRandom } = options
+  const driver = new MongodbDriver(db, collection, clock)
+  const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
+  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? RULES.endedRetentionMs)
+  const rules = { ...RULES, endedRetentionMs }
+  const fastPath = new FastPath(driver, random)
+  const { documents } = fastPath
+  const pruning = new Pruning(pruningOf(documents, expiryAfter(retentionMs)), { clock, name: 'the leases in MongoDB' })
+  const renewals = new JobQueue(RENEWALS_AT_ONCE)
+  // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
+  const watches = new PolledWatches({
+    clock,
+    intervalMs: 50,
+    batchMax: 500,
+    async poll(watched) {
+      const $in = [...new Set(watched.map(({ key }) => key))]
+      const found = await documents.readAll(driver.request('a poll', { timeoutMs: 2_000 }), { _id: { $in } })
+      return watched.map(({ key, claim }) => {
+        const seen = found.get(key)
+        return seen === undefined || protocol.mayBeFree(seen.state, claim, seen.nowMs)
+      })
+    },
+  })
+  let closed = false
+
+  function begin(what: string, call?: CallOptions): Request {
+    if (closed) throw closedError('mongodb')
+    return driver.request(what, call)
+  }
+
+  /** Wakes the waiters of this process that a stored step names. */
+  function finish<Answer>(key: string, { answer, wake = [] }: protocol.Step<Answer>): Answer {
+    for (const claim of wake) watches.wake(key, claim)
+    return answer
+  }
+
+  async function step<Answer>(
+    key: string,
+    request: Request,
+    decide: (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>,
+  ): Promise<Answer> {
+    const done = await documents.step(key, request, (before, nowMs) => {
+      const decided = decide(before, nowMs)
+      return { state: decided.state, answer: decided }
+    })
+    return finish(key, done)
+  }
+
+  return checkingOptions<MongodbStore>({
+    name: 'mongodb',
+    contract: 1,
+    capabilities: mongodbCapabilities,
+
+    async acquire(asked, call) {
+      const request = begin('an acquire', call)
+      const { key } = asked
+      const fast = await fastPath.acquire(asked, request)
+      const answer = fast
+        ? finish(key, fast)
+        : await step(key, request, (state, nowMs) => protocol.acquire(state, asked, nowMs, rules))
+      pruning.countWrite()
+      return answer
+    },
+
+    async renew(leases, call) {
+      const request = begin('a renewal', call)
+      const lastStartMs = clock.monoMs() + RENEWALS_START_WITHIN * (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+      // The holders of a semaphore share a document, and so they share one place in the queue.
+      const starts = new Map<string, (() => Promise<unknown>)[]>()
+      const outcomes = renewEach(leases, (lease) => {
+        const send = async () => {
+          if (clock.monoMs() <= lastStartMs)
+            return step(lease.key, request, (state, nowMs) => protocol.renew(state, lease, nowMs))
+          throw new StoreError('a renewal was postponed: MongoDB is busy with earlier renewals', { outcome: 'none' })
+        }
+        return new Promise((resolve, reject) => {
+          getOrInsert(starts, lease.key, () => []).push(() => send().then(resolve, reject))
+        })
+      })
+      for (const ofKey of starts.values()) renewals.add(async () => void (await Promise.all(ofKey.map((run) => run()))))
+      return outcomes
+    },
+
+    async release({ key, claim }, call) {
+      const request = begin('a release', call)
+      const fast = await fastPath.release(key, claim, request)
+      return fast ? finish(key, fast) : step(key, request, (state, nowMs) => protocol.release(state, claim, nowMs))
+    },
+
+    withdraw: async (key, claim, call) =>
+      step(key, begin('a withdrawal', call), (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules)),
+
+    async inspect(key, call) {
+      const seen = await documents.read(key, begin('an inspection', call))
+      return seen === undefined ? null : protocol.record(key, seen.state, seen.nowMs)
+    },
+
+    async *list({ prefix = '', free = false } = {}) {
+      const $regex = `^${prefix.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`
+      for (let after = '', count = KEYS_PER_PAGE; count === KEYS_PER_PAGE; ) {
+        const filter = { _id: { $gt: after, $regex }, ...(!free && { busy: true }) }
+        const page = await documents.readAll(begin('a listing'), filter, { sort: { _id: 1 }, limit: KEYS_PER_PAGE })
+        count = page.size
+        for (const [key, { state, nowMs }] of page) {
+          const record = protocol.record(key, state, nowMs)
+          if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+          after = key
+        }
+      }
+    },
+
+    async revoke(key, { force = false } = {}, call) {
+      const request = begin('a revocation', call)
+      // A stamp would create the document of a misspelt key, and the collection in a wrong database.
+      if ((await documents.read(key, request)) === undefined) return null
+      return step(key, request, (state, nowMs) => {
+        const revoked = protocol.revoke(state, force, nowMs, rules)
+        return { ...revoked, answer: revoked.answer ? protocol.record(key, state, nowMs) : null }
+      })
+    },
+
+    watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
+
+    timeMs: async (_key, call) => driver.timeMs(begin('a reading of the clock', call)),
+
+    async prune({ olderThanMs = retentionMs } = {}, call) {
+      begin('pruning')
+      return pruneAll(pruningOf(documents, expiryAfter(checkInteger('olderThanMs', olderThanMs)), call))
+    },
+
+    async close() {
+      closed = true
+      watches.close()
+      await pruning.close()
+    },
+  })
+}
+
+const expiryAfter = (retentionMs: number): Expiry<protocol.KeyState> => ({
+  field: 'stamp',
+  dueAt: (nowMs) => new Date(Math.max(0, nowMs - retentionMs)),
+  canDelete: protocol.isForgettable,
+  tokenOf: ({ token }) => token,
+})

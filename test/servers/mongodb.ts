@@ -1,0 +1,173 @@
+// Real MongoDB servers for the tests, on free ports: standalone, or as the members of a replica set.
+import { mkdirSync } from 'node:fs'
+import { join } from 'node:path'
+import { type Document, MongoClient, type MongoClientOptions } from 'mongodb'
+import { serverFolder } from './folders.js'
+import { freePort } from './ports.js'
+import { programPath } from './programs.js'
+import { serverClock, setServerClock } from './server-clock.js'
+import { ServerProcess } from './server-process.js'
+import { waitUntil } from './waiting.js'
+
+const HOST = '127.0.0.1'
+const COMMON = [
+  ...['--bind_ip', HOST, '--nounixsocket', '--quiet'],
+  ...['enableTestCommands=1', 'diagnosticDataCollectionEnabled=false'].flatMap((one) => ['--setParameter', one]),
+]
+
+export interface MongodbServerOptions {
+  /** Further arguments of the server. */
+  readonly args?: readonly string[]
+  /** Whether its clock can be stepped. */
+  readonly stepped?: boolean
+}
+
+/** One `mongod` or `mongos`. */
+export class MongodbServer {
+  readonly port: number
+  readonly folder = serverFolder('mongodb')
+  readonly #process: ServerProcess
+
+  private constructor(port: number, { args = [], stepped = false }: MongodbServerOptions, isRouter = false) {
+    const { folder } = this
+    this.port = port
+    mkdirSync(join(folder, 'data'))
+    const storage = isRouter ? [] : ['--dbpath', join(folder, 'data'), '--wiredTigerCacheSizeGB', '0.25']
+    this.#process = new ServerProcess({
+      program: programPath(isRouter ? 'mongos' : 'mongod'),
+      args: [...COMMON, '--port', String(port), ...storage, ...args],
+      folder,
+      env: stepped ? serverClock(folder) : {},
+    })
+  }
+
+  /** A server without replication, and so without transactions. */
+  static async standalone(options: MongodbServerOptions = {}): Promise<MongodbServer> {
+    const server = new MongodbServer(await freePort(), options)
+    await server.start()
+    return server
+  }
+
+  /** A replica set of one member. */
+  static async start(options: MongodbServerOptions = {}): Promise<MongodbServer> {
+    return (await MongodbServer.replicaSet([{}], options))[0] as MongodbServer
+  }
+
+  /** A replica set with one member for each entry of `members`, which holds that member's settings. */
+  static async replicaSet(
+    members: readonly Document[] = [{}, {}, {}],
+    { args = [], electionTimeoutMs = 10_000, ...options }: MongodbServerOptions & { electionTimeoutMs?: number } = {},
+  ): Promise<MongodbServer[]> {
+    const own = ['--replSet', 'rs', '--oplogSize', '64', ...args]
+    const servers = await Promise.all(members.map(() => MongodbServer.standalone({ ...options, args: own })))
+    const [first] = servers as [MongodbServer]
+    await first.admin({
+      replSetInitiate: {
+        _id: 'rs',
+        members: servers.map(({ host }, _id) => ({ _id, host, ...members[_id] })),
+        settings: { electionTimeoutMillis: electionTimeoutMs, heartbeatIntervalMillis: 500 },
+      },
+    })
+    const isUp = ({ isWritablePrimary, secondary, arbiterOnly }: Document) =>
+      isWritablePrimary || secondary || arbiterOnly
+    for (const server of servers)
+      await waitUntil('a member', async () => isUp(await server.admin({ hello: 1 })), 60_000)
+    // Without this request, the first election starts only after the election timeout.
+    const hasPrimary = async () => (await first.admin({ hello: 1 })).primary
+    await waitUntil('an election', async () => (await hasPrimary()) ?? first.stepUp(), 60_000)
+    await primaryOf(servers)
+    return servers
+  }
+
+  /** A router whose clock can be stepped, and a config server that is also the only shard. Needs MongoDB 8.0. */
+  static async sharded(): Promise<[router: MongodbServer, shard: MongodbServer]> {
+    const shard = await MongodbServer.start({ args: ['--configsvr'] })
+    const router = new MongodbServer(
+      await freePort(),
+      { args: ['--configdb', `rs/${shard.host}`], stepped: true },
+      true,
+    )
+    await router.start()
+    await router.admin({ transitionFromDedicatedConfigServer: 1 })
+    return [router, shard]
+  }
+
+  get host(): string {
+    return `${HOST}:${this.port}`
+  }
+
+  /** The URL of the database `test` on this server alone. */
+  get url(): string {
+    return `mongodb://${this.host}/test?directConnection=true`
+  }
+
+  client(options: MongoClientOptions = {}): MongoClient {
+    return new MongoClient(this.url, options)
+  }
+
+  /** Runs a command on a connection of its own. */
+  async admin(command: Document): Promise<Document> {
+    const client = this.client({ serverSelectionTimeoutMS: 10_000, minHeartbeatFrequencyMS: 50 })
+    try {
+      return await client.db('admin').command(command)
+    } finally {
+      await client.close()
+    }
+  }
+
+  /** Starts an election, and returns whether this member has won it. */
+  stepUp(): Promise<boolean> {
+    return this.admin({ replSetStepUp: 1 }).then(Boolean, () => false)
+  }
+
+  /** Starts the server with the data on its disk. */
+  start(): Promise<void> {
+    return this.#process.start(() => this.admin({ hello: 1 }).catch(() => false))
+  }
+
+  get isRunning(): boolean {
+    return this.#process.pid !== undefined
+  }
+
+  /** Sets its clock so many seconds ahead of, or behind, the machine's. */
+  step(seconds: number): void {
+    setServerClock(this.folder, seconds)
+  }
+
+  freeze(): Promise<void> {
+    return this.#process.freeze()
+  }
+
+  thaw(): void {
+    this.#process.thaw()
+  }
+
+  /** Lets the test process exit while the server runs. */
+  unref(): void {
+    this.#process.unref()
+  }
+
+  /** Ends it as a power failure does. */
+  kill(): Promise<void> {
+    return this.#process.kill()
+  }
+
+  stop(): Promise<void> {
+    return this.#process.stop()
+  }
+}
+
+/** The URL of the database `test` on a replica set. */
+export const replicaSetUrl = (servers: readonly MongodbServer[]): string =>
+  `mongodb://${servers.map(({ host }) => host).join(',')}/test?replicaSet=rs`
+
+/** Waits until one of the running members accepts writes. */
+export function primaryOf(servers: readonly MongodbServer[]): Promise<MongodbServer> {
+  const find = async () => {
+    for (const server of servers.filter(({ isRunning }) => isRunning)) {
+      if ((await server.admin({ hello: 1 }).catch(() => undefined))?.isWritablePrimary) return server
+    }
+    return undefined
+  }
+  return waitUntil('a primary', find, 90_000)
+}

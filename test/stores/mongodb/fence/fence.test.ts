@@ -1,0 +1,98 @@
+// The MongoDB fence on a replica set of one member.
+import type { ClientSession } from 'mongodb'
+import { Schema } from 'mongoose'
+import { describe, expect, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/index.js'
+import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { fresh, grantOf, named, useMongodb } from '../harness.js'
+import { fenceCases } from './cases.js'
+
+const h = useMongodb()
+
+describe('fenced transactions', () => fenceCases(h))
+
+it('a frozen holder is reported to both kinds of waiter, until the server ends its transaction', async () => {
+  const key = fresh()
+  const events: FenceEvent[] = []
+  const fenceOf = () => mongodbFence(h.db, { onEvent: (event) => events.push(event) })
+  await fenceOf().transaction(grantOf(key, 1))
+  let waiters: Promise<unknown> | undefined
+  const frozen = mongodbFence(h.db).transaction(grantOf(key, 1), async (session) => {
+    const [opening, joining] = [fenceOf(), fenceOf()]
+    const admit = (own: ClientSession) => own.withTransaction(() => joining.admit(own, grantOf(key, 2)))
+    waiters = Promise.all([opening.transaction(grantOf(key, 2)), h.db.client.withSession(admit)])
+    await waitUntil('both reports', () => events.length >= 2, 60_000)
+    // The server's limit applies only to new transactions, so the test does what its reaper would do.
+    await h.server.admin({ killSessions: [session.id] })
+    await waiters
+  })
+  await expect(frozen).rejects.toMatchObject({ outcome: 'none' })
+  const advice = expect.stringContaining('transactionLifetimeLimitSeconds')
+  for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
+})
+
+describe('updateOne', () => {
+  const [old, next] = [grantOf('prices', 2 ** 51), grantOf('prices', 2 ** 51 + 1)]
+
+  it.each([{}, { w: 0, readPreference: 'secondary', promoteValues: false, ignoreUndefined: true }] as const)(
+    'writes a document without the field, rejects a lower token, and says why nothing matched, with the options %o',
+    async (options) => {
+      const name = fresh()
+      await named(h.db, name).insertOne({ _id: 'a', state: 'open' })
+      const db = h.connect(options)
+      const update = (grant = next, filter: object = { _id: 'a' }, change: object = { $set: { state: 'paid' } }) =>
+        mongodbFence(db).updateOne(db.collection(name), grant, filter, change)
+      expect(await update()).toBe('written')
+      expect(await update()).toBe('written') // although nothing has changed
+      await expect(update(old)).rejects.toMatchObject({ code: 'STALE_TOKEN', admitted: next.token })
+      await expect(update(old, { _id: 'a', state: 'open' })).rejects.toThrow(StaleTokenError)
+      await expect(update(old, { state: 'paid' }, [{ $set: { state: 'x' } }])).rejects.toThrow(StaleTokenError)
+      expect(await update(next, { _id: 'a', state: 'open' })).toBe('not matched')
+      expect(await update(next, { _id: 'b' })).toBe('no such row')
+      expect(await update(next, { _id: 'a' }, [{ $project: { was: '$state' } }])).toBe('written')
+      await expect(update(next, { _id: undefined })).rejects.toMatchObject({ option: 'filter' })
+      expect(await named(h.db, name).find().toArray()).toEqual([{ _id: 'a', was: 'paid', fence: next.token }])
+    },
+  )
+
+  it.each([Number, BigInt])(
+    'fences a Mongoose model whose hidden field is a %o, under sanitizeFilter',
+    async (type) => {
+      const { odm, connection, open } = h.mongoose({ sanitizeFilter: true, strictQuery: true })
+      await open()
+      const Price = odm.model(fresh(), new Schema({ cents: Number, token: { type, select: false } }))
+      const { id } = await Price.create({ cents: 1 })
+      const update = (grant: typeof old, change: object) =>
+        mongodbFence(connection).updateOne(Price, grant, { _id: id }, change, { field: 'token' })
+      expect(await update(old, { cents: 2 })).toBe('written')
+      expect(await update(next, [{ $set: { cents: 3 } }])).toBe('written')
+      await expect(update(old, { $set: { cents: 4 } })).rejects.toThrow(StaleTokenError)
+      expect(await Price.findById(id)).toMatchObject({ cents: 3 })
+    },
+  )
+
+  it('joins a transaction through `session`', async () => {
+    const [fence, prices] = [mongodbFence(h.db), named(h.db, fresh())]
+    await prices.insertOne({ _id: 'a' })
+    const failing = fence.transaction(grantOf(fresh(), 1), async (session) => {
+      await fence.updateOne(prices, next, { _id: 'a' }, { $set: { cents: 1 } }, { session })
+      await fence.updateOne(prices, old, { _id: 'a' }, { $set: { cents: 2 } }, { session })
+    })
+    await expect(failing).rejects.toThrow(StaleTokenError)
+    expect(await prices.findOne()).toEqual({ _id: 'a' })
+  })
+
+  it('rejects a model that would drop the token, an upsert, and a document instead of its model', async () => {
+    const { odm, connection } = h.mongoose()
+    const fence = mongodbFence(connection)
+    const modelOf = (fields: object) => odm.model(fresh(), new Schema(fields, { autoCreate: false, autoIndex: false }))
+    for (const fields of [{ cents: Number }, { fence: String }, { fence: { type: Number, immutable: true } }]) {
+      await expect(fence.updateOne(modelOf(fields), old, {}, {})).rejects.toThrow('add { fence: Number }')
+    }
+    const Price = modelOf({ fence: Number })
+    await expect(fence.updateOne(Price, old, {}, {}, { upsert: true } as never)).rejects.toThrow('second document')
+    await expect(fence.updateOne(new Price() as never, old, {}, {})).rejects.toMatchObject({ option: 'collection' })
+    await expect(fence.updateOne(Price.find(), old, {}, {})).rejects.toMatchObject({ option: 'collection' })
+  })
+})

@@ -1,0 +1,38 @@
+// Idempotency records in MongoDB, on a replica set of one member.
+import { expect, it } from 'vitest'
+import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
+import { mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
+import { asking, fresh, useMongodb } from '../harness.js'
+import { recordsCases } from './cases.js'
+
+const h = useMongodb()
+
+recordsCases(h)
+
+it('twelve concurrent transactions of Mongoose with one key all get the result of one run', async () => {
+  const { connection, open } = h.mongoose()
+  await open()
+  const records = mongodbRecords(connection, { collection: fresh() })
+  await records.prune()
+  let runs = 0
+  const pay = () =>
+    connection.transaction((session) =>
+      onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => ++runs),
+    )
+  expect(await Promise.all(Array.from({ length: 12 }, pay))).toEqual(Array(12).fill(1))
+  await records.close()
+})
+
+it('records in the collection of the leases are rejected, and leave the lease alone', async () => {
+  const collection = fresh()
+  const [store, records] = [mongodbStore(h.db, { collection }), mongodbRecords(h.db, { collection })]
+  await store.acquire(asking('k'))
+  const options = { key: 'k', fingerprint: 'f' }
+  await expect(once(records, options, () => 1)).rejects.toMatchObject({ permanent: true })
+  const inTransaction = h.db.client.withSession((session) =>
+    session.withTransaction(() => onceInTransaction(session, records, options, () => 1)),
+  )
+  await expect(inTransaction).rejects.toMatchObject({ permanent: true })
+  expect(await store.inspect('k')).toMatchObject({ state: 'held' })
+  await Promise.all([store.close(), records.close()])
+})

@@ -1,0 +1,33 @@
+// Runs the conformance suite. Each case has a collection for itself, since pruning is for all keys.
+import { beforeAll, describe } from 'vitest'
+import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
+import { pass } from '../../../servers/waiting.js'
+import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
+import { type Harness, SIDE_BY_SIDE } from '../harness.js'
+
+export function runMongodbConformance(name: string, h: Harness): void {
+  describe('mongodb', () => {
+    const collections = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
+    beforeAll(async () => {
+      // Pruning creates the collection and its index, which would otherwise take time from the first cases.
+      for (const collection of collections) await mongodbStore(h.db, { collection }).prune()
+    })
+    conformanceOnServer({
+      name,
+      create() {
+        const collection = collections.pop()
+        if (collection === undefined) throw new Error('more cases side by side than collections')
+        const open = () => mongodbStore(h.db, { collection })
+        const store = open()
+        return {
+          store,
+          open,
+          passMs: pass,
+          ttlMs: 4_500, // Some cases wait for half of it, and a busy machine must not use up the rest.
+          prune: () => store.prune({ olderThanMs: 0 }),
+          close: () => collections.push(collection),
+        }
+      },
+    })
+  })
+}

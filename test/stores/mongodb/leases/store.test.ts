@@ -1,0 +1,350 @@
+// What only MongoDB, its driver and Mongoose can do to leases.
+import type { Db, MongoClientOptions } from 'mongodb'
+import { describe, expect, it } from 'vitest'
+import { deferred } from '../../../../src/core/deferred.js'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import { createLeases, systemClock } from '../../../../src/index.js'
+import {
+  type MongodbDatabase,
+  type MongodbStoreOptions,
+  mongodbFence,
+  mongodbRecords,
+  mongodbStore,
+} from '../../../../src/stores/mongodb/index.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { SOAK } from '../../../runner/soak.js'
+import { MongodbServer, replicaSetUrl } from '../../../servers/mongodb.js'
+import { freePort } from '../../../servers/ports.js'
+import { pass, waitUntil } from '../../../servers/waiting.js'
+import { asking, failCommand, fresh, granted, grantOf, named, useMongodb } from '../harness.js'
+
+const h = useMongodb()
+
+function storeOn(db: MongodbDatabase, collection = fresh(), options: MongodbStoreOptions = {}) {
+  const store = mongodbStore(db, { collection, ...options })
+  h.defer(() => store.close())
+  return store
+}
+
+/** The commands that a new client sends, without those of pruning. */
+function monitored(options: MongoClientOptions = {}) {
+  const db = h.connect({ ...options, monitorCommands: true })
+  const writes: { name: string; w: unknown }[] = []
+  db.client.on('commandStarted', ({ commandName: name, command }) => {
+    if (name === 'findAndModify' || name === 'update') writes.push({ name, w: command.writeConcern?.w })
+  })
+  return { db, writes }
+}
+
+/** A database whose calls of `method` wait for `before`, as on a slow network. */
+function delaying(method: 'updateOne' | 'deleteMany', before: () => Promise<unknown>): Db {
+  const db = h.connect({ maxPoolSize: 8 })
+  const { collection } = db
+  db.collection = ((...args: Parameters<Db['collection']>) => {
+    const real = collection.apply(db, args)
+    const send = real[method].bind(real) as (...args: unknown[]) => Promise<unknown>
+    return Object.assign(real, { [method]: (...args: unknown[]) => before().then(() => send(...args)) })
+  }) as Db['collection']
+  return db
+}
+
+const all = async <T>(items: AsyncIterable<T>) => {
+  const found: T[] = []
+  for await (const item of items) found.push(item)
+  return found
+}
+
+describe("the client's options", () => {
+  it('an uncontended acquire and release are one majority write each, although the client has w: 0', async () => {
+    const { db, writes } = monitored({ w: 0 })
+    const store = storeOn(db)
+    for (const _ of [1, 2]) await store.release(await granted(store, asking('k')))
+    const pair = ['findAndModify', 'update'].map((name) => ({ name, w: 'majority' }))
+    expect(writes).toEqual([...pair, ...pair])
+  })
+
+  it.each<MongoClientOptions>([
+    { readPreference: 'secondary', maxStalenessSeconds: 90, readConcernLevel: 'linearizable', retryWrites: false },
+    { serverApi: { version: '1', strict: true }, journal: true, maxPoolSize: 1 },
+    { promoteValues: false, promoteLongs: false, ignoreUndefined: true, raw: true },
+    { useBigInt64: true, w: 0 },
+  ])('every operation works with %j', async (options) => {
+    const [db, collection] = [h.connect(options), fresh()]
+    const [store, other] = [storeOn(db, collection), storeOn(db, collection)]
+    const meta = { $secret: '$token', 'a.b': [2 ** 52] }
+    const grant = await granted(store, asking('$k.1', { meta }))
+    expect(await other.acquire(asking('$k.1'))).toMatchObject({ is: 'held', token: grant.token })
+    expect(await other.renew([grant])).toMatchObject([{ is: 'renewed' }])
+    expect(await all(other.list({ prefix: '$k.' }))).toMatchObject([{ token: grant.token, meta }])
+    expect(await store.release(grant)).toEqual({ is: 'released' })
+    expect(Math.abs(((await store.timeMs?.('k')) ?? 0) - systemClock.wallMs())).toBeLessThan(60_000)
+    expect(await store.prune({ olderThanMs: 0 })).toBe(1)
+  })
+})
+
+describe('arguments', () => {
+  it('a client, Mongoose itself, a promise and a URL are rejected with what to pass instead', () => {
+    const { odm } = h.mongoose()
+    expect(() => mongodbStore(h.db.client as never)).toThrow("pass client.db('NAME')")
+    expect(() => mongodbRecords(odm as never)).toThrow('pass mongoose.connection')
+    expect(() => mongodbFence(Promise.resolve(odm) as never)).toThrow('await it first')
+    expect(() => mongodbStore('mongodb://me:secret@db/shop' as never)).toThrow('me:***@db')
+    expect(() => mongodbStore(h.db.collection('x') as never)).toThrow('must be a Db')
+  })
+
+  it.each(['', 'a$b', 'system.users', 'a..b', 'a.', 7])('the collection %j is rejected', (collection) => {
+    expect(() => mongodbStore(h.db, { collection } as never)).toThrow('collection must be a collection name')
+  })
+})
+
+describe('Mongoose', () => {
+  it('a call waits for the connection to open, and one that has given up is never sent', async () => {
+    const { connection, open } = h.mongoose()
+    const store = storeOn(connection)
+    const early = store.acquire(asking('early'), { timeoutMs: 50 })
+    await expect(early).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('is not open') })
+    await Promise.all([granted(store, asking('waiting')), open()])
+    expect(await all(store.list())).toMatchObject([{ key: 'waiting' }])
+  })
+
+  it('a closed connection is a permanent error, until it is opened again', async () => {
+    const { connection, open } = h.mongoose()
+    await open()
+    const store = storeOn(connection)
+    const grant = await granted(store, asking('k'))
+    await connection.close()
+    await expect(store.renew([grant])).rejects.toMatchObject({ outcome: 'none', permanent: true })
+    const [outcomes] = await Promise.all([open(), store.renew([grant])].reverse())
+    expect(outcomes).toMatchObject([{ is: 'renewed' }])
+  })
+
+  it('a lease that is acquired inside a transaction does not roll back with it', async () => {
+    const { connection, open } = h.mongoose({ transactionAsyncLocalStorage: true })
+    await open()
+    const store = storeOn(connection)
+    await connection.transaction(() => granted(store, asking('k')).then(() => Promise.reject('no'))).catch(() => {})
+    expect(await store.inspect('k')).toMatchObject({ state: 'held' })
+  })
+})
+
+describe('failures', () => {
+  it.each([
+    ['a lost connection', { closeConnection: true }],
+    ['maxTimeMS', { errorCode: 50 }],
+    ['a missing majority', { writeConcernError: { code: 64, errmsg: 'waiting for replication timed out' } }],
+  ])('after %s, a write has an unknown outcome and is not repeated, and a stamp has none', async (_, data) => {
+    const appName = fresh()
+    const store = storeOn(h.connect({ appName, retryWrites: false }))
+    const grant = await granted(store, asking('k'))
+    const fail = (command: string) => failCommand(h.server, { times: 1 }, { appName, failCommands: [command], ...data })
+    h.defer(await fail('findAndModify'))
+    await expect(store.acquire(asking('other'))).rejects.toMatchObject({ outcome: 'unknown' })
+    await fail('findAndModify')
+    await expect(store.renew([grant])).rejects.toMatchObject({ outcome: 'none' })
+    await fail('update')
+    await expect(store.revoke('k', { force: true })).rejects.toMatchObject({ outcome: 'unknown' })
+  })
+
+  it('a call ends at its timeout and names the cause if no server listens', async () => {
+    const store = storeOn(h.connect({ serverSelectionTimeoutMS: 10_000 }, `mongodb://127.0.0.1:${await freePort()}/x`))
+    const failure = () => store.inspect('k', { timeoutMs: 200 }).catch((error) => error.message)
+    await waitUntil('the cause', async () => /no primary is reachable \(.*ECONNREFUSED/.test(await failure()))
+  })
+
+  it('a half-open connection delays the next step on its key only briefly, and is closed at the timeout', async () => {
+    const proxy = await tcpProxy({ port: h.server.port })
+    h.defer(() => proxy.close())
+    const stuck = deferred()
+    let calls = 0
+    const store = storeOn(delaying('updateOne', async () => (calls++ === 0 ? stuck.promise : undefined)))
+    const grant = await granted(store, asking('k'))
+    const first = store.renew([grant])
+    expect(await store.renew([grant])).toMatchObject([{ is: 'renewed' }])
+    stuck.resolve()
+    await first
+
+    const db = h.connect({ maxPoolSize: 1 }, `mongodb://127.0.0.1:${proxy.port}/test?directConnection=true`)
+    await db.command({ ping: 1 })
+    const closed = new Promise((resolve) => db.client.once('connectionClosed', resolve))
+    proxy.hang()
+    await expect(storeOn(db).acquire(asking('k'), { timeoutMs: 500 })).rejects.toThrow('did not respond')
+    await closed
+    proxy.heal()
+  })
+
+  it('a swap is not sent after the deadline', async () => {
+    const { db, writes } = monitored()
+    let lateMs = 0
+    const store = storeOn(db, fresh(), { clock: { ...systemClock, monoMs: () => systemClock.monoMs() + lateMs } })
+    const grant = await granted(store, asking('k'))
+    db.client.on('commandSucceeded', ({ commandName }) => {
+      if (commandName === 'findAndModify') lateMs = 61_000
+    })
+    await expect(store.renew([grant], { timeoutMs: 60_000 })).rejects.toMatchObject({ outcome: 'none' })
+    expect(writes.map(({ name }) => name)).not.toContain('update')
+  })
+
+  it('renewals that do not fit the timeout are postponed, and the others are reported', async () => {
+    let lateMs = 0
+    const clock = { ...systemClock, monoMs: () => systemClock.monoMs() + lateMs }
+    const slow = delaying('updateOne', async () => {
+      lateMs += 4_000
+    })
+    const store = storeOn(slow, fresh(), { clock })
+    const grants = await Promise.all(Array.from({ length: 200 }, (_, n) => granted(store, asking(`k${n}`))))
+    const outcomes = await store.renew(grants, { timeoutMs: 400_000, lateMs: 400_000 })
+    expect(outcomes[0]).toMatchObject({ is: 'renewed' })
+    expect(outcomes[199]).toMatchObject({ is: 'unknown', cause: { outcome: 'none' } })
+  })
+
+  it('the holders of a semaphore are renewed in two swaps, however many they are', async () => {
+    const { db, writes } = monitored()
+    const store = storeOn(db)
+    const grants = await Promise.all(Array.from({ length: 200 }, () => granted(store, asking('k', { limit: 200 }))))
+    writes.length = 0
+    expect((await store.renew(grants)).filter(({ is }) => is === 'renewed')).toHaveLength(200)
+    // On a stalled machine, the second swap can overtake the first, which is then repeated.
+    expect(writes.filter(({ name }) => name === 'update').length).toBeLessThan(6)
+  })
+})
+
+describe('pruning', () => {
+  it('a swap that arrives after its document was pruned does not bring back a lower token', async () => {
+    const collection = fresh()
+    const other = storeOn(h.db, collection)
+    let last: number | undefined
+    const overtake = async () => {
+      if (last !== undefined) return
+      const grant = await granted(other, asking('k'))
+      await other.release(grant)
+      await waitUntil('pruning', () => other.prune({ olderThanMs: 0 }))
+      last = grant.token
+    }
+    const late = await granted(storeOn(delaying('updateOne', overtake), collection), asking('k', { limit: 2 }))
+    expect(late.token).toBeGreaterThan(last ?? Number.NaN)
+  })
+
+  it('neither a lease of ten years nor one that is acquired during the pass is deleted', async () => {
+    const collection = fresh()
+    const store = storeOn(h.db, collection)
+    await granted(store, asking('long', { ttlMs: 10 * 365 * 86_400_000 }))
+    await store.release(await granted(store, asking('reused')))
+    const pruner = storeOn(
+      delaying('deleteMany', () => granted(store, asking('reused'))),
+      collection,
+    )
+    await waitUntil('the pass', async () => {
+      expect(await pruner.prune({ olderThanMs: 0 })).toBe(0)
+      return (await store.inspect('reused'))?.state === 'held'
+    })
+    expect(await all(store.list())).toMatchObject([{ key: 'long' }, { key: 'reused' }])
+  })
+
+  it('a key whose token is ahead of the clock is kept', async () => {
+    const collection = fresh()
+    const store = storeOn(h.db, collection)
+    await store.release(await granted(store, asking('k')))
+    const state = JSON.parse((await named(h.db, collection).findOne())?.state)
+    await named(h.db, collection).updateOne({}, { $set: { state: JSON.stringify({ ...state, token: 2 ** 52 }) } })
+    expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+    expect((await granted(store, asking('k'))).token).toBe(2 ** 52 + 1)
+  })
+
+  it('list and prune cover more keys than one page, and the first acquire of a process prunes', async () => {
+    const collection = fresh()
+    const store = storeOn(h.db, collection)
+    await store.release(await granted(store, asking('a')))
+    const model = await named(h.db, collection).findOne()
+    await named(h.db, collection).insertMany(Array.from({ length: 700 }, (_, n) => ({ ...model, _id: `b${n}` })))
+    expect(await all(store.list({ prefix: 'b', free: true }))).toHaveLength(700)
+    await granted(storeOn(h.db, collection, { retentionMs: 0 }), asking('c'))
+    await waitUntil('a pass', async () => (await named(h.db, collection).countDocuments()) < 700)
+    await store.prune({ olderThanMs: 0 })
+    expect(await all(store.list({ free: true }))).toMatchObject([{ key: 'c' }])
+  })
+
+  it('after the collection is dropped, the lease is lost, tokens rise, and the index returns', async () => {
+    const collection = fresh()
+    const store = storeOn(h.db, collection)
+    const before = await granted(store, asking('k'))
+    await store.prune()
+    await h.db.dropCollection(collection)
+    expect(await store.release(before)).toMatchObject({ is: 'lost' })
+    expect((await granted(store, asking('k'))).token).toBeGreaterThan(before.token)
+    await store.prune()
+    expect(await h.db.collection(collection).indexExists('stamp_1')).toBe(true)
+  })
+})
+
+describe('a wrong collection', () => {
+  const permanent = (text: string) => ({ permanent: true, outcome: 'none', message: expect.stringContaining(text) })
+
+  it('with a collation that ignores case is rejected by the store and by the fence', async () => {
+    const collection = fresh()
+    await h.db.createCollection(collection, { collation: { locale: 'en', strength: 2 } })
+    const store = storeOn(h.db, collection)
+    await granted(store, asking('Job'))
+    await expect(store.acquire(asking('job'))).rejects.toMatchObject(permanent('has a collation'))
+    await mongodbFence(h.db, { collection }).transaction(grantOf('Job', 1))
+    await expect(mongodbFence(h.db, { collection }).transaction(grantOf('job', 2))).rejects.toThrow('has a collation')
+  })
+
+  it("with the application's documents keeps them as they are", async () => {
+    const collection = fresh()
+    const theirs = { _id: 'k', stamp: new Date(0), email: null }
+    await named(h.db, collection).insertOne(theirs)
+    await named(h.db, collection).createIndex({ email: 1 }, { unique: true })
+    const store = storeOn(h.db, collection)
+    await expect(store.acquire(asking('k'))).rejects.toMatchObject(permanent('Holdfast did not write'))
+    await expect(store.inspect('k')).rejects.toMatchObject(permanent('Holdfast did not write'))
+    await expect(store.acquire(asking('new'))).rejects.toMatchObject(permanent('has a unique index'))
+    expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+    expect(await named(h.db, collection).find().toArray()).toEqual([theirs])
+  })
+})
+
+it('a standalone server has leases and updateOne, and transactions say that they need a replica set', async () => {
+  const server = await MongodbServer.standalone()
+  h.defer(() => server.stop())
+  const db = h.connect({}, server.url)
+  const [store, fence, records] = [storeOn(db), mongodbFence(db), mongodbRecords(db)]
+  const grant = await granted(store, asking('k'))
+  await named(db, 'prices').insertOne({ _id: 'a' })
+  expect(await fence.updateOne(named(db, 'prices'), grant, { _id: 'a' }, { $set: { cents: 1 } })).toBe('written')
+  await expect(fence.transaction(grant)).rejects.toThrow('needs a replica set')
+  for (const join of [
+    (session: never) => fence.admit(session, grant),
+    (session: never) => onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => 1),
+  ]) {
+    const joining = db.client.withSession((session) => session.withTransaction(async () => join(session as never)))
+    await expect(joining).rejects.toThrow('needs a replica set')
+  }
+})
+
+if (SOAK) {
+  it('on a sharded cluster, a router whose clock is two hours ahead neither grants nor prunes a held key', async () => {
+    const [router, shard] = await MongodbServer.sharded()
+    h.defer(() => Promise.all([router.stop(), shard.stop()]))
+    const db = h.connect({}, router.url)
+    const store = storeOn(db)
+    const grant = await granted(store, asking('k'))
+    await mongodbFence(db).transaction(grant)
+    router.step(7_200)
+    await waitUntil('the step', async () => ((await store.timeMs?.('k')) ?? 0) > systemClock.wallMs() + 3_600_000)
+    expect(await store.acquire(asking('k'))).toMatchObject({ is: 'held' })
+    expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+    expect(await store.renew([grant])).toMatchObject([{ is: 'renewed' }])
+    expect(await store.inspect('k')).toMatchObject({ state: 'held' })
+  })
+
+  it('one process keeps 1,000 leases with the default ttl, on three members', async () => {
+    const members = await MongodbServer.replicaSet([{}, { priority: 0 }, { priority: 0 }])
+    h.defer(() => Promise.all(members.map((member) => member.stop())))
+    const leases = createLeases({ store: mongodbStore(h.connect({}, replicaSetUrl(members))), onEvent() {} })
+    h.defer(() => leases.close())
+    const held = await Promise.all(Array.from({ length: 1_000 }, (_, n) => leases.acquire(`k${n}`, { waitMs: 60_000 })))
+    await pass(50_000)
+    expect(held.filter((lease) => !lease.held)).toHaveLength(0)
+    await Promise.all(held.map((lease) => lease.release()))
+  })
+}
