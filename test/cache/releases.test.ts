@@ -2,8 +2,8 @@
 import { expect, it } from 'vitest'
 import { formatEntry, parseEntry } from '../../src/cache/backend/entry.js'
 import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
-import type { CacheTypes, NamespaceOptions } from '../../src/cache/index.js'
 import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
+import type { CacheTypes, NamespaceOptions } from '../../src/cache/types.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { openCache } from './helpers.js'
 
