@@ -48,13 +48,15 @@ export class Operator {
 
   async forget(name: string): Promise<boolean> {
     const { context } = this.#host
-    await this.#begin(name)
+    this.#host.checkKey(name)
     if (context.taskKinds.kindOf(name) !== 'lease') throw inUse(name, context.holder)
     const records = new Map<string, LeaseRecord>()
     for (const key of REGISTER_SUFFIXES.map((suffix) => name + suffix)) {
       const record = await this.#read(key)
       if (record?.state === 'held' && isRegister(key, record)) records.set(key, record)
     }
+    if (records.size === 0) return false
+    await this.#measureClock(name)
     await this.#checkUnused(name, records)
     if (records.has(name + PROGRESS_SUFFIX)) {
       const control = await this.#askForUsers(name)
@@ -65,13 +67,13 @@ export class Operator {
       // A write since the record was read can only come from a process that uses the task.
       if (record && !(await this.#register(key).delete(record, this.#patience()))) throw inUse(name, 'another process')
     }
-    return records.size > 0
+    return true
   }
 
   async #checkUnused(name: string, records: ReadonlyMap<string, LeaseRecord>): Promise<void> {
     const count = partitionCount(name, (key) => records.get(key))
     const suffixes = count === 0 ? [''] : ['#members', ...Array.from({ length: count }, (_, number) => `#${number}`)]
-    if (records.size > 0) for (const suffix of suffixes) await this.#checkFree(name, name + suffix)
+    for (const suffix of suffixes) await this.#checkFree(name, name + suffix)
     // A candidate that has failed neither holds the key nor waits for it during its pause.
     const [term] = parseTerms(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.terms ?? []
     const endedMs = term?.ending === 'stopped' ? undefined : term?.endedAt
@@ -105,10 +107,11 @@ export class Operator {
 
   /** `change` returns the fields to set, or false if there is nothing to do. */
   async #control(name: string, change: (control: Control, nowMs: number) => Control | false): Promise<boolean> {
-    await this.#begin(name)
+    this.#host.checkKey(name)
     const progress = await this.#read(name + PROGRESS_SUFFIX)
     if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress))
       throw new InvalidArgumentError('name', name, 'must be a schedule that a process has started on this store')
+    await this.#measureClock(name)
     const key = name + CONTROL_SUFFIX
     const written = await this.#register(key).update((record) => {
       if (record !== undefined && !isRegister(key, record)) throw new LeaseHeldError(key, record, 0)
@@ -119,11 +122,8 @@ export class Operator {
     return written !== undefined
   }
 
-  async #begin(name: string): Promise<void> {
-    const { context, checkKey } = this.#host
-    checkKey(name)
-    if (context.closed) throw new ClosedError()
-    await this.#calendar.measure(context.prefix + name, this.#times)
+  #measureClock(name: string): Promise<void> {
+    return this.#calendar.measure(this.#host.context.prefix + name, this.#times)
   }
 
   async #read(key: string): Promise<LeaseRecord | null> {

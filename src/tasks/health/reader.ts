@@ -95,18 +95,21 @@ export class FactsReader {
 
   /** Returns the time at which the listing began. */
   async #list(options: ReadOptions, records: Map<string, LeaseRecord>, ended: AbortSignal): Promise<number> {
-    const { store, prefix } = this.#context
-    await this.#calendar.measure(prefix + PROBE_KEY, { callTimeoutMs: CALL_TIMEOUT_MS, lateMs: 0 })
-    const nowMs = this.#calendar.now()
+    const { store, prefix, timeline } = this.#context
+    const startMs = timeline.now()
+    let register: string | undefined
     const listing = store.list({ prefix: prefix + (options.prefix ?? ''), free: options.free === true })
     for await (const listed of listing) {
       if (ended.aborted) break
       const record = prefix === '' ? listed : { ...listed, key: listed.key.slice(prefix.length) }
       if (record.key === '') continue
       records.set(record.key, record)
+      if (isRegister(record.key, record)) register = listed.key
       options.onRecord?.(record)
     }
-    return nowMs
+    // Only tasks store times. Without one, the store's clock is left alone: an older NATS tells it only after a write.
+    if (register !== undefined) await this.#calendar.measure(register, { callTimeoutMs: SILENCE_MS, lateMs: 0 })
+    return Math.round(this.#calendar.now() - (timeline.now() - startMs))
   }
 
   async #probe(records: ReadonlyMap<string, LeaseRecord>, signal: AbortSignal): Promise<void> {
