@@ -214,6 +214,8 @@ export interface LeaseRecord {
    * last.
    */
   readonly holders?: readonly HolderRecord[]
+  /** As in `Refused`: the key counts as held, but its holder seems to be gone. For monitoring only. */
+  readonly looksAbandoned?: boolean
 }
 
 /** One holder of a key that is held with a `limit` above 1. */

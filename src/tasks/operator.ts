@@ -9,7 +9,7 @@ import type { LeaseRecord } from '../protocol/contract.js'
 import { PAUSE_MS_MAX } from './backoff.js'
 import { CasRegister, fitsStore } from './cas-register.js'
 import { parseTerms, TERMS_SUFFIX } from './election/terms.js'
-import { isRegister, partitionCount } from './health/records.js'
+import { held, isRegister, partitionCount } from './health/records.js'
 import { Calendar } from './schedule/calendar.js'
 import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
@@ -82,7 +82,7 @@ export class Operator {
 
   async #checkFree(name: string, key: string): Promise<void> {
     const record = await this.#read(key)
-    const user = record?.state === 'held' ? record : record?.waiters[0]
+    const user = held(record) ?? record?.waiters[0]
     if (user !== undefined) throw inUse(name, user.holder)
   }
 

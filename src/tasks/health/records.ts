@@ -18,8 +18,9 @@ export const LATE_SHARE = 0.25
 
 export const CRASHED = 'its process died, or could not record the end'
 
-const held = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
-  record?.state === 'held' ? record : undefined
+/** The record, if its key has a live holder. */
+export const held = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
+  record?.state === 'held' && record.looksAbandoned !== true ? record : undefined
 
 /**
  * Whether a record holds the state of a task, and is no lock. An application can use the same key for a lock, so the

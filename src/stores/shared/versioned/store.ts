@@ -193,12 +193,27 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
    * more than a ttl away from the current time, in either direction. This machine's clock is checked first. If the
    * record looks abandoned by that clock, the check is repeated with the server's clock.
    */
-  async function looksAbandoned(key: string, { record, writtenAtMs }: Versioned): Promise<boolean> {
+  async function looksAbandoned(
+    key: string,
+    { record, writtenAtMs }: Versioned,
+    timeMs = serverTimeMs,
+  ): Promise<boolean> {
     const { ttlMs, keptUntilMs } = record
     if (writtenAtMs === undefined || keptUntilMs !== undefined || heartbeats.hasBeatWithin(key, ttlMs)) return false
     const isOldAt = (wallMs: number) => Math.abs(wallMs - writtenAtMs) > ttlMs
     if (!isOldAt(clock.wallMs())) return false
-    return isOldAt((await records.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs())
+    return isOldAt(await timeMs())
+  }
+
+  async function serverTimeMs(): Promise<number> {
+    return (await records.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs()
+  }
+
+  /** A process that reads only once never sees a lease expire, so the record says if its holder seems to be gone. */
+  async function shown(key: string, read: Read | null, timeMs = serverTimeMs): Promise<LeaseRecord | null> {
+    const record = protocol.record(key, stateNow(key, read), clock.monoMs())
+    if (read === null || record?.state !== 'held') return record
+    return (await looksAbandoned(key, read, timeMs)) ? { ...record, looksAbandoned: true } : record
   }
 
   async function renewOne(
@@ -261,15 +276,16 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
 
     async inspect(key, call) {
       checkOpen()
-      const read = remember(key, await records.read(key, call))
-      return protocol.record(key, stateNow(key, read), clock.monoMs())
+      return shown(key, remember(key, await records.read(key, call)))
     },
 
     async *list({ prefix = '', free = false } = {}) {
       checkOpen()
       const found: LeaseRecord[] = []
+      let listedAtMs: Promise<number> | undefined
+      const timeMs = () => (listedAtMs ??= serverTimeMs())
       for await (const { key, read } of records.list(prefix)) {
-        const record = protocol.record(key, stateNow(key, read), clock.monoMs())
+        const record = await shown(key, read, timeMs)
         if (record !== null && (free || record.state === 'held')) found.push(record)
       }
       yield* found.sort((a, b) => byText(a.key, b.key))

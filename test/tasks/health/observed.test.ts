@@ -1,0 +1,37 @@
+// On a store without a clock, a new process counts every lease as held for a whole ttl. A check must not.
+import { expect, it } from 'vitest'
+import { createLeases } from '../../../src/index.js'
+import { type KubernetesLeases, kubernetesStore } from '../../../src/stores/kubernetes/index.js'
+import { problemsOf } from '../../../src/tasks/health/problems.js'
+import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { faultyStore } from '../../../src/testing/index.js'
+import { virtualApi } from '../../stores/kubernetes/virtual.js'
+import { untilAborted } from '../cluster.js'
+import { contextOf, MINUTE } from './world.js'
+
+it('on Kubernetes, a new process finds that the last leader has died, and can forget the election', async () => {
+  const { clock, api, objects } = virtualApi()
+  const names = new Set<string>()
+  const listing: KubernetesLeases = {
+    ...api,
+    async createNamespacedLease(request) {
+      const created = await api.createNamespacedLease(request)
+      names.add(String(request.body.metadata?.name))
+      return created
+    },
+    listNamespacedLease: async () => ({ items: Array.from(names, (name) => objects.read(name)) }),
+  }
+  const open = () => kubernetesStore(listing, { namespace: 'app', clock })
+  const newClient = () => createLeases({ store: open(), clock })
+  const check = async () =>
+    problemsOf(await clock.advanceUntil(new FactsReader(contextOf({ leases: newClient() })).read()))
+  const network = faultyStore(open(), { clock })
+  createLeases({ store: network, clock, onEvent() {} }).elect('mailer', untilAborted)
+  await clock.advance(2 * MINUTE)
+  expect(await check()).toEqual([])
+  network.hang()
+  await clock.advance(MINUTE)
+  expect(await check()).toMatchObject([{ name: 'No leader', key: 'mailer' }])
+  expect(await clock.advanceUntil(newClient().forget('mailer'))).toBe(true)
+  expect(await check()).toEqual([])
+})
