@@ -21,7 +21,7 @@ class Count {
 }
 
 interface Release extends Pick<NamespaceOptions<number, never>, 'shapeVersion' | 'codec' | 'loadTimeoutMs'> {
-  /** The name of the value's only field. A value of another shape would be saved as null, which the table rejects. */
+  /** The name of the value's only field. A value of another shape would be saved as 99. */
   readonly field?: string
   readonly types?: CacheOptions['types']
   readonly everyMs?: number
@@ -43,7 +43,7 @@ function start(
       for (const [id, value] of entries) {
         await tx.query(
           'with log as (insert into saved (id, n) values ($1, $2)) update items set n = $2 where id = $1',
-          [id, value[field]],
+          [id, value[field] ?? 99],
         )
       }
     },
