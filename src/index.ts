@@ -6,8 +6,10 @@ export type {
   LastRun,
   LeaseInfo,
   ListLeasesOptions,
+  RecordedRun,
   RevokeOptions,
   RunOutcome,
+  ScheduleDetails,
   ScheduleInfo,
 } from './client/inspect.js'
 export type { Lease, LeaseSet, Released } from './client/lease.js'

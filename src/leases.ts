@@ -144,7 +144,7 @@ class ClientWithTasks extends Client implements OperatorClient {
     if (context.closed) throw new ClosedError()
     const records = listRecords(context, options, settings(undefined).callTimeoutMs)
     for await (const { key, record, schedule } of withoutRegisters(records, options?.prefix ?? '')) {
-      yield { ...infoOf(context, key, record), ...(schedule && { schedule }) }
+      yield { ...infoOf(context, key, record), ...schedule }
     }
   }
 

@@ -20,6 +20,8 @@ export interface LeaseInfo {
   readonly stopping: boolean
   /** The last and the next run, if the key is the name of a schedule. */
   readonly schedule?: ScheduleInfo
+  /** The pattern, the past runs, and a pause or a request, if the key is the name of a schedule. */
+  readonly scheduleDetails?: ScheduleDetails
 }
 
 /** The record of a schedule. The fields are undefined if an earlier version of Holdfast wrote the record. */
@@ -31,19 +33,23 @@ export interface ScheduleInfo {
    * `lastRun` was still going when the run came due.
    */
   readonly nextRun: Date | undefined
+}
+
+/** How a schedule is doing. */
+export interface ScheduleDetails {
   /** The cron pattern, or an interval such as `every 5 min`. */
-  readonly pattern?: string | undefined
-  readonly timezone?: string | undefined
-  /** The last ten runs, starting with `lastRun`. */
-  readonly runs?: readonly LastRun[]
+  readonly pattern: string | undefined
+  readonly timezone: string | undefined
+  /** The last ten runs, newest first. */
+  readonly runs: readonly RecordedRun[]
   /** When the last successful run ended. */
-  readonly lastSuccess?: Date | undefined
+  readonly lastSuccess: Date | undefined
   /** The runs that have failed since then. A run that a shutdown interrupted is not counted. */
-  readonly failuresInARow?: number
+  readonly failuresInARow: number
   /** Set during a pause. */
-  readonly pausedAt?: Date | undefined
+  readonly pausedAt: Date | undefined
   /** Set while a request of `runNow` waits for a process. */
-  readonly requestedAt?: Date | undefined
+  readonly requestedAt: Date | undefined
 }
 
 /** How a scheduled run ended. */
@@ -59,10 +65,14 @@ export interface LastRun {
   readonly holder: string
   /** Undefined while the run is going. */
   readonly outcome: RunOutcome | undefined
+}
+
+/** One of the last runs of a scheduled job. */
+export interface RecordedRun extends LastRun {
   /** The class and the first line of the error, or why the run was interrupted. */
-  readonly error?: string | undefined
-  /** Set if `runNow` requested the run. */
-  readonly requested?: true | undefined
+  readonly error: string | undefined
+  /** Whether `runNow` requested the run. */
+  readonly requested: boolean
 }
 
 /** A process that holds a key. */

@@ -1,7 +1,7 @@
 // Shows schedules in `inspect` and `list`, and hides the registers of tasks. A register is a long-lived lease whose
 // `meta` holds a value that the task's processes share.
 import type { Context } from '../client/context.js'
-import { infoOf, inspectRecord, type LeaseInfo, type ScheduleInfo } from '../client/inspect.js'
+import { infoOf, inspectRecord, type LeaseInfo } from '../client/inspect.js'
 import { storedNumber } from '../client/task-kinds.js'
 import { byText } from '../core/keys.js'
 import type { CallTimes } from '../core/repeats.js'
@@ -13,8 +13,11 @@ import { PROGRESS_SUFFIX } from './schedule/progress.js'
 
 const dateOf = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
 
+/** The fields that a `LeaseInfo` has for a schedule. */
+export type ScheduleFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDetails'>>
+
 /** Describes the scheduled job `name`. Returns undefined if there is none. */
-export function scheduleInfoOf(name: string, records: Records): ScheduleInfo | undefined {
+export function scheduleInfoOf(name: string, records: Records): ScheduleFields | undefined {
   const facts = scheduleFactsOf(name, records)
   if (facts === undefined) return undefined
   const runs = facts.runs.map(({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested }) => ({
@@ -24,11 +27,10 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleInfo | u
     holder,
     outcome: outcome === 'running' ? undefined : outcome,
     error,
-    requested: isRequested || undefined,
+    requested: isRequested,
   }))
-  return {
-    lastRun: runs[0],
-    nextRun: dateOf(facts.nextMs),
+  const [lastRun] = runs.map(({ error: _, requested: __, ...run }) => run)
+  const scheduleDetails = {
     pattern: facts.pattern,
     timezone: facts.timezone,
     runs,
@@ -37,6 +39,7 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleInfo | u
     pausedAt: dateOf(facts.pausedMs),
     requestedAt: dateOf(facts.requestedMs),
   }
+  return { schedule: { lastRun, nextRun: dateOf(facts.nextMs) }, scheduleDetails }
 }
 
 export async function inspectWithSchedule(context: Context, key: string, times: CallTimes): Promise<LeaseInfo> {
@@ -47,14 +50,14 @@ export async function inspectWithSchedule(context: Context, key: string, times: 
   await Promise.all([read(key), read(key + PROGRESS_SUFFIX)])
   if (records.get(key + PROGRESS_SUFFIX)) await read(key + CONTROL_SUFFIX).catch(unlessDenied)
   const schedule = scheduleInfoOf(key, (each) => records.get(each))
-  return { ...infoOf(context, key, records.get(key) ?? null), ...(schedule && { schedule }) }
+  return { ...infoOf(context, key, records.get(key) ?? null), ...schedule }
 }
 
 /** A key of a listing. `record` is null for a schedule that is not running. */
 export interface Listed {
   readonly key: string
   readonly record: LeaseRecord | null
-  readonly schedule?: ScheduleInfo
+  readonly schedule?: ScheduleFields
   /**
    * True for the key of a partition (`name#3`), and for the key that lists the participating processes
    * (`name#members`).

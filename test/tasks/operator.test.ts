@@ -26,7 +26,7 @@ function worker(everyMs: number, runMs = SECOND, options: ScheduleOptions = {}, 
   return node
 }
 
-const shown = async () => (await world.finish(world.observer.leases.inspect('job'))).schedule
+const shown = async () => (await world.finish(world.observer.leases.inspect('job'))).scheduleDetails
 const minutes = () => starts.map((ms) => Math.round((10 * ms) / MINUTE) / 10)
 
 describe('runNow', () => {
@@ -39,7 +39,7 @@ describe('runNow', () => {
     expect(minutes()).toEqual([1, 10])
     expect(await shown()).toMatchObject({
       requestedAt: undefined,
-      runs: [{ requested: undefined }, { requested: true }],
+      runs: [{ requested: false }, { requested: true }],
     })
   })
 
@@ -49,7 +49,7 @@ describe('runNow', () => {
     await world.act('runNow')
     await world.advanceTo(8.5 * MINUTE)
     expect([minutes(), mostRunning]).toEqual([[3, 3.5, 6], 1])
-    expect((await shown())?.runs?.map(({ outcome }) => outcome)).toEqual(['ok', 'ok', 'ok'])
+    expect((await shown())?.runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok', 'ok'])
     expect([...world.events('run-skipped'), ...world.events('run-interrupted')]).toEqual([])
   })
 

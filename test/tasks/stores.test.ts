@@ -9,7 +9,7 @@ import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases, type LeaseClient, type LeaseStore, systemClock } from '../../src/index.js'
+import { createLeases, type LeaseClient, type LeaseStore, type OperatorClient, systemClock } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -118,7 +118,7 @@ const TIME_ERRORS_MS: Record<string, number> = {
 const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql', 'mongodb']
 
 describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
-  let clients: LeaseClient[]
+  let clients: OperatorClient[]
   let firstStore: LeaseStore
   beforeAll(async () => {
     const open = await start()
@@ -182,9 +182,38 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const task = a.schedule('shown', 200, (run) => run.markDone())
     await waitUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
     await task.stop()
+    // An acquire that was under way at the stop is withdrawn in the background.
+    await waitUntil('a free key', async () => (await b.inspect('shown')).holders.length === 0)
     const listed = []
     for await (const info of b.list({ prefix: 'shown' })) listed.push(info)
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
+  })
+
+  it('ten failed runs fit in the record, and a paused schedule serves one request', async () => {
+    const [a, b] = clients as [OperatorClient, OperatorClient]
+    const shown = async () => (await b.inspect('failing')).scheduleDetails
+    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
+    const failing = leases.schedule('failing', 20, () => Promise.reject(new Error('"€\0\ud800'.repeat(999))))
+    await waitUntil('ten runs', async () => (await shown())?.runs.length === 10)
+    await failing.stop()
+    expect([await b.pause('failing'), await b.runNow('failing')]).toEqual([true, true])
+    const times: Date[] = []
+    const { requestedAt } = (await shown()) ?? {}
+    const task = a.schedule('failing', 20, (run) => times.push(run.scheduledFor))
+    await waitUntil('a success', async () => (await shown())?.failuresInARow === 0)
+    await task.stop()
+    expect(times).toEqual([requestedAt])
+  })
+
+  it('an election records its term, and can be forgotten', async () => {
+    const [a, b] = clients as [OperatorClient, OperatorClient]
+    const record = () => firstStore.inspect('app/retired#terms')
+    const task = a.elect('retired', untilAborted)
+    await waitUntil('the term', async () => Object((await record())?.meta).terms?.length === 1)
+    await task.stop()
+    await waitUntil('its end', async () => Object((await record())?.meta).terms[0].ending === 'stopped')
+    expect(await b.forget('retired')).toBe(true)
+    expect((await record())?.state).not.toBe('held')
   })
 
   it('a list of keys is held together, and released together', async () => {

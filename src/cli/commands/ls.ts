@@ -63,7 +63,7 @@ const NO_RECORD = {
 const asJson = ({ key, record, schedule }: Listed, problems: readonly Problem[]): object => ({
   key,
   ...(record === null ? NO_RECORD : recordAsJson(record)),
-  schedule,
+  ...schedule,
   problems: problems.filter((problem) => problem.key === key),
 })
 

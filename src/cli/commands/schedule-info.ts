@@ -1,15 +1,16 @@
 // Formats the runs of a schedule and the terms of an election, for `ls` and `show`.
-import type { LastRun, ScheduleInfo } from '../../index.js'
+import type { LastRun, RecordedRun } from '../../index.js'
 import type { TermFacts } from '../../tasks/health/facts.js'
 import { duration } from '../../tasks/health/words.js'
+import type { ScheduleFields } from '../../tasks/inspect.js'
 import { ON_TIME_MS } from '../../tasks/schedule/progress.js'
 import { printable, roughDuration, shownName, table } from '../text.js'
 
 /** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
-export function scheduleCells(schedule: ScheduleInfo, nowMs: number): string[] {
-  return [...runCells(schedule.lastRun), nextOf(schedule, nowMs)]
+export function scheduleCells(fields: ScheduleFields, nowMs: number): string[] {
+  return [...runCells(fields.schedule.lastRun), nextOf(fields, nowMs)]
 }
 
 function runCells(lastRun: LastRun | undefined): string[] {
@@ -22,14 +23,17 @@ function runCells(lastRun: LastRun | undefined): string[] {
   ]
 }
 
-function nextOf({ nextRun, pausedAt, requestedAt }: ScheduleInfo, nowMs: number): string {
+function nextOf(
+  { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt } }: ScheduleFields,
+  nowMs: number,
+): string {
   const age = (date: Date): string => duration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_MS
   const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? ' (overdue)' : ''}`
   return requestedAt ? `${next}; a requested run has waited ${age(requestedAt)}` : next
 }
 
-export function runsTable(runs: readonly LastRun[]): string {
+export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
     const [time, ...cells] = runCells(run)
     return [`${time}${run.requested ? ' (requested)' : ''}`, ...cells, printable(run.error ?? '')]

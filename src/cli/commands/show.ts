@@ -1,10 +1,10 @@
 // `holdfast show KEY`: prints the holders and waiters of a key, the runs of a schedule, the terms of an election, or
 // the owners of partitions.
 import type { Command } from 'commander'
-import type { LeaseRecord, ScheduleInfo } from '../../index.js'
+import type { LeaseRecord } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
 import { taskFactsOf } from '../../tasks/health/records.js'
-import { scheduleInfoOf } from '../../tasks/inspect.js'
+import { type ScheduleFields, scheduleInfoOf } from '../../tasks/inspect.js'
 import { CliError, EXIT } from '../exit.js'
 import { jsonText, printable, quote, roughDuration, shownName } from '../text.js'
 import { checkKey } from './key.js'
@@ -34,7 +34,7 @@ export function addShow(program: Command): void {
     if (!record && !owners && !schedule && !terms)
       throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
     if (options.json) {
-      process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, schedule, terms }))
+      process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, ...schedule, terms }))
       return
     }
     const lines: Line[] = [['key', shownName(key)]]
@@ -42,15 +42,16 @@ export function addShow(program: Command): void {
     if (schedule) lines.push(...scheduleLines(schedule, nowMs))
     if (owners) lines.push(...partitionLines(owners))
     process.stdout.write(lines.map(([name, value]) => `${name.padEnd(12)} ${value}\n`).join(''))
-    if (schedule?.runs?.length) process.stdout.write(`\n${runsTable(schedule.runs)}`)
+    const { runs = [] } = schedule?.scheduleDetails ?? {}
+    if (runs.length > 0) process.stdout.write(`\n${runsTable(runs)}`)
     if (terms?.length) process.stdout.write(`\n${termsTable(terms)}`)
   })
 }
 
 type Line = [name: string, value: string]
 
-function scheduleLines(schedule: ScheduleInfo, nowMs: number): Line[] {
-  const { pattern = '-', timezone, lastSuccess, failuresInARow } = schedule
+function scheduleLines(schedule: ScheduleFields, nowMs: number): Line[] {
+  const { pattern = '-', timezone, lastSuccess, failuresInARow } = schedule.scheduleDetails
   return [
     ['schedule', printable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
     ['last success', timeOf(lastSuccess)],

@@ -38,16 +38,14 @@ function worker(
 
 it('inspect shows the next run of a new job, then the run that is going, then its outcome', async () => {
   const { name } = worker(lasting(5_000))
-  const rest = { pattern: 'every 1 min', failuresInARow: 0 }
   await advanceTo(0.5)
-  expect(await shown()).toEqual({ ...rest, runs: [], nextRun: new Date(MIDNIGHT + MINUTE) })
+  expect(await shown()).toEqual({ lastRun: undefined, nextRun: new Date(MIDNIGHT + MINUTE) })
   await advanceTo(1.05)
   const run = { scheduledFor: new Date(MIDNIGHT + MINUTE), startedAt: expect.any(Date), holder: name }
   const nextRun = new Date(MIDNIGHT + 2 * MINUTE)
-  expect(await shown()).toEqual({ ...rest, lastRun: run, runs: [run], nextRun })
+  expect(await shown()).toEqual({ lastRun: run, nextRun })
   await advanceTo(1.5)
-  const lastRun = { ...run, durationMs: 5_000, outcome: 'ok' }
-  expect(await shown()).toEqual({ ...rest, lastRun, runs: [lastRun], lastSuccess: expect.any(Date), nextRun })
+  expect(await shown()).toEqual({ lastRun: { ...run, durationMs: 5_000, outcome: 'ok' }, nextRun })
 })
 
 it("list shows a stopped schedule under its name, in order, and keeps the user's keys of the same form", async () => {
