@@ -10,6 +10,8 @@ import type { Loader, Target } from './loader.js'
 interface Source<Key> {
   readonly loadTimeoutMs: number
   readonly stats: Record<'loads' | 'failedLoads' | 'loadMs', number>
+  /** The metrics count a load when it has ended. */
+  runningLoads: number
   timeoutError(targets: readonly Target<Key>[], where?: 'transaction' | 'queue'): Error
 }
 
@@ -84,6 +86,7 @@ export class Loads<Key extends CacheKey, Value> {
         loader.run(targets, controller.signal).then(resolve, fail)
       })
     source.stats.loads++
+    source.runningLoads++
     try {
       const values = await (hasEventual ? runAsLoader(run) : run())
       this.#successes++
@@ -94,6 +97,7 @@ export class Loads<Key extends CacheKey, Value> {
       throw error
     } finally {
       timer.cancel()
+      source.runningLoads--
       source.stats.loadMs += time.now() - startMs
     }
   }

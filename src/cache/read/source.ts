@@ -63,7 +63,7 @@ export class Source<Key extends CacheKey, Value> {
   /** Set if the namespace has a `verifyRate`. */
   verifier: { onHit(key: Key): void } | undefined
   readonly #context: Context
-  #runningLoads = 0
+  runningLoads = 0
 
   constructor(context: Context, namespace: string, options: NamespaceOptions<Key, Value>) {
     this.#context = context
@@ -87,7 +87,7 @@ export class Source<Key extends CacheKey, Value> {
   }
 
   readings(): Reading[] {
-    return [{ is: 'stats', name: this.namespace, stats: this.stats, runningLoads: this.#runningLoads }]
+    return [{ is: 'stats', name: this.namespace, stats: this.stats, runningLoads: this.runningLoads }]
   }
 
   /** If the key is an object, it is copied, because the caller may change the object before the loader gets it. */
