@@ -61,7 +61,7 @@ const rows: readonly Row[] = [
     id: 'mongodb',
     title: 'MongoDB',
     can: mongodbCapabilities,
-    costs: 'one majority write; one more write for a renewal or a contended key',
+    costs: 'one majority write, shared by up to 50 renewals; two writes for a contended key',
   },
   {
     id: 'etcd',

@@ -1,15 +1,22 @@
-// Acquires and releases an uncontended key in one round trip each, instead of two.
+// Acquires, renews and releases an uncontended key with one write each, instead of two.
 import type { Random } from '../../../core/random.js'
-import type { AcquireRequest, Granted, Refused, ReleaseOutcome } from '../../../protocol/contract.js'
+import type {
+  AcquireRequest,
+  Granted,
+  Refused,
+  ReleaseOutcome,
+  RenewOutcome,
+  RenewRequest,
+} from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { Documents, type Snapshot, UPSERT } from '../driver/documents.js'
 import type { MongodbDriver, Request } from '../driver/driver.js'
 import { codeOf, DUPLICATE_KEY } from '../driver/failure.js'
-import { applyRequest, LAYOUT } from './layout.js'
+import { applyRequest, LAYOUT, type StoredRequest } from './layout.js'
 
 /** A lease without waiters, which certainly has not expired before `untilMs` on the local clock. */
-interface Releasable {
+interface Uncontended {
   readonly snapshot: Snapshot<protocol.KeyState>
   readonly untilMs: number
 }
@@ -18,7 +25,7 @@ export class FastPath {
   readonly documents: Documents<protocol.KeyState>
   readonly #random: Random
   /** The keys that were busy when this process last saw them. */
-  readonly #busy = new BoundedMap<Releasable | null>(10_000)
+  readonly #busy = new BoundedMap<Uncontended | null>(10_000)
 
   constructor(driver: MongodbDriver, random: Random) {
     this.documents = new Documents(driver, { ...LAYOUT, onSettled: this.#remember.bind(this) }, random)
@@ -27,26 +34,59 @@ export class FastPath {
 
   /** Returns undefined if the acquire needs a whole step. */
   async acquire(asked: AcquireRequest, request: Request): Promise<protocol.Step<Granted | Refused> | undefined> {
-    const { key, claim, holder, ttlMs, meta, limit = 1, replaces } = asked
+    const { key, claim, holder, ttlMs, meta = null, limit = 1, replaces } = asked
     if (limit > 1 || replaces !== undefined || this.#busy.has(key)) return undefined
     const { driver } = this.documents
     const sentMs = driver.clock.monoMs()
     const filter = { _id: key, format: LAYOUT.format, busy: { $ne: true }, lastEnded: { $ne: claim } }
-    const update = {
-      $set: { busy: true, version: this.#random.claim(), request: JSON.stringify({ claim, holder, ttlMs, meta }) },
-      $currentDate: { stamp: true, requestedAt: true },
-    }
+    const update = storing({ acquire: { claim, holder, ttlMs, meta } }, { version: this.#random.claim() })
     try {
       const document = await driver.send({ ...request, writes: true }, (collection, limits) =>
         collection.findOneAndUpdate(filter, update, { ...UPSERT, ...limits }),
       )
       this.#remember(key, this.documents.snapshotOf(key, document), sentMs)
-      return applyRequest(document)
+      return applyRequest(document) as protocol.Step<Granted | Refused>
     } catch (error) {
       // If the key is busy, the filter matches nothing, and the upsert collides with the key's document.
       if (codeOf(error) === DUPLICATE_KEY) return undefined
       throw error
     }
+  }
+
+  canRenew({ key, claim, last }: RenewRequest): boolean {
+    return last !== true && this.#busy.get(key)?.snapshot.state.claim === claim
+  }
+
+  /**
+   * Stores the renewals in one command, each on its remembered version, and reads the documents back. A lease is
+   * missing from the result if its document had another version.
+   */
+  async renew(leases: readonly RenewRequest[], request: Request): Promise<Map<RenewRequest, RenewOutcome>> {
+    const { documents } = this
+    const sentMs = documents.driver.clock.monoMs()
+    const version = this.#random.claim()
+    const sent = new Map<string, RenewRequest>()
+    const operations = leases.flatMap((lease) => {
+      const { key, claim, ttlMs } = lease
+      const before = this.#busy.get(key)?.snapshot
+      if (before === undefined || sent.has(key)) return []
+      sent.set(key, lease)
+      const update = storing({ renew: { claim, ttlMs } }, { version, state: JSON.stringify(before.state) })
+      return { updateOne: { filter: { _id: key, version: before.version }, update } }
+    })
+    const outcomes = new Map<RenewRequest, RenewOutcome>()
+    if (operations.length === 0) return outcomes
+    const writing = { ...request, writes: true }
+    await documents.driver.send(writing, (to, limits) => to.bulkWrite(operations, { ordered: false, ...limits }))
+    const stored = await documents.readAll(writing, { _id: { $in: [...sent.keys()] } }, { clock: 'stamp' })
+    for (const [key, after] of stored) {
+      const lease = sent.get(key) as RenewRequest
+      const isOwn = after.version === version
+      // The stamp of another write can be older than this call, so it says nothing about the time that is left.
+      this.#remember(key, after, isOwn ? sentMs : Number.NEGATIVE_INFINITY)
+      if (isOwn) outcomes.set(lease, protocol.renew(after.state, lease, after.nowMs).answer)
+    }
+    return outcomes
   }
 
   /** Swaps on the remembered version. Returns undefined if the release needs a whole step. */
@@ -63,8 +103,13 @@ export class FastPath {
 
   #remember(key: string, snapshot: Snapshot<protocol.KeyState>, sentMs: number): void {
     const { state, nowMs } = snapshot
-    const isReleasable = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
+    const isUncontended = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
     if (protocol.isForgettable(state, nowMs)) this.#busy.delete(key)
-    else this.#busy.set(key, isReleasable ? { snapshot, untilMs: sentMs + (state.expiresMs - nowMs) / 2 } : null)
+    else this.#busy.set(key, isUncontended ? { snapshot, untilMs: sentMs + (state.expiresMs - nowMs) / 2 } : null)
   }
 }
+
+const storing = (request: StoredRequest, fields: object) => ({
+  $set: { ...fields, busy: true, request: JSON.stringify(request) },
+  $currentDate: { stamp: true, requestedAt: true },
+})

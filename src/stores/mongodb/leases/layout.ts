@@ -1,6 +1,6 @@
 // How the state of a key is stored in its document. The state is one JSON string, so that neither the names in `meta`
 // nor the client's options for numbers can change it.
-import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
+import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import type { Document } from '../driver/client.js'
 import type { Layout } from '../driver/documents.js'
@@ -15,21 +15,26 @@ export const RULES: protocol.Rules = {
 const storedState = ({ state }: Document): protocol.KeyState =>
   typeof state === 'string' ? JSON.parse(state) : protocol.unknownKey()
 
+/** What the fast path stores as `request`. */
+export type StoredRequest =
+  | { readonly acquire: Omit<AcquireRequest, 'key'> }
+  | { readonly renew: Omit<RenewRequest, 'key'> }
+
 /**
- * The fast path stores an acquire as `request`, with its time, instead of the resulting state. Every reader applies the
- * request to the stored state, and so gets the same result. The next swap removes the request.
+ * The fast path does not know the server's time in advance. So it stores a request and its time of arrival, instead of
+ * the resulting state. Every reader applies the request to the stored state, and gets the same result. The next swap
+ * removes the request.
  */
-export const applyRequest = (document: Document): protocol.Step<Granted | Refused> =>
-  protocol.acquire(
-    storedState(document),
-    JSON.parse(String(document.request)) as AcquireRequest,
-    Number(document.requestedAt),
-    RULES,
-  )
+export function applyRequest(document: Document): protocol.Step<unknown> {
+  const request: StoredRequest = JSON.parse(String(document.request))
+  const [state, nowMs] = [storedState(document), Number(document.requestedAt)]
+  if ('renew' in request) return protocol.renew(state, request.renew, nowMs)
+  return protocol.acquire(state, { ...request.acquire, key: String(document._id) }, nowMs, RULES)
+}
 
 export const LAYOUT: Layout<protocol.KeyState> = {
   format: 'holdfast lease 1',
-  // Every grant and renewal ends with a swap, which waits for a majority.
+  // A step that grants or renews ends with a swap, which waits for a majority.
   stampConcern: PRIMARY_ONLY,
   decode: (document) => (document.request ? applyRequest(document).state : storedState(document)),
   encode: (state, nowMs) => ({

@@ -1,16 +1,13 @@
 // The store of leases in MongoDB, with one document for each key. protocol.ts decides, by the server's clock.
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { StoreError } from '../../../core/errors.js'
-import { JobQueue } from '../../../core/job-queue.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
-import { getOrInsert } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import type { CallOptions, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { checkingOptions } from '../../shared/call-options.js'
-import { closedError, DAY_MS, renewEach } from '../../shared/common.js'
+import { closedError, DAY_MS } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
 import type { MongodbDatabase } from '../driver/client.js'
@@ -18,6 +15,7 @@ import { MongodbDriver, type Request } from '../driver/driver.js'
 import { type Expiry, pruningOf } from '../driver/prune.js'
 import { FastPath } from './fast-path.js'
 import { RULES } from './layout.js'
+import { Renewals } from './renewals.js'
 
 /** The options of `mongodbStore`. */
 export interface MongodbStoreOptions {
@@ -59,10 +57,6 @@ export const mongodbCapabilities: StoreCapabilities = {
 
 export const DEFAULT_COLLECTION = 'holdfast_leases'
 const KEYS_PER_PAGE = 200
-/** Leaves most of the driver's default pool of 100 connections to the application. */
-const RENEWALS_AT_ONCE = 32
-/** No renewal starts after this share of its call's timeout, so that the finished ones are reported in time. */
-const RENEWALS_START_WITHIN = 0.75
 
 /**
  * A store of leases in MongoDB 6.0 or newer. It ignores the read preference and the write concern of the client.
@@ -87,7 +81,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   const fastPath = new FastPath(driver, random)
   const { documents } = fastPath
   const pruning = new Pruning(pruningOf(documents, expiryAfter(retentionMs)), { clock, name: 'the leases in MongoDB' })
-  const renewals = new JobQueue(RENEWALS_AT_ONCE)
+  const renewals = new Renewals(fastPath, clock)
   // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
   const watches = new PolledWatches({
     clock,
@@ -145,21 +139,9 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
 
     async renew(leases, call) {
       const request = begin('a renewal', call)
-      const lastStartMs = clock.monoMs() + RENEWALS_START_WITHIN * (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
-      // The holders of a semaphore share a document, and so they share one place in the queue.
-      const starts = new Map<string, (() => Promise<unknown>)[]>()
-      const outcomes = renewEach(leases, (lease) => {
-        const send = async () => {
-          if (clock.monoMs() <= lastStartMs)
-            return step(lease.key, request, (state, nowMs) => protocol.renew(state, lease, nowMs))
-          throw new StoreError('a renewal was postponed: MongoDB is busy with earlier renewals', { outcome: 'none' })
-        }
-        return new Promise((resolve, reject) => {
-          getOrInsert(starts, lease.key, () => []).push(() => send().then(resolve, reject))
-        })
-      })
-      for (const ofKey of starts.values()) renewals.add(async () => void (await Promise.all(ofKey.map((run) => run()))))
-      return outcomes
+      return renewals.send(leases, request, call?.timeoutMs, (lease) =>
+        step(lease.key, request, (state, nowMs) => protocol.renew(state, lease, nowMs)),
+      )
     },
 
     async release({ key, claim }, call) {

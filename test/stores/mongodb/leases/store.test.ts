@@ -3,7 +3,7 @@ import type { Db, MongoClientOptions } from 'mongodb'
 import { describe, expect, it } from 'vitest'
 import { deferred } from '../../../../src/core/deferred.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
-import { createLeases, systemClock } from '../../../../src/index.js'
+import { createLeases, type LeaseStore, systemClock } from '../../../../src/index.js'
 import {
   type MongodbDatabase,
   type MongodbStoreOptions,
@@ -37,7 +37,7 @@ function monitored(options: MongoClientOptions = {}) {
 }
 
 /** A database whose calls of `method` wait for `before`, as on a slow network. */
-function delaying(method: 'updateOne' | 'deleteMany', before: () => Promise<unknown>): Db {
+function delaying(method: 'updateOne' | 'bulkWrite' | 'deleteMany', before: () => Promise<unknown>): Db {
   const db = h.connect({ maxPoolSize: 8 })
   const { collection } = db
   db.collection = ((...args: Parameters<Db['collection']>) => {
@@ -140,7 +140,9 @@ describe('failures', () => {
     h.defer(await fail('findAndModify'))
     await expect(store.acquire(asking('other'))).rejects.toMatchObject({ outcome: 'unknown' })
     await fail('findAndModify')
-    await expect(store.renew([grant])).rejects.toMatchObject({ outcome: 'none' })
+    await expect(store.withdraw('k', 'another')).rejects.toMatchObject({ outcome: 'none' })
+    await fail('update')
+    await expect(store.renew([grant])).rejects.toMatchObject({ outcome: 'unknown' })
     await fail('update')
     await expect(store.revoke('k', { force: true })).rejects.toMatchObject({ outcome: 'unknown' })
   })
@@ -157,9 +159,8 @@ describe('failures', () => {
     const stuck = deferred()
     let calls = 0
     const store = storeOn(delaying('updateOne', async () => (calls++ === 0 ? stuck.promise : undefined)))
-    const grant = await granted(store, asking('k'))
-    const first = store.renew([grant])
-    expect(await store.renew([grant])).toMatchObject([{ is: 'renewed' }])
+    const first = granted(store, asking('k', { limit: 2 }))
+    await granted(store, asking('k', { limit: 2 }))
     stuck.resolve()
     await first
 
@@ -180,7 +181,9 @@ describe('failures', () => {
     db.client.on('commandSucceeded', ({ commandName }) => {
       if (commandName === 'findAndModify') lateMs = 61_000
     })
-    await expect(store.renew([grant], { timeoutMs: 60_000 })).rejects.toMatchObject({ outcome: 'none' })
+    await expect(store.renew([{ ...grant, last: true }], { timeoutMs: 60_000 })).rejects.toMatchObject({
+      outcome: 'none',
+    })
     expect(writes.map(({ name }) => name)).not.toContain('update')
   })
 
@@ -188,13 +191,40 @@ describe('failures', () => {
     let lateMs = 0
     const clock = { ...systemClock, monoMs: () => systemClock.monoMs() + lateMs }
     const slow = delaying('updateOne', async () => {
-      lateMs += 4_000
+      lateMs += 20_000
     })
     const store = storeOn(slow, fresh(), { clock })
-    const grants = await Promise.all(Array.from({ length: 200 }, (_, n) => granted(store, asking(`k${n}`))))
-    const outcomes = await store.renew(grants, { timeoutMs: 400_000, lateMs: 400_000 })
+    const grants = await Promise.all(Array.from({ length: 60 }, (_, n) => granted(store, asking(`k${n}`))))
+    const lasts = grants.map((grant) => ({ ...grant, last: true }))
+    const outcomes = await store.renew(lasts, { timeoutMs: 600_000, lateMs: 600_000 })
     expect(outcomes[0]).toMatchObject({ is: 'renewed' })
-    expect(outcomes[199]).toMatchObject({ is: 'unknown', cause: { outcome: 'none' } })
+    expect(outcomes[59]).toMatchObject({ is: 'unknown', cause: { outcome: 'none' } })
+  })
+
+  it('uncontended leases are renewed fifty to a command, and a revocation by another process is seen', async () => {
+    const [{ db, writes }, collection] = [monitored({ maxPoolSize: 8 }), fresh()]
+    const [store, other] = [storeOn(db, collection), storeOn(h.db, collection)]
+    const grants = await Promise.all(Array.from({ length: 100 }, (_, n) => granted(store, asking(`k${n}`))))
+    writes.length = 0
+    const longer = grants.map((grant) => ({ ...grant, ttlMs: 7_200_000 }))
+    for (const _ of [1, 2])
+      expect(await store.renew(longer)).toEqual(longer.map(({ ttlMs }) => ({ is: 'renewed', ttlMs })))
+    expect(writes).toEqual(Array(4).fill({ name: 'update', w: 'majority' }))
+    expect((await other.inspect('k0'))?.remainingMs).toBeGreaterThan(3_600_000)
+    // The second call finds the versions of the first.
+    const twice = await Promise.all([store.renew(longer), store.renew(longer)])
+    expect(twice.flat().filter(({ is }) => is === 'renewed')).toHaveLength(200)
+    expect(writes.length).toBeLessThan(50)
+    await other.revoke('k1')
+    expect(await store.renew(grants.slice(0, 2))).toMatchObject([{ is: 'renewed' }, { is: 'lost', reason: 'revoked' }])
+  })
+
+  it('a renewal that arrives after the expiry is lost, although it was sent in time', async () => {
+    const expiry = () => waitUntil('the expiry', async () => (await store.inspect('k'))?.state === 'free')
+    const store: LeaseStore = storeOn(delaying('bulkWrite', expiry))
+    const grant = await granted(store, asking('k', { ttlMs: 300 }))
+    expect(await store.renew([{ ...grant, ttlMs: 600_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
+    expect(await store.inspect('k')).toMatchObject({ state: 'free' })
   })
 
   it('the holders of a semaphore are renewed in two swaps, however many they are', async () => {
