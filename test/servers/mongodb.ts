@@ -5,7 +5,6 @@ import { type Document, MongoClient, type MongoClientOptions } from 'mongodb'
 import { serverFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
-import { serverClock, setServerClock } from './server-clock.js'
 import { ServerProcess } from './server-process.js'
 import { waitUntil } from './waiting.js'
 
@@ -18,8 +17,6 @@ const COMMON = [
 export interface MongodbServerOptions {
   /** Further arguments of the server. */
   readonly args?: readonly string[]
-  /** Whether its clock can be stepped. */
-  readonly stepped?: boolean
 }
 
 /** One `mongod` or `mongos`. */
@@ -28,7 +25,7 @@ export class MongodbServer {
   readonly folder = serverFolder('mongodb')
   readonly #process: ServerProcess
 
-  private constructor(port: number, { args = [], stepped = false }: MongodbServerOptions, isRouter = false) {
+  private constructor(port: number, { args = [] }: MongodbServerOptions, isRouter = false) {
     const { folder } = this
     this.port = port
     mkdirSync(join(folder, 'data'))
@@ -37,7 +34,6 @@ export class MongodbServer {
       program: programPath(isRouter ? 'mongos' : 'mongod'),
       args: [...COMMON, '--port', String(port), ...storage, ...args],
       folder,
-      env: stepped ? serverClock(folder) : {},
     })
   }
 
@@ -79,14 +75,10 @@ export class MongodbServer {
     return servers
   }
 
-  /** A router whose clock can be stepped, and a config server that is also the only shard. Needs MongoDB 8.0. */
+  /** A router, and a config server that is also the only shard. Needs MongoDB 8.0. */
   static async sharded(): Promise<[router: MongodbServer, shard: MongodbServer]> {
     const shard = await MongodbServer.start({ args: ['--configsvr'] })
-    const router = new MongodbServer(
-      await freePort(),
-      { args: ['--configdb', `rs/${shard.host}`], stepped: true },
-      true,
-    )
+    const router = new MongodbServer(await freePort(), { args: ['--configdb', `rs/${shard.host}`] }, true)
     await router.start()
     await router.admin({ transitionFromDedicatedConfigServer: 1 })
     return [router, shard]
@@ -127,11 +119,6 @@ export class MongodbServer {
 
   get isRunning(): boolean {
     return this.#process.pid !== undefined
-  }
-
-  /** Sets its clock so many seconds ahead of, or behind, the machine's. */
-  step(seconds: number): void {
-    setServerClock(this.folder, seconds)
   }
 
   freeze(): Promise<void> {

@@ -93,6 +93,7 @@ describe('on a server', { timeout: 180_000 }, () => {
     const shown = await reader.holdfast('show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ state: 'held', token: Number(held.stdout()) })
     expect(await reader.holdfast('ls')).toMatchObject({ code: 0, stdout: expect.stringContaining('report') })
+    expect(await reader.holdfast('check')).toMatchObject({ code: 0 })
     expect(await reader.holdfast('doctor')).toMatchObject({ code: 0, stdout: expect.stringContaining('may only read') })
     expect(await reader.holdfast('revoke', 'report')).toMatchObject({
       code: 69,

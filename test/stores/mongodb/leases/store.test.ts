@@ -270,6 +270,16 @@ describe('pruning', () => {
     expect(await all(store.list())).toMatchObject([{ key: 'long' }, { key: 'reused' }])
   })
 
+  it("a held key is kept although the time of `hello`, which can be a router's, is two hours ahead", async () => {
+    const db = h.connect()
+    const command = db.command.bind(db)
+    db.command = async (...args) => ({ ...(await command(...args)), localTime: new Date(Date.now() + 7_200_000) })
+    const store = storeOn(db)
+    const grant = await granted(store, asking('k'))
+    expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+    expect(await store.renew([grant])).toMatchObject([{ is: 'renewed' }])
+  })
+
   it('a key whose token is ahead of the clock is kept', async () => {
     const collection = fresh()
     const store = storeOn(h.db, collection)
@@ -352,19 +362,17 @@ it('a standalone server has leases and updateOne, and transactions say that they
 })
 
 if (SOAK) {
-  it('on a sharded cluster, a router whose clock is two hours ahead neither grants nor prunes a held key', async () => {
+  it('leases and fenced transactions work through the router of a sharded cluster', async () => {
     const [router, shard] = await MongodbServer.sharded()
     h.defer(() => Promise.all([router.stop(), shard.stop()]))
     const db = h.connect({}, router.url)
     const store = storeOn(db)
     const grant = await granted(store, asking('k'))
     await mongodbFence(db).transaction(grant)
-    router.step(7_200)
-    await waitUntil('the step', async () => ((await store.timeMs?.('k')) ?? 0) > systemClock.wallMs() + 3_600_000)
     expect(await store.acquire(asking('k'))).toMatchObject({ is: 'held' })
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
     expect(await store.renew([grant])).toMatchObject([{ is: 'renewed' }])
-    expect(await store.inspect('k')).toMatchObject({ state: 'held' })
+    expect(await store.release(grant)).toEqual({ is: 'released' })
   })
 
   it('one process keeps 1,000 leases with the default ttl, on three members', async () => {
