@@ -33,6 +33,8 @@ async function startPrometheus(ports: readonly number[]): Promise<Query> {
     .replaceAll(':1m]', ':1s]')
     .replaceAll(/(\[|offset )\d+[mhd]/g, (_, before) => `${before}30s`)
     .replaceAll(/for: \d+m/g, 'for: 4s')
+    // A stall of the machine looks like a missing worker or a dead store, so these two alerts stay patient.
+    .replaceAll(/(alert: Holdfast(?:NoWorker|StoreDown).*?for: )4s/gs, (_, before) => `${before}3m`)
   const static_configs = [{ targets: ports.map((each) => `127.0.0.1:${each}`) }]
   const regex = '(holdfast_.*_(?:duration|time|lag|age|success))(_bucket|_count|_sum|_total|)'
   const units = [{ source_labels: ['__name__'], regex, target_label: '__name__', replacement: `$\{1}_seconds$\{2}` }]
@@ -92,7 +94,9 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
   expect(services.map(({ stderr }) => stderr()).join('')).toBe('')
 
   for (const service of services) service.write('trouble\n')
-  await waitUntil('the alerts', async () => (await fired()).length >= STAGED.length, 90_000)
+  // After a timeout, the assertion names the alert that is missing.
+  await waitUntil('the alerts', async () => (await fired()).length >= STAGED.length, 90_000).catch(() => {})
+  expect(await fired()).toEqual(STAGED)
   const panels: { targets: { expr: string }[] }[] = JSON.parse(shipped('grafana.json')).panels
   for (const { expr } of panels.flatMap(({ targets }) => targets)) {
     for (const job of ['exporter', 'collector']) {

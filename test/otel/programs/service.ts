@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { metrics } from '@opentelemetry/api'
 import { PrometheusExporter } from '@opentelemetry/exporter-prometheus'
 import { MeterProvider } from '@opentelemetry/sdk-metrics'
-import { createLeases, type Lease } from 'holdfast'
+import { createLeases, type Lease, systemClock } from 'holdfast'
 import { createCache } from 'holdfast/cache'
 import 'holdfast/otel'
 import { PassThrough } from 'node:stream'
@@ -62,7 +62,9 @@ await once(process.stdin, 'data')
 
 if (role === 'caller') void repeat(100, () => leases.acquire('invoice:42', { waitMs: 200 }))
 if (role === 'candidate') {
-  leases.schedule('billing', 5_000, () => Promise.reject(new Error('no')))
+  const firstMs = systemClock.wallMs() + 1_000
+  const nextRun = (after: Date) => new Date(after.getTime() < firstMs ? firstMs : after.getTime() + 86_400_000)
+  leases.schedule('billing', { nextRun }, () => Promise.reject(new Error('no')))
   leases.partition('orders', { count: 2 })
 }
 if (role === 'caller' || role === 'candidate') leases.elect('flapping', () => pass(1_050))
