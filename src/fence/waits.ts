@@ -15,7 +15,7 @@ export type FenceEvent =
       readonly key: string
       readonly blockedMs: number
       readonly because: BlockReason
-      /** The server's ids of the blocking connections, as far as they are known. */
+      /** The server's ids of the connections that block the call, or that may do so. */
       readonly connections: readonly number[]
       readonly advice: string
     }
@@ -62,6 +62,8 @@ const REPORT_EVERY_MS = 5_000
 /** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
 const SHORT_SLICE_MS = 2_000
 const LONG_SLICE_MS = 20_000
+/** How many connections a warning names. */
+const NAMED_MAX = 5
 
 const ADVICE: Readonly<Record<BlockReason, string>> = {
   'earlier-holder': 'An earlier holder has a transaction open. Holdfast ends it once it has been idle for 30 seconds',
@@ -153,7 +155,8 @@ export class FenceWaits {
 
   #reportWait(key: string, blockedMs: number, { because, connections }: Findings): void {
     const advice = this.#advice ?? ADVICE[because]
-    const blocker = connections.length > 0 ? `connection ${connections.join(' or ')}` : 'another connection'
+    const named = [...connections.slice(0, NAMED_MAX), ...(connections.length > NAMED_MAX ? ['another one'] : [])]
+    const blocker = named.length > 0 ? `connection ${named.join(' or ')}` : 'another connection'
     this.#events.report(
       { type: 'fence-blocked', key, blockedMs, because, connections, advice },
       {

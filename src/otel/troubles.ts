@@ -22,6 +22,8 @@ export const TROUBLES: ReadonlySet<string> = new Set([
   'clock-skew',
   'move-blocked',
   'call-blocked',
+  'fence-blocked',
+  'transaction-ended',
   'store-down',
   'store-full',
   'invalidation-delayed',

@@ -6,6 +6,8 @@ import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres
 import pg from 'pg'
 
 export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+// The next leader closes the connection of a frozen one. Without a listener, that error would end the process.
+pool.on('connect', (client) => client.on('error', () => {}))
 export const db = drizzle(pool)
 export const leases = createLeases({ store: postgresStore(pool) })
 export const records = postgresRecords(pool)

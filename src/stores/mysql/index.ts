@@ -1,5 +1,6 @@
 // `holdfast/mysql`: leases, idempotency records, fences and the change log, in MySQL and MariaDB.
 export type { AdmitOptions } from '../../fence/fence.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/waits.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'
 export type { MysqlTransaction } from './driver/application.js'

@@ -21,13 +21,15 @@ import knex from 'knex'
 import { CamelCasePlugin, Kysely, MysqlDialect, ParseJSONResultsPlugin, PostgresDialect, SqliteDialect } from 'kysely'
 import { createPool } from 'mysql2'
 import pg from 'pg'
+import postgres from 'postgres'
+import postgres4 from 'postgres4'
 import { Sequelize, STRING } from 'sequelize'
 import { DataSource, EntitySchema } from 'typeorm'
 import type { Opened, Openers, Place } from '../../stores/shared/sql/opened-orm.js'
 import * as sqlite3 from './sqlite3.js'
 
 const require = createRequire(import.meta.url)
-const LONG_MS = 60_000
+const LONG_MS = 180_000
 
 function prisma({ engine, url }: Place): Opened {
   const Client: typeof PrismaClient =
@@ -77,8 +79,8 @@ function drizzle({ engine, url }: Place): Opened {
   }
 }
 
-function drizzleOnPostgresJs({ url }: Place): Opened {
-  const db = drizzlePostgresJs(url)
+function drizzleOnPostgresJs(client: postgres.Sql): Opened {
+  const db = drizzlePostgresJs(client)
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(pgNotes).values({ id }))),
@@ -132,7 +134,10 @@ function sequelize({ engine, url }: Place): Opened {
 
 function kysely({ engine, url }: Place): Opened {
   const dialect = {
-    postgres: () => new PostgresDialect({ pool: new pg.Pool({ connectionString: url }) }),
+    postgres: () =>
+      new PostgresDialect({
+        pool: new pg.Pool({ connectionString: url }).on('connect', (client) => client.on('error', () => {})),
+      }),
     mysql: () => new MysqlDialect({ pool: createPool(url) }),
     sqlite: () => new SqliteDialect({ database: new Database(url) }),
   }[engine]()
@@ -174,13 +179,34 @@ async function mikroOrm({ engine, url }: Place): Promise<Opened> {
 export const openers: Openers = {
   Prisma: prisma,
   Drizzle: drizzle,
-  'Drizzle on postgres.js': drizzleOnPostgresJs,
+  'Drizzle on postgres.js': ({ url }) => drizzleOnPostgresJs(postgres(url)),
+  // Drizzle's types come from the package named postgres, which is version 3 here.
+  'Drizzle on postgres.js 4': ({ url }) => drizzleOnPostgresJs(postgres4(url) as unknown as postgres.Sql),
   TypeORM: typeorm,
   'TypeORM with a QueryRunner': typeormQueryRunner,
   Sequelize: sequelize,
   Kysely: kysely,
   Knex: openKnex,
   MikroORM: mikroOrm,
+  prismaWithTenant(place) {
+    const { db, close } = prisma(place)
+    const plain = db as PrismaClient
+    const extended = plain.$extends({
+      query: {
+        async $allOperations({ args, query }) {
+          const setTenant = plain.$executeRawUnsafe(
+            place.engine === 'mysql' ? 'set @tenant = 7' : 'set local app.tenant = 7',
+          )
+          return (await plain.$transaction([setTenant, query(args) as typeof setTenant]))[1]
+        },
+      },
+    })
+    return {
+      db: extended,
+      transaction: (work) => extended.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
+      close,
+    }
+  },
   synchronousDrizzle(path) {
     const db = drizzleSqlite(path)
     return {

@@ -1,6 +1,7 @@
 // Opens the supported client libraries on an address.
 import pg from 'pg'
 import postgres from 'postgres'
+import postgres4 from 'postgres4'
 import type { PostgresClient, PostgresStoreOptions } from '../../../src/stores/postgres/index.js'
 
 export interface Connected {
@@ -32,6 +33,13 @@ export const clientKinds: readonly ClientKind[] = [
     name: 'postgres.js',
     open(url, max = 10) {
       const client = postgres(url, { max, onnotice: () => {} })
+      return { client, close: () => client.end({ timeout: 1 }) }
+    },
+  },
+  {
+    name: 'postgres.js 4',
+    open(url, max = 10) {
+      const client = postgres4(url, { max, onnotice: () => {} })
       return { client, close: () => client.end({ timeout: 1 }) }
     },
   },

@@ -1,23 +1,25 @@
 // Fences for the application's own tables in MySQL and MariaDB. The check runs in the transaction of the write and
 // locks the resource's row until the commit, so that no newer holder can write in between.
 
+import { checkBoolean } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, LeaseLostError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
 import { warn } from '../../../core/warnings.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
-import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
+import { FencedTransactions } from '../../../fence/transactions.js'
+import { type FenceEventOptions, FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
-import { checkConnection, checkInTransaction } from '../driver/application.js'
+import { joinConnection } from '../driver/application.js'
 import { inspectMarked, markerSql } from '../driver/catalog.js'
 import { bytesOf, cellsOf, type Header, type MysqlCallbackPool, promised } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { identifier, type MysqlNames, namesOf, qualified } from '../driver/names.js'
-import { connectionThrough, joinOrm } from '../driver/orm.js'
+import { connectionThrough } from '../driver/orm.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import {
   inTransaction,
@@ -25,6 +27,7 @@ import {
   type MysqlFencePoolConnection,
   withIdleLimit,
 } from '../driver/transaction.js'
+import { type Check, FenceChecks } from './check.js'
 
 /** A connection of `mysql2/promise`. Declares only the method that Holdfast calls. */
 export interface MysqlFenceConnection {
@@ -32,13 +35,18 @@ export interface MysqlFenceConnection {
 }
 
 /** The options of `mysqlFence`. */
-export interface MysqlFenceOptions {
+export interface MysqlFenceOptions extends FenceEventOptions {
   /** The database of the fence's table, which has to exist. Default: that of the connection. */
   readonly database?: string
   /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
   readonly table?: string
   /** Where `whileHeld` finds the leases. Pass the same `database` and `table` as to `mysqlStore`. */
   readonly leases?: MysqlNames
+  /**
+   * Lets one holder's transactions overlap with `admit`, once the first of them has committed. Default false: they take
+   * turns.
+   */
+  readonly concurrent?: boolean
 }
 
 /** One of the two SQL statements of the check. Run them yourself if `admit` does not support your database library. */
@@ -100,6 +108,9 @@ export interface MysqlFence {
    * Checks the grant against the fence, in the transaction `tx`, which can belong to an ORM. Rejects with
    * StaleTokenError if the fence has already admitted a bigger token, or the same token with another claim. Let that
    * error roll the transaction back. Rejects with InvalidArgumentError if `tx` is a pool or has no open transaction.
+   *
+   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. A later holder that waits
+   * for `tx` closes its connection once it has been idle for 30 seconds.
    */
   admit(tx: MysqlFenceConnection | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
@@ -148,8 +159,9 @@ export interface MysqlFence {
  * ```
  */
 export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
-  checkOptions(options, ['database', 'table', 'leases'])
-  const { database, table = 'holdfast_fence', leases } = options
+  checkOptions(options, ['database', 'table', 'leases', 'concurrent', 'onEvent', 'keepWarnings'])
+  const { database, table = 'holdfast_fence', leases, concurrent = false } = options
+  checkBoolean('concurrent', concurrent)
   const name = qualified(database, table)
   const names = namesOf(leases)
   const schema = `CREATE TABLE IF NOT EXISTS ${name} (
@@ -195,6 +207,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     }
   }
 
+  const waits = new FenceWaits(options)
+  const checks = new FenceChecks(name, waits)
   const transactions = new FencedTransactions()
   let hasSeenTable = false
 
@@ -208,23 +222,24 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     if (missing.length > 0 && (wasInstalled || hadSeenTable)) warn(systemClock, repairTrouble(FENCE, missing))
   }
 
-  async function admit(tx: MysqlFenceConnection, grant: Grant, options?: AdmitOptions): Promise<void> {
-    const { raise, read } = statements(grant, options)
-    const header = await run(tx, raise)
-    if (header.affectedRows === 2) return
-    const [rows] = await tx.query(read.sql, [...read.params])
-    verify(rows as unknown[])
+  function checkOf(grant: Grant, lock: Check['lock'], options?: AdmitOptions): Check {
+    const resource = resourceOf(grant, options)
+    const compare = async (tx: MysqlFenceConnection, isShared: boolean): Promise<boolean> => {
+      const { raise, read } = statements(grant, options)
+      const shared = isShared ? ((await tx.query(sharedText, [...read.params, grant.token]))[0] as unknown[]) : []
+      if (shared.length > 0) verify(shared)
+      else if (((await tx.query(raise.sql, [...raise.params]))[0] as Header).affectedRows !== 2) {
+        verify((await tx.query(read.sql, [...read.params]))[0] as unknown[])
+      }
+      return shared.length === 0
+    }
+    return { resource, token: grant.token, lock, compare }
   }
 
   /** The lock that a grant needs: a shared one if its token is in the table already. */
-  async function lockFor(connection: MysqlFenceConnection, { key, token }: Grant): Promise<FenceLock> {
+  async function lockFor(connection: MysqlFenceConnection, { key, token }: Grant): Promise<'shared' | 'exclusive'> {
     const [rows] = await connection.query(raisedText, withCacheBuster([bytesOf(key), token]))
     return (rows as unknown[]).length > 0 ? 'shared' : 'exclusive'
-  }
-
-  async function admitShared(tx: MysqlFenceConnection, grant: Grant): Promise<void> {
-    const [rows] = await tx.query(sharedText, [...statements(grant).read.params, grant.token])
-    return (rows as unknown[]).length > 0 ? verify(rows as unknown[]) : admit(tx, grant)
   }
 
   return {
@@ -242,9 +257,9 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     },
 
     async admit(tx, grant, options) {
-      const grants = inKeyOrder(grant, options)
-      const connection = await connectionOf(tx)
-      for (const one of grants) await admit(connection, one, options)
+      const lock = concurrent ? 'concurrent' : 'exclusive'
+      const list = inKeyOrder(grant, options).map((one) => checkOf(one, lock, options))
+      await checks.run(await joinConnection(tx), list).catch(advise)
     },
 
     transaction: (pool, grant, work) =>
@@ -258,7 +273,10 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
               const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
               hasSeenTable = true
               return inTransaction(tx, async () => {
-                for (const [i, one] of grants.entries()) await (locks[i] === 'shared' ? admitShared : admit)(tx, one)
+                await checks.run(
+                  tx,
+                  grants.map((one, i) => checkOf(one, locks[i] ?? 'exclusive')),
+                )
                 return use(tx, locks)
               })
             }),
@@ -303,29 +321,21 @@ END`
     async whileHeld(tx, grant) {
       checkGrant(grant)
       const params = withCacheBuster([bytesOf(grant.key), grant.token])
-      const header = await run(await connectionOf(tx), { sql: heldText, params })
-      if (header.affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
+      const connection = await joinConnection(tx)
+      const [header] = await waits.watch(grant.key, () => connection.query(heldText, params)).catch(advise)
+      if ((header as Header).affectedRows !== 1) throw new LeaseLostError(grant.key, grant.token, 'taken')
     },
-  }
-
-  async function run(tx: MysqlFenceConnection, { sql, params }: MysqlFenceStatement): Promise<Header> {
-    checkConnection(tx)
-    try {
-      const [header] = await tx.query(sql, [...params])
-      checkInTransaction(tx, header)
-      return header as Header
-    } catch (error) {
-      if (!isMissingTable(error)) throw error
-      throw new StoreError(
-        'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts, or the SQL of `holdfast schema mysql --fence`; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
-        { outcome: 'none', permanent: true, cause: error },
-      )
-    }
   }
 }
 
-const connectionOf = async (tx: MysqlFenceConnection | OrmObject): Promise<MysqlFenceConnection> =>
-  (await joinOrm(tx)) ?? (tx as MysqlFenceConnection)
+/** Replaces the error for a missing table by one with advice. */
+function advise(error: unknown): never {
+  if (!isMissingTable(error)) throw error
+  throw new StoreError(
+    'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts, or the SQL of `holdfast schema mysql --fence`; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
+    { outcome: 'none', permanent: true, cause: error },
+  )
+}
 
 const isMissingTable = (error: unknown) => errnoOf(error) === 1146
 

@@ -7,6 +7,7 @@ import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
+import { FenceWaits } from '../../../fence/waits.js'
 import type {
   BeginRequest,
   Begun,
@@ -104,6 +105,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
   const database = new Database(driver, schema, { migrate, clock, random })
   const table = { driver, database, sql, clock, migrate }
   const pruning = new Pruning(pruningOf(table), { clock, name: 'the idempotency records in MySQL' })
+  const waits = new FenceWaits({}, clock)
   let closed = false
 
   const through =
@@ -213,7 +215,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
     inTransaction: {
       async begin(tx, request) {
         const inside = await within(tx)
-        await inside('a claim', sql.insertInside, insertValues(request))
+        await waits.watch(request.key, () => inside('a claim', sql.insertInside, insertValues(request)))
         pruning.countWrite()
         const begun = await step<Begun | 'gone'>(inside, sql.loadInside, request.key, (record, nowMs) => {
           if (record?.claim !== request.claim) return begin(record, request, nowMs)

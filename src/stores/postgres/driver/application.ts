@@ -1,11 +1,14 @@
 // Runs statements in a transaction that the application has opened. Errors of the client library are not wrapped, so
 // that the application can recognize them and decide whether to retry.
+import { hasMethods } from '../../../core/checks.js'
+import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import { warn } from '../../../core/warnings.js'
 import type { Executor, Statement } from '../../shared/sql/driver.js'
-import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
+import { ONE_TRANSACTION, ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
 import { ormOf } from '../../shared/sql/orms.js'
 import { cellsOf } from './adapter.js'
-import { codeOf } from './failure.js'
+import { guardInPlace, type PostgresJsTransaction } from './postgres-js-guard.js'
 import { isQuery, viaPrimary } from './proxies.js'
 
 /** The application's transaction: a client of pg after `begin`, the `tx` of postgres.js, or a wrapper of either. */
@@ -19,24 +22,74 @@ export function outsideTransaction(tx: unknown): InvalidArgumentError {
   return new InvalidArgumentError(
     'tx',
     tx,
-    "must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), the tx of postgres.js's sql.begin, or the transaction of an ORM",
+    `must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), the tx of postgres.js's sql.begin, or the transaction of an ORM. ${ONE_TRANSACTION}`,
   )
 }
 
-/** Returns an executor for `tx`. Rejects with InvalidArgumentError unless it is an open transaction. */
-export async function join(tx: unknown): Promise<Executor> {
-  ormOfTransaction(tx)
+/**
+ * An SQL expression that identifies the transaction. If two statements get different values, they did not run in one
+ * transaction.
+ */
+export const TRANSACTION_ID = "pg_backend_pid()::text || ' ' || extract(epoch from now())::text"
+
+/** The application's transaction, prepared for the loss of its connection. */
+export interface Guarded extends Executor {
+  /**
+   * An SQL condition: whether the client sends no further statement after its connection has closed. A wrapper hides
+   * its client, but postgres.js gives its name to the server.
+   */
+  readonly isSafe: string
+}
+
+const listenedClients = new WeakSet<object>()
+
+/**
+ * Returns an executor for `tx`, and guards `tx` against the loss of its connection. The caller must compare the
+ * `TRANSACTION_ID` of two statements, because `tx` may be outside a transaction.
+ */
+export async function guard(tx: unknown): Promise<Guarded> {
+  const orm = ormOfTransaction(tx)
+  // Drizzle is the only ORM that exposes the client of its transaction.
+  const client = Object(orm === undefined ? tx : (tx as { session?: { client?: unknown } }).session?.client)
   const executor = executorOf(tx)
-  if (isKnownToBeOpen(tx)) return executor
-  // LOCK TABLE serves as a test, because the server refuses it outside a transaction. The lock on `pg_am` is harmless:
-  // every role may read that catalog, and it hardly ever changes.
-  await executor.query('lock table pg_catalog.pg_am in access share mode').catch((error: unknown) => {
-    throw codeOf(error) === '25P01' ? outsideTransaction(tx) : error
-  })
+  if (typeof client === 'function' && 'unsafe' in client) {
+    return { ...executor, isSafe: String(await guardInPlace(client as PostgresJsTransaction)) }
+  }
+  if (!hasMethods(client, 'query') && hasMethods(client, 'unsafe')) return { ...executor, isSafe: 'false' }
+  // A client of pg emits `error` when its connection closes. Without a listener, that would end the process.
+  if (hasMethods(client, 'on', 'escapeLiteral') && !listenedClients.has(client)) {
+    listenedClients.add(client)
+    client.on('error', () => {})
+  }
+  return { ...executor, isSafe: "current_setting('application_name') <> 'postgres.js'" }
+}
+
+/** Like `guard`, but rejects with InvalidArgumentError unless the statements of `tx` share one transaction. */
+export async function join(tx: unknown): Promise<Executor> {
+  const executor = await guard(tx)
+  const ask = async () =>
+    (await executor.query(`select ${TRANSACTION_ID} as id, (${executor.isSafe})::text as is_safe`)).rows[0] ?? []
+  const [id, isSafe] = await ask()
+  if (id !== (await ask())[0]) throw outsideTransaction(tx)
+  warnIfUnsafe(isSafe)
   return executor
 }
 
-/** Like `join`, without the check that a transaction is open. */
+let hasWarned = false
+
+/** Takes the value of `isSafe` as text, and warns once if it is false. */
+export function warnIfUnsafe(isSafe: unknown): void {
+  if (isSafe !== 'false' || hasWarned) return
+  hasWarned = true
+  warn(systemClock, {
+    code: 'HOLDFAST_UNGUARDED_TRANSACTION',
+    summary:
+      'Holdfast cannot guard this transaction of postgres.js, and never ends it. If its connection closes, postgres.js 3 can commit its later statements without the fence',
+    nextStep: 'Upgrade to postgres.js 4, or pass the tx of sql.begin or of Drizzle before it opens a savepoint',
+  })
+}
+
+/** Returns an executor for a pool, an ORM or a transaction. */
 export const executorOf = (tx: unknown): Executor => ({
   async query(text, values = []) {
     const rows = await send(tx, viaPrimary({ text, values }), isQuery(text))
@@ -61,12 +114,3 @@ const unsupported = (tx: unknown): InvalidArgumentError =>
     tx,
     "must be a client of pg inside a transaction, the tx of postgres.js's sql.begin, or the transaction of a supported ORM; with other libraries use the fence's statement",
   )
-
-/**
- * Asks the client whether a transaction is open, to save a round trip. pg before 8.21 and most wrappers cannot tell.
- */
-function isKnownToBeOpen(tx: unknown): boolean {
-  if (typeof tx === 'function') return 'savepoint' in tx && 'unsafe' in tx
-  const { getTransactionStatus } = Object(tx) as { getTransactionStatus?: () => string | null }
-  return typeof getTransactionStatus === 'function' && getTransactionStatus.call(tx) === 'T'
-}

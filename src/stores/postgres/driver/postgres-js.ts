@@ -8,7 +8,7 @@ interface PostgresJsQueries {
   unsafe(text: string, values?: never[], options?: { prepare?: boolean }): PromiseLike<readonly Row[]>
 }
 
-/** The `sql` of postgres.js 3. Typed by the methods that are called. */
+/** The `sql` of postgres.js 3 or 4. Typed by the methods that are called. */
 export interface PostgresJs extends PostgresJsQueries {
   (...args: never[]): unknown
   begin(options: string, use: (sql: PostgresJsQueries) => Promise<readonly Row[]>): Promise<unknown>

@@ -1,13 +1,12 @@
 // Opens transactions on the application's pool. The server ends a transaction that sends no statement for 30 s.
 // Otherwise a frozen process would keep its locks.
-import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { sleep } from '../../../core/sleep.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
 import type { PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
 import { connected, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
+import { guarded, isStatement, pendingIfAborted } from './postgres-js-guard.js'
 
 const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
 
@@ -37,9 +36,7 @@ export function inTransaction<T>(
 }
 
 /**
- * Works around a flaw of postgres.js 3.4, which goes on using a transaction after its connection has closed. The next
- * statement would throw outside of any promise, or would run on a new connection, outside the transaction and its fence
- * check. So once the connection has closed, `tx` refuses all statements.
+ * Once the connection has closed, `tx` rejects all statements. postgres-js-guard.ts explains why.
  *
  * postgres.js also sends COMMIT or ROLLBACK when the callback of `begin` settles. To prevent those statements too, the
  * callback stays pending if the connection has closed.
@@ -67,67 +64,6 @@ async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction)
     throw error
   }
   return working as Promise<T>
-}
-
-/** Settles like `working`. If the signal has aborted by then, it calls `onAborted` and stays pending. */
-async function pendingIfAborted<T>(working: Promise<T>, signal: AbortSignal, onAborted?: () => void): Promise<T> {
-  // When a connection closes, its statement can fail just before postgres.js reports the close. So after a failure,
-  // give the signal a moment to abort.
-  await working.catch(() => sleep(systemClock, 0))
-  if (!signal.aborted) return working
-  onAborted?.()
-  return new Promise<never>(() => {})
-}
-
-/**
- * A statement of postgres.js. Awaiting the statement calls `handler`, which sends it. That can happen long after the
- * statement was built.
- */
-interface Statement {
-  handler(statement: Statement): void
-  reject(error: unknown): void
-}
-
-const isStatement = (value: unknown): value is Statement => value instanceof Promise && 'handler' in value
-
-type Method = (...values: unknown[]) => Promise<unknown>
-
-/** Wraps the `tx` of postgres.js, so that its methods, statements and savepoints fail once the signal has aborted. */
-function guarded<Target extends object>(target: Target, signal: AbortSignal): Target {
-  return new Proxy(target, {
-    apply(method, self, values) {
-      signal.throwIfAborted()
-      const result: unknown = Reflect.apply(method as Method, self, values)
-      if (isStatement(result)) {
-        result.handler = new Proxy(result.handler, {
-          apply: (send) => (signal.aborted ? result.reject(signal.reason) : send(result)),
-        })
-      }
-      return result
-    },
-    get(object, name) {
-      const member: unknown = Reflect.get(object, name)
-      if (typeof member !== 'function') return member
-      return guarded(name === 'savepoint' ? guardedSavepoint(member as Method, signal) : member, signal)
-    },
-  })
-}
-
-/**
- * Wraps `tx.savepoint`, which needs the same guards as `begin`: postgres.js gives a savepoint a new `tx`, and sends a
- * ROLLBACK if its callback rejects. The arguments are a tagged template, or an optional name and a callback.
- */
-function guardedSavepoint(savepoint: Method, signal: AbortSignal): Method {
-  return (...values) =>
-    new Promise((resolve, reject) => {
-      const isTemplate = Array.isArray(values[0])
-      const work = async (tx: Method) => {
-        const result = isTemplate ? tx(...values) : (values.at(-1) as Method)(tx)
-        return Array.isArray(result) ? Promise.all(result) : result
-      }
-      const use = (tx: Method) => pendingIfAborted(work(guarded(tx, signal)), signal, () => reject(signal.reason))
-      savepoint(...(isTemplate ? [] : values.slice(0, -1)), use).then(resolve, reject)
-    })
 }
 
 async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise<T>, signal?: AbortSignal): Promise<T> {

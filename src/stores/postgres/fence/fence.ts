@@ -1,21 +1,22 @@
 // Fences for the application's own tables. The check runs in the transaction of the write and locks the fence's row
 // until the commit, so that no newer holder can write in between.
 
+import { checkBoolean } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
 import { LeaseLostError, StoreError } from '../../../core/errors.js'
 import { memoize } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
-import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
+import { FencedTransactions } from '../../../fence/transactions.js'
+import { type FenceEventOptions, FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { Database } from '../../shared/sql/database.js'
-import type { Executor } from '../../shared/sql/driver.js'
 import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
 import { reportRepair, type Schema } from '../../shared/sql/schema.js'
-import { executorOf, join, type PostgresTransaction } from '../driver/application.js'
+import { executorOf, guard, join, outsideTransaction, type PostgresTransaction } from '../driver/application.js'
 import {
   beginInstallSql,
   INSTALL_CALL,
@@ -30,15 +31,22 @@ import { classify } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW, namesOf, type PostgresNames } from '../driver/names.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
+import { type Checked, FenceChecks } from './check.js'
+import { FAIL_AS_OUTDATED } from './sql.js'
 
 /** The options of `postgresFence`. */
-export interface PostgresFenceOptions {
+export interface PostgresFenceOptions extends FenceEventOptions {
   /** The schema of the fence's table, which `install` creates if it does not exist. Default `public`. */
   readonly schema?: string
   /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
   readonly table?: string
   /** The schema and table names that you passed to `postgresStore`. `whileHeld` needs them to find the leases. */
   readonly leases?: PostgresNames
+  /**
+   * Lets one holder's transactions overlap with `admit`, once the first of them has committed. Default false: they take
+   * turns.
+   */
+  readonly concurrent?: boolean
 }
 
 /** The fence's check as an SQL statement, for database libraries that `admit` does not support. */
@@ -91,8 +99,10 @@ export interface PostgresFence {
   /**
    * Checks the grant against the fence in `tx`, an open transaction of a driver or an ORM. Rejects with StaleTokenError
    * if the fence has admitted a bigger token, or the same token with another claim. Let that error roll the transaction
-   * back. Other checks of the same resource wait until `tx` ends. Rejects with InvalidArgumentError outside a
-   * transaction.
+   * back. Rejects with InvalidArgumentError unless the statements of `tx` share one transaction.
+   *
+   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. A later holder that waits
+   * for `tx` closes its connection once it has been idle for 30 seconds.
    */
   admit(tx: PostgresTransaction | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /** The same check as a statement. Run it in the transaction of the writes, and pass its rows to `verify`. */
@@ -138,8 +148,9 @@ export interface PostgresFence {
  * ```
  */
 export function postgresFence(options: PostgresFenceOptions = {}): PostgresFence {
-  checkOptions(options, ['schema', 'table', 'leases'])
-  const { schema: inSchema = 'public', table = 'holdfast_fence' } = options
+  checkOptions(options, ['schema', 'table', 'leases', 'concurrent', 'onEvent', 'keepWarnings'])
+  const { schema: inSchema = 'public', table = 'holdfast_fence', concurrent = false } = options
+  checkBoolean('concurrent', concurrent)
   const at = identifier('schema', inSchema)
   const name = `${at}.${identifier('table', table)}`
   const trigger = `${at}.holdfast_fence`
@@ -175,33 +186,8 @@ ${denyApiRolesSql([name])};
   })
   const noFence = `the table of the fence is missing: run fence.install(pool) once, when the application starts, or the SQL that \`${command}\` prints`
 
-  // Parameters: resource, token, claim. It always returns one row.
-  const statementText = `with asked (resource, token, claim) as (values ($1::text, $2::bigint, $3::text)),
-admitted as (
-  insert into ${name} as f (resource, token, claim) select * from asked
-  on conflict (resource) do update set token = greatest(f.token, excluded.token),
-    claim = case when excluded.token > f.token then excluded.claim else f.claim end
-  returning resource, token, claim
-)
-select f.resource, f.token::text as admitted, asked.token::text as asked, f.token = asked.token and f.claim = asked.claim as ok
-from admitted f, asked`
-
-  // Parameters: resource, token. Takes an advisory lock on the resource. The lock is exclusive if the stored token has
-  // to be raised, as in a new holder's first transaction. In all other cases the lock is shared.
-  //
-  // Row locks alone are not enough. While a new holder waits for an exclusive row lock, Postgres keeps granting shared
-  // row locks. An old holder with overlapping transactions could thus keep the new holder waiting for ever.
-  const lockKey = `hashtextextended(${literal(name)} || $1::text, 0)`
-  const lockText = `select case when exists (select from ${name} where resource = $1::text and token >= $2::bigint)
-  then pg_advisory_xact_lock_shared(${lockKey})::text || 'shared'
-  else pg_advisory_xact_lock(${lockKey})::text
-    || case current_setting('transaction_isolation') when 'read committed' then 'exclusive' else 'outdated' end
-  end`
-
-  // The check under the shared lock, with the parameters and columns of `statementText`. It writes nothing, and returns
-  // no row if the stored token is missing or lower than the grant's.
-  const sharedText = `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
-from ${name} where resource = $1 and token >= $2::bigint for share`
+  const waits = new FenceWaits(options)
+  const checks = new FenceChecks(name, waits)
 
   // At REPEATABLE READ and SERIALIZABLE, the transaction does not see renewals that came after its snapshot. It could
   // read an old expiry, and report a valid lease as expired. So the expiry is checked only at READ COMMITTED.
@@ -217,7 +203,10 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
 
   function statement(grant: Grant, admit?: AdmitOptions): PostgresFenceStatement {
     // The last parameter is different in each call, so that no proxy answers from its cache.
-    return { sql: `${statementText} where $4::text is not null`, params: withCacheBuster(valuesOf(grant, admit)) }
+    return {
+      sql: `${checks.sql.statement} where $4::text is not null`,
+      params: withCacheBuster(valuesOf(grant, admit)),
+    }
   }
 
   const transactions = new FencedTransactions()
@@ -228,16 +217,18 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     return { driver, database, migrate: migrateOnce(driver, marker.sql) }
   }, new WeakMap())
 
-  /**
-   * Checks a grant for `transaction`, and returns the kind of lock that it took. The lock is exclusive only if the
-   * stored token has to be raised.
-   */
-  async function lockFence(tx: Executor, grant: Grant): Promise<FenceLock> {
-    const values = valuesOf(grant)
-    const lock = String((await tx.query(lockText, [grant.key, grant.token])).rows[0]?.[0]) as FenceLock
-    const rows = lock === 'shared' ? (await tx.query(sharedText, values)).rows : []
-    verify(rows.length > 0 ? rows : (await tx.query(statementText, values)).rows)
-    return lock
+  /** Checks the grants in order, and returns the kind of lock that each took. */
+  async function check(tx: unknown, grants: readonly Grant[], isConcurrent: boolean, options?: AdmitOptions) {
+    const list = grants.map((grant) => ({ grant, resource: resourceOf(grant, options), isConcurrent }))
+    const guarded = await guard(tx)
+    const results: Checked[] = []
+    for (const one of list) {
+      const checked = await checks.run(guarded, one)
+      if (checked.rows.length === 0) throw outsideTransaction(tx)
+      verify(checked.rows)
+      results.push(checked)
+    }
+    return results
   }
 
   return {
@@ -261,8 +252,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
         {
           transact: (grants, use) =>
             driver.transaction(async (tx) => {
-              const locks: FenceLock[] = []
-              for (const one of grants) locks.push(await lockFence(executorOf(tx), one))
+              const locks = (await check(tx, grants, true)).map(({ lock }) => lock)
               return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.
@@ -280,9 +270,11 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     },
 
     async admit(tx, grant, admit) {
-      const admissions = inKeyOrder(grant, admit).map((one) => valuesOf(one, admit))
-      const executor = await join(tx)
-      for (const values of admissions) verify((await executor.query(statementText, values).catch(advise(noFence))).rows)
+      const results = await check(tx, inKeyOrder(grant, admit), concurrent, admit).catch(advise(noFence))
+      // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
+      if (concurrent && results.some(({ lock, wasBlocked }) => lock === 'outdated' && wasBlocked)) {
+        await executorOf(tx).query(FAIL_AS_OUTDATED)
+      }
     },
 
     predicate(grant, predicateOptions) {
@@ -320,7 +312,9 @@ end`)}`
     async whileHeld(tx, grant) {
       checkGrant(grant)
       const executor = await join(tx)
-      const { rows } = await executor.query(heldText, [grant.key, grant.token, grant.claim]).catch(advise(NO_LEASES))
+      const { rows } = await waits
+        .watch(grant.key, () => executor.query(heldText, [grant.key, grant.token, grant.claim]))
+        .catch(advise(NO_LEASES))
       const [is] = rows[0] as ['held' | 'taken' | null]
       if (is !== 'held') throw new LeaseLostError(grant.key, grant.token, is ?? 'taken')
     },

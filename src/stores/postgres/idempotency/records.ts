@@ -6,6 +6,7 @@ import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
+import { FenceWaits } from '../../../fence/waits.js'
 import type {
   BeginRequest,
   Begun,
@@ -22,7 +23,6 @@ import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Cells, Executor, Statement } from '../../shared/sql/driver.js'
-import { ormOfTransaction } from '../../shared/sql/orm-checks.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
 import {
   ATTEMPTS_MAX,
@@ -34,7 +34,7 @@ import {
   STATE_OF,
 } from '../../shared/sql/record-rows.js'
 import type { Schema } from '../../shared/sql/schema.js'
-import { executorOf, outsideTransaction, type PostgresTransaction } from '../driver/application.js'
+import { executorOf, guard, outsideTransaction, type PostgresTransaction, warnIfUnsafe } from '../driver/application.js'
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
@@ -98,6 +98,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
   const database = new Database(driver, recordsSchema(driver, sql, options), { migrate, clock })
   const migrateTable = migrateOnce(driver, sql.migration)
   const pruning = new Pruning(pruningOf(driver, sql), { clock, name: 'the idempotency records in Postgres' })
+  const waits = new FenceWaits({}, clock)
   let closed = false
 
   async function run(label: string, statement: Statement, call?: CallOptions): Promise<readonly Cells[]> {
@@ -207,15 +208,15 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
     inTransaction: {
       // `tx` must be an open transaction. The statement `beginInside` checks that itself, which saves a round trip.
       async begin(tx, request) {
-        ormOfTransaction(tx)
-        const executor = executorOf(tx)
+        const executor = await guard(tx)
         // A query on a missing table would abort the application's transaction. So the statement `mark` first asks
         // whether the table exists. If the table is missing, it is created inside the application's transaction.
         // Waiting for another connection could hang, because `tx` may be using the pool's only connection.
-        const { rows } = await executor.query(sql.mark, [request.claim])
+        const { rows } = await executor.query(`${sql.mark}, (${executor.isSafe})::text as is_safe`, [request.claim])
         if (Number(rows[0]?.[0]) !== 1) await database.repair(executor)
-        const begun = await begin(within(executor), sql.beginInside, request)
+        const begun = await waits.watch(request.key, () => begin(within(executor), sql.beginInside, request))
         if (begun === 'outside') throw outsideTransaction(tx)
+        warnIfUnsafe(rows[0]?.at(-1))
         countClaim()
         return begun
       },

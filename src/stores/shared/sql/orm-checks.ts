@@ -3,13 +3,19 @@
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Engine, type Orm, ormOf } from './orms.js'
 
-/** The error for a `tx` that is the ORM's main object, or a transaction that has ended. */
-export const outsideOrmTransaction = ({ name, opening, ambient }: Orm, tx: unknown): InvalidArgumentError =>
-  new InvalidArgumentError(
+/** The advice for an object that looks like a transaction, but runs each statement in a different one. */
+export const ONE_TRANSACTION =
+  'If a wrapper or an extension opens a transaction for each statement, as for row-level security, pass the tx of the client without it, and set the tenant in that transaction'
+
+/** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
+export function outsideOrmTransaction(orm: Orm, tx: unknown): InvalidArgumentError {
+  const { name, opening, ambient } = orm
+  return new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing`,
+    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${ONE_TRANSACTION}` : ''}`,
   )
+}
 
 /** Returns the ORM that `tx` belongs to, if any. Throws InvalidArgumentError for an ORM outside a transaction. */
 export function ormOfTransaction(tx: unknown): Orm | undefined {

@@ -44,7 +44,7 @@ it('a repeated operation never sends the same SELECT with the same parameters', 
   )
   const selects = log
     .map(({ said }) => String(said))
-    .filter((said) => /^select.* holdfast_|^select.*`holdfast_/is.test(said))
+    .filter((said) => /^(set statement \S+ for )?select.*[ `]holdfast_/is.test(said))
   expect(selects.length).toBeGreaterThanOrEqual(12)
   expect(selects.filter((said, place) => selects.indexOf(said) !== place)).toEqual([])
 })

@@ -223,6 +223,26 @@ describe('a server with a binary log', () => {
   })
 })
 
+describe('a server on which a lock timeout rolls back the transaction', () => {
+  const strict = Bench.here({ args: ['--innodb-rollback-on-timeout'] })
+
+  it('a long wait is reported, and keeps the earlier writes of its transaction', async () => {
+    const events: unknown[] = []
+    const reporting = mysqlFence({ onEvent: (event) => events.push(event) })
+    await strict.shared.query('CREATE TABLE notes (id INT)')
+    let next: Promise<unknown> | undefined
+    await reporting.transaction(strict.shared, grantOf('report', 'a', 1), async () => {
+      next = inTransaction(async (tx) => {
+        await tx.query('INSERT INTO notes VALUES (1)')
+        await reporting.admit(tx, grantOf('report', 'b', 2))
+      }, strict.shared)
+      await waitUntil('a report', () => events.length > 0)
+    })
+    await next
+    expect((await strict.shared.query('SELECT id FROM notes'))[0]).toEqual([{ id: 1 }])
+  })
+})
+
 describe('whileHeld', () => {
   it('no other client is granted the lease before the transaction ends; renewals and the release go on', async () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {

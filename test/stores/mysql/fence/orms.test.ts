@@ -1,13 +1,17 @@
-// Fences and records in the transactions of ORMs on MySQL and MariaDB.
-import type { RowDataPacket } from 'mysql2/promise'
-import { beforeAll, expect, it, onTestFinished } from 'vitest'
+// Fences and records in the transactions of ORMs and of mysql2 on MySQL and MariaDB.
+import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { InvalidArgumentError } from '../../../../src/core/errors.js'
+import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
+import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { loadOrms, ORMS, type Place } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { Bench, grantOf } from '../harness.js'
 
-const bench = Bench.here()
+const bench = Bench.here({ args: ['--max-connections=400', '--innodb-lock-wait-timeout=300'] })
 beforeAll(() => bench.shared.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)'))
 
 const place = (): Place => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` })
@@ -47,4 +51,95 @@ it('admit refuses the transaction of an ORM after DDL has committed it', async (
     await fence.admit(tx, grantOf('prices', 'first'))
   })
   await expect(admitting).rejects.toBeInstanceOf(InvalidArgumentError)
+})
+
+it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
+  const orm = (await loadOrms()).prismaWithTenant(place())
+  onTestFinished(async () => void (await orm.close()))
+  const fence = mysqlFence()
+  await fence.install(bench.shared)
+  for (const call of [fence.admit, fence.whileHeld]) {
+    const calling = orm.transaction((tx) => call(tx, grantOf('tenant', 'a')))
+    await expect(calling).rejects.toThrow('pass the tx of the client without it')
+  }
+})
+
+describe('every entrance', () => {
+  // The bench closes its own pools after each test, while the long waits go on.
+  let admin: Pool
+  const rowsOf = async (sql: string) => (await admin.query<RowDataPacket[]>(sql))[0]
+
+  async function ask(tx: unknown, sql: string): Promise<string | undefined> {
+    const orm = ormOf(tx)
+    const [rows] = await (orm ? connectionThrough(orm, tx).query(sql) : (tx as PoolConnection).query(sql))
+    return Array.isArray(rows) && rows.length > 0 ? String(Object.values(rows[0])[0]) : undefined
+  }
+
+  function driver({ user = 'root', max = 10 } = {}): Client {
+    const pool = bench.server.pool({ user, connectionLimit: max })
+    return {
+      async transaction(work) {
+        const tx = await pool.getConnection()
+        try {
+          await tx.beginTransaction()
+          const result = await work(tx as never, (id) => tx.query('INSERT INTO notes VALUES (?)', [id]))
+          await tx.commit()
+          return result
+        } finally {
+          await tx.rollback().then(
+            () => tx.release(),
+            () => tx.destroy(),
+          )
+        }
+      },
+      close: () => pool.end(),
+    }
+  }
+
+  const engine: Engine = {
+    fence: mysqlFence,
+    async install(fence) {
+      admin = bench.server.pool()
+      await fence.install(admin as never)
+      await admin.query('CREATE USER first, second')
+      await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON test.* TO first, second')
+    },
+    ask,
+    connectionId: 'SELECT CAST(CONNECTION_ID() AS CHAR) AS id',
+    async kill(id) {
+      await admin.query(`KILL ${id}`)
+      const thread = `SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ${id}`
+      await waitUntil('the thread has exited', async () => (await rowsOf(thread)).length === 0)
+    },
+    has: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
+    driver,
+    async admitAsBefore(tx: PoolConnection, grant) {
+      const fence = mysqlFence()
+      const { raise, read } = fence.statements(grant)
+      await tx.query(raise.sql, [...raise.params])
+      fence.verify((await tx.query<RowDataPacket[]>(read.sql, [...read.params]))[0])
+    },
+    limits: [['SET innodb_lock_wait_timeout = 3', /Lock wait timeout exceeded/]],
+    limit: 'SELECT @@innodb_lock_wait_timeout',
+  }
+
+  const close = entranceCases(engine, {
+    'fence.transaction on mysql2'() {
+      const pool = bench.server.pool()
+      return { pool, transaction: Promise.reject, close: () => pool.end() }
+    },
+    mysql2: driver,
+    ...Object.fromEntries(ORMS.map((name) => [name, async () => (await (await loadOrms())[name](place())) as Client])),
+  })
+  afterAll(() => Promise.all([close(), admin.end()]))
+
+  it('a user without the DELETE privilege is admitted, and the marks of other users leave no rows', async () => {
+    await admin.query('CREATE USER third')
+    await admin.query('GRANT SELECT, INSERT, UPDATE ON test.holdfast_fence TO third')
+    await admin.query('GRANT SELECT ON test.notes TO third')
+    const client = driver({ user: 'third' })
+    onTestFinished(async () => void (await client.close()))
+    await client.transaction((tx) => mysqlFence().admit(tx, grantOf('no delete', 'a')))
+    expect(await rowsOf('SELECT 1 FROM holdfast_fence WHERE token = 0')).toEqual([])
+  })
 })

@@ -1,18 +1,119 @@
-// Fences and records in the transactions of ORMs on Postgres.
-import { beforeAll } from 'vitest'
+// Fences and records in the transactions of ORMs and drivers on Postgres.
+import postgres from 'postgres'
+import postgres4 from 'postgres4'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
+import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { loadOrms, ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
-import { Bench } from '../harness.js'
+import { pgPool } from '../clients.js'
+import { Bench, grantOf } from '../harness.js'
 
 const bench = Bench.here()
 beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
 
+const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
+const has = async (id: string) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0
+
 ormCases([...ORMS, ...ONLY_ON_POSTGRES], {
-  place: () => ({ engine: 'postgres', url: bench.server.url }),
+  place,
   fence: (table) => postgresFence({ table }),
   records: (table) => bench.closing(postgresRecords(bench.pool(), { table })),
   store: postgresStore,
   leases: () => bench.closing(postgresStore(bench.pool())),
-  has: async (id) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0,
+  has,
+})
+
+it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
+  const orm = await (await loadOrms()).prismaWithTenant(place())
+  onTestFinished(async () => void (await orm.close()))
+  const [fence, grant] = [postgresFence({ table: 'fence_0' }), grantOf('tenant', 'a')]
+  await fence.install(bench.pool())
+  await bench.store().acquire({ ...grant, ttlMs: 60_000 })
+  const records = bench.closing(postgresRecords(bench.pool()))
+  for (const call of [
+    (tx: never) => fence.admit(tx, grant),
+    (tx: never) => fence.whileHeld(tx, grant),
+    (tx: never) => onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, async () => 1),
+  ]) {
+    await expect(orm.transaction<unknown>((tx) => call(tx as never))).rejects.toThrow(
+      'pass the tx of the client without it',
+    )
+  }
+})
+
+describe('every entrance', () => {
+  const ask = async (tx: unknown, sql: string) => (await executorOf(tx).query(sql)).rows[0]?.[0] as string | undefined
+  const writer = (tx: unknown) => (id: string) => ask(tx, `insert into notes values ('${id}')`)
+
+  function driver({ user, max = 10 }: { user?: string; max?: number } = {}): Client {
+    const url = Object.assign(new URL(bench.server.url), user && { username: user })
+    const pool = pgPool(url.href, { max })
+    return {
+      async transaction(work) {
+        const tx = await pool.connect()
+        try {
+          await tx.query('begin')
+          const result = await work(tx as never, writer(tx))
+          await tx.query('commit')
+          return result
+        } finally {
+          await tx.query('rollback').then(() => tx.release(), tx.release)
+        }
+      },
+      close: () => pool.end(),
+    }
+  }
+
+  const onPostgresJs = (sql: Pick<postgres.Sql, 'begin' | 'end'>): Client => ({
+    transaction: (work) => sql.begin((tx) => work(tx as never, writer(tx))),
+    close: () => sql.end({ timeout: 1 }),
+  })
+  const onPool = (pool: { end(): unknown }): Client => ({ pool, transaction: Promise.reject, close: () => pool.end() })
+
+  const engine: Engine = {
+    fence: postgresFence,
+    async install(fence) {
+      await fence.install(bench.pool() as never)
+      await bench.server.sql(`create role first login; create role second login;
+        grant select, insert, update on holdfast_fence, notes to first, second`)
+    },
+    ask,
+    connectionId: 'select pg_backend_pid()::text as id',
+    async kill(pid) {
+      const terminate = 'select pg_terminate_backend(pid) from pg_stat_activity where pid = $1'
+      await waitUntil('the backend has exited', async () => (await bench.server.sql(terminate, [pid])).length === 0)
+    },
+    has,
+    driver,
+    async admitAsBefore(tx, grant) {
+      const fence = postgresFence()
+      const { sql, params } = fence.statement(grant)
+      fence.verify((await executorOf(tx).query(sql, params)).rows)
+    },
+    limits: [
+      ["set local lock_timeout = '3s'", /due to lock timeout/],
+      ["set local statement_timeout = '3s'", /due to statement timeout/],
+    ],
+    limit: "select current_setting('lock_timeout') as ms",
+  }
+
+  const close = entranceCases(engine, {
+    'fence.transaction on pg': () => onPool(pgPool(bench.server.url)),
+    'fence.transaction on postgres.js 3': () => onPool(postgres(bench.server.url)),
+    'fence.transaction on postgres.js 4': () => onPool(postgres4(bench.server.url)),
+    pg: driver,
+    'postgres.js 3': () => onPostgresJs(postgres(bench.server.url)),
+    'postgres.js 4': () => onPostgresJs(postgres4(bench.server.url) as never),
+    ...Object.fromEntries(
+      ([...ORMS, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
+        name,
+        async () => (await (await loadOrms())[name](place())) as Client,
+      ]),
+    ),
+  })
+  afterAll(close)
 })

@@ -3,7 +3,11 @@ import type { Engine, OrmObject } from '../../../../src/stores/shared/sql/orms.j
 import type { SynchronousDrizzle } from '../../../../src/stores/sqlite/driver/orm.js'
 
 export const ORMS = ['Prisma', 'Drizzle', 'TypeORM', 'Sequelize', 'Kysely', 'Knex', 'MikroORM'] as const
-export const ONLY_ON_POSTGRES = ['Drizzle on postgres.js', 'TypeORM with a QueryRunner'] as const
+export const ONLY_ON_POSTGRES = [
+  'Drizzle on postgres.js',
+  'Drizzle on postgres.js 4',
+  'TypeORM with a QueryRunner',
+] as const
 export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES)[number]
 
 export interface Place {
@@ -26,6 +30,8 @@ export interface OpenedSynchronously {
 }
 
 export type Openers = Record<OrmName, (place: Place) => Opened | Promise<Opened>> & {
+  /** Prisma with an extension for row-level security, which runs each statement in a transaction of its own. */
+  prismaWithTenant(place: Place): Opened
   synchronousDrizzle(path: string): OpenedSynchronously
 }
 

@@ -1,0 +1,178 @@
+// The statements with which a transaction waits at the fence, and inspects or ends other connections. None of them is
+// a plain read of an InnoDB table, which would fix the transaction's snapshot before the previous holder has committed.
+import { systemClock } from '../../../core/clock.js'
+import { withCacheBuster } from '../../shared/sql/cache-buster.js'
+import { cellsOf, textOf, type Values } from '../driver/client.js'
+import { errnoOf } from '../driver/failure.js'
+import { IS_NEW_CALL } from '../driver/proxies.js'
+
+export interface Connection {
+  query(sql: string, values?: Values): Promise<[unknown, ...unknown[]]>
+}
+
+/** A connection in the process list. */
+export interface Thread {
+  readonly idleMs: number
+  /** When its state last changed, in seconds of the server's clock. */
+  readonly since: number
+  readonly isAtFence: boolean
+}
+
+export const LOCK_WAIT_TIMEOUT = 1205
+/** The errors of NOWAIT, in MariaDB and in MySQL. */
+const LOCKED = [LOCK_WAIT_TIMEOUT, 3572]
+const [NO_SUCH_THREAD, NOT_THE_OWNER, COMMAND_DENIED, NEEDS_PRIVILEGE] = [1094, 1095, 1142, 1227]
+
+/** A transaction can end before its limit is restored. The variable lets the connection's next check restore it. */
+const OWN_LIMIT = 'CAST(COALESCE(@holdfast_lock_wait, @@SESSION.innodb_lock_wait_timeout) AS UNSIGNED)'
+
+/** When this process first and last saw each idle connection, by its id and the start of its last statement. */
+const sleeps = new Map<string, { firstMs: number; lastMs: number }>()
+const FORGET_MS = 600_000
+
+function seenAsleepMs(id: number, since: number, nowMs: number): number {
+  // Two readings of the same start can differ by a second.
+  const key = [since - 1, since + 1].map((near) => `${id} ${near}`).find((near) => sleeps.has(near)) ?? `${id} ${since}`
+  const { firstMs = nowMs } = sleeps.get(key) ?? {}
+  sleeps.set(key, { firstMs, lastMs: nowMs })
+  return Math.round(nowMs - firstMs)
+}
+
+/** Runs a query, and returns its cells as text. */
+async function textsOf(
+  tx: Connection,
+  columns: readonly string[],
+  rest: string,
+  values: Values = [],
+): Promise<string[][]> {
+  const list = columns.map((column, i) => `CAST(${column} AS CHAR) AS c${i}`).join(', ')
+  const [rows] = await tx.query(`SELECT ${list} FROM ${rest} AND ${IS_NEW_CALL}`, withCacheBuster(values))
+  return (rows as object[]).map((row) => cellsOf(row).map(textOf))
+}
+
+export class Session {
+  readonly id: number
+  readonly user: string
+  /** The application's `innodb_lock_wait_timeout`. */
+  readonly limitMs: number
+  /** False if a lock timeout rolls back the whole transaction. */
+  readonly survivesTimeouts: boolean
+  readonly #isMariadb: boolean
+  readonly #tx: Connection
+  readonly #table: string
+
+  private constructor(tx: Connection, table: string, [id, user = '', limit, rollsBack, version = '']: string[]) {
+    this.id = Number(id)
+    this.user = user
+    this.limitMs = Number(limit) * 1000
+    this.survivesTimeouts = rollsBack === '0'
+    this.#isMariadb = version.includes('MariaDB')
+    this.#tx = tx
+    this.#table = table
+  }
+
+  static async of(tx: Connection, table: string): Promise<Session> {
+    const columns = ['CONNECTION_ID()', 'CURRENT_USER()', OWN_LIMIT, '@@innodb_rollback_on_timeout + 0', 'VERSION()']
+    return new Session(tx, table, (await textsOf(tx, columns, 'DUAL WHERE 1'))[0] ?? [])
+  }
+
+  /** In MySQL's process list, the time of an idle connection includes its last statement. So a waiter measures it. */
+  get showsIdleTime(): boolean {
+    return this.#isMariadb
+  }
+
+  /** Runs `use` with a connection whose statements wait about `waitMs` for a lock. */
+  async within<T>(waitMs: number, use: (tx: Connection) => Promise<T>): Promise<T> {
+    const tx = this.#tx
+    const limit = `innodb_lock_wait_timeout=${Math.min(Math.max(1, Math.round(waitMs / 1000)), this.limitMs / 1000)}`
+    if (this.#isMariadb) return use({ query: (sql, values) => tx.query(`SET STATEMENT ${limit} FOR ${sql}`, values) })
+    const restore = () => tx.query(`SET SESSION innodb_lock_wait_timeout = ${OWN_LIMIT}, @holdfast_lock_wait = NULL`)
+    await tx.query(`SET @holdfast_lock_wait = ${OWN_LIMIT}, SESSION ${limit}`)
+    const result = await use(tx).catch(async (error: unknown) => {
+      await restore().catch(() => {})
+      throw error
+    })
+    await restore()
+    return result
+  }
+
+  /** Whether the user may delete from the fence's table, as `lock` does. */
+  mayDelete(): Promise<boolean> {
+    return this.#tx.query(`DELETE FROM ${this.#table} WHERE resource = '' LIMIT 0`).then(
+      () => true,
+      (error: unknown) => (errnoOf(error) === COMMAND_DENIED ? false : Promise.reject(error)),
+    )
+  }
+
+  /** Locks the keys until the transaction ends, and leaves no rows. `tx` is the connection of `within`. */
+  async lock(tx: Connection, keys: Uint8Array[]): Promise<void> {
+    const table = this.#table
+    const rows = keys.map(() => "(?, 0, '')").join(', ')
+    await tx.query(
+      `INSERT INTO ${table} (resource, token, claim) VALUES ${rows} ON DUPLICATE KEY UPDATE token = 0`,
+      keys,
+    )
+    await this.#tx.query(`DELETE ${table} FROM ${this.#rowsOf(keys.map(() => '?'))}`, keys)
+  }
+
+  /** The join forces a lookup of each key. With `IN (…)`, the server scans a small table and locks all its rows. */
+  #rowsOf(keys: readonly string[]): string {
+    const list = keys.map((key) => `SELECT CAST(${key} AS BINARY) AS k`).join(' UNION ALL ')
+    return `(${list}) AS asked STRAIGHT_JOIN ${this.#table} FORCE INDEX (PRIMARY) ON resource = k`
+  }
+
+  readonly isLocked = (keys: readonly Uint8Array[]): Promise<boolean> => {
+    const rows = this.#rowsOf(keys.map((key) => `X'${Buffer.from(key).toString('hex')}'`))
+    const sql = `SELECT 1 FROM ${rows} WHERE ${IS_NEW_CALL} ${this.#isMariadb ? 'LOCK IN SHARE MODE' : 'FOR SHARE'} NOWAIT`
+    return this.#tx.query(sql, withCacheBuster([])).then(
+      () => false,
+      (error: unknown) => LOCKED.includes(errnoOf(error) ?? 0) || Promise.reject(error),
+    )
+  }
+
+  /** The other connections that this user may see. */
+  async threads(): Promise<Map<number, Thread>> {
+    const columns = ['ID', "COMMAND = 'Sleep'", 'TIME', 'UNIX_TIMESTAMP() - TIME', 'LEFT(INFO, 300)']
+    const rows = await textsOf(this.#tx, columns, 'information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID()')
+    const nowMs = systemClock.monoMs()
+    for (const [key, { lastMs }] of sleeps) if (nowMs - lastMs > FORGET_MS) sleeps.delete(key)
+    return new Map(
+      rows.map(([id, isIdle, seconds, start, statement = '']) => {
+        const since = Number(start)
+        const seenMs = isIdle !== '1' ? 0 : this.showsIdleTime ? Infinity : seenAsleepMs(Number(id), since, nowMs)
+        // TIME can be the difference of two whole seconds.
+        const idleMs = Math.min(seenMs, Math.max(0, Number(seconds) - 1) * 1000)
+        return [Number(id), { idleMs, since, isAtFence: statement.includes(this.#table) }]
+      }),
+    )
+  }
+
+  /** The connections whose transactions have row locks and wait for none. Empty without the PROCESS privilege. */
+  async lockOwners(): Promise<number[]> {
+    const owners = `information_schema.INNODB_TRX WHERE trx_state = 'RUNNING' AND trx_rows_locked + trx_rows_modified > 0`
+    const rows = await textsOf(this.#tx, ['trx_mysql_thread_id'], owners).catch((error: unknown) =>
+      errnoOf(error) === NEEDS_PRIVILEGE ? [] : Promise.reject(error),
+    )
+    return rows.map(([id]) => Number(id))
+  }
+
+  /** Closes a connection if it has been idle `since` it was inspected, and so is still in the same transaction. */
+  async end(id: number, since: number): Promise<'ended' | 'changed' | 'denied'> {
+    const isUnchanged = `ID = ${id} AND COMMAND = 'Sleep' AND UNIX_TIMESTAMP() - TIME <= ${since + 2}`
+    const [[now] = []] = await textsOf(
+      this.#tx,
+      ['UNIX_TIMESTAMP()'],
+      `information_schema.PROCESSLIST WHERE ${isUnchanged}`,
+    )
+    if (now === undefined) return 'changed'
+    try {
+      // KILL takes no subquery. If this process pauses before the KILL, the time condition turns it into an error.
+      await this.#tx.query(`KILL IF(UNIX_TIMESTAMP() <= ${Number(now) + 1}, ${id}, 0)`)
+      return 'ended'
+    } catch (error) {
+      if (errnoOf(error) === NO_SUCH_THREAD) return 'changed'
+      if (errnoOf(error) === NOT_THE_OWNER) return 'denied'
+      throw error
+    }
+  }
+}

@@ -1,0 +1,133 @@
+// The check of a grant that `admit` and `fence.transaction` share. It locks the resource, and then compares the tokens.
+import { systemClock } from '../../../core/clock.js'
+import type { FenceLock } from '../../../fence/transactions.js'
+import type { Blocker, FenceWaits, SlicedLock } from '../../../fence/waits.js'
+import type { Grant } from '../../../protocol/contract.js'
+import type { Cells } from '../../shared/sql/driver.js'
+import { type Guarded, warnIfUnsafe } from '../driver/application.js'
+import { endSql, type FenceSql, fenceSql, READ_ENDED } from './sql.js'
+
+export interface Check {
+  readonly grant: Grant
+  readonly resource: string
+  /** Whether the lock is shared if the fence already has this token. */
+  readonly isConcurrent: boolean
+}
+
+export interface Checked {
+  /** The rows for `verify`. There are none if the statements did not run in one transaction. */
+  readonly rows: readonly Cells[]
+  readonly lock: FenceLock
+  /** Whether another transaction held the lock at first. */
+  readonly wasBlocked: boolean
+}
+
+interface Attempt {
+  readonly transaction: string
+  readonly state: 'locked' | 'blocked' | 'row'
+  readonly lock: FenceLock
+  readonly isSafe: unknown
+  readonly limits: { readonly lockMs: number; readonly statementMs: number }
+}
+
+export class FenceChecks {
+  readonly sql: FenceSql
+  readonly #waits: FenceWaits
+  /** For each transaction, its latest wait. A transaction has one setting for the request, so its waits take turns. */
+  readonly #turns = new Map<string, Promise<unknown>>()
+
+  constructor(table: string, waits: FenceWaits) {
+    this.sql = fenceSql(table)
+    this.#waits = waits
+  }
+
+  run(tx: Guarded, check: Check): Promise<Checked> {
+    const { grant, resource } = check
+    return this.#waits.watch(resource, async (acquire) => {
+      const first = await this.#attempt(tx, check)
+      const { transaction } = first
+      let last = first
+      const isDone = async (): Promise<boolean> => {
+        last = await this.#attempt(tx, check)
+        return last.state === 'locked' || last.transaction !== transaction
+      }
+      if (first.state !== 'locked') {
+        const wait = () => acquire(grant.token, this.#lockOf(tx, check, first, isDone))
+        const turn = this.#turns.get(transaction)?.then(wait, wait) ?? wait()
+        this.#turns.set(transaction, turn)
+        await turn.finally(() => this.#turns.get(transaction) === turn && this.#turns.delete(transaction))
+      }
+      const values = [resource, grant.token, grant.claim, transaction]
+      const shared = last.lock === 'shared' ? (await tx.query(this.sql.shared, values)).rows : []
+      const rows = shared.length > 0 ? shared : (await tx.query(this.sql.raise, values)).rows
+      if (rows.length > 0) warnIfUnsafe(first.isSafe)
+      return { rows, lock: last.lock, wasBlocked: first.state === 'blocked' }
+    })
+  }
+
+  async #attempt(tx: Guarded, { grant, resource, isConcurrent }: Check): Promise<Attempt> {
+    const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
+    const [transaction, state, lock, isSafe, lockMs, statementMs] =
+      (await tx.query(this.sql.attempt(tx.isSafe), values)).rows[0] ?? []
+    const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
+    return { transaction, state, lock, isSafe, limits } as Attempt
+  }
+
+  #lockOf(tx: Guarded, check: Check, { limits }: Attempt, isDone: () => Promise<boolean>): SlicedLock<Backend> {
+    const { sql } = this
+    const timeout = limits.lockMs <= limits.statementMs ? 'lock' : 'statement'
+    /** When each backend was first seen waiting for the rest of a statement. */
+    const stalledSinceMs = new Map<string, number>()
+    return {
+      limitMs: Math.min(limits.lockMs, limits.statementMs),
+
+      async take(waitMs, isLast) {
+        const untilMs = systemClock.monoMs() + waitMs
+        // The wait returns early if the kind of lock that it needs has changed.
+        for (let leftMs = waitMs; leftMs > 0; leftMs = untilMs - systemClock.monoMs()) {
+          await tx.query(sql.wait(Math.ceil(leftMs), isLast ? timeout : undefined))
+          if (await isDone()) return true
+        }
+        return false
+      },
+
+      async blockers() {
+        // Within a transaction, Postgres keeps showing the first contents of `pg_stat_activity`.
+        await tx.query('select pg_stat_clear_snapshot()::text as cleared')
+        const found = (await tx.query(sql.blockers, [check.resource])).rows.map(
+          ([pid, role, token, state, since, ms]) => {
+            const nowMs = systemClock.monoMs()
+            const id = `${pid} ${since}`
+            if (state === 'stalled' && !stalledSinceMs.has(id)) stalledSinceMs.set(id, nowMs)
+            const stalledMs = state === 'stalled' ? Math.round(nowMs - (stalledSinceMs.get(id) ?? nowMs)) : 0
+            const idleMs = state === 'hidden' ? undefined : state === 'idle' ? Number(ms) : stalledMs
+            return {
+              connection: Number(pid),
+              role,
+              token: compare(token, check.grant.token),
+              idleMs,
+              since: String(since),
+            }
+          },
+        )
+        const holders = found.filter(({ role }) => role === 'holder')
+        return holders.length > 0 ? holders : found
+      },
+
+      async end({ connection, since }) {
+        await tx.query(endSql(connection, since))
+        return (await tx.query(READ_ENDED)).rows[0]?.[0] as 'ended' | 'changed' | 'denied'
+      },
+    }
+  }
+}
+
+interface Backend extends Blocker {
+  /** When its state last changed. */
+  readonly since: string
+}
+
+function compare(marked: unknown, token: number): Blocker['token'] {
+  if (marked === null) return 'unknown'
+  return Number(marked) < token ? 'lower' : Number(marked) === token ? 'same' : 'higher'
+}
