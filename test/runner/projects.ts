@@ -48,7 +48,7 @@ const SIMULATION = /model|simulation|mutations/
 const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
 const GLOBAL_STATE =
-  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel/
+  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
 /** An import or export of a relative path. One of types alone loads nothing. */
 const IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
 
