@@ -9,7 +9,7 @@ import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases, type LeaseClient, type LeaseStore, type OperatorClient, systemClock } from '../../src/index.js'
+import { createLeases, type LeaseStore, type OperatorClient, systemClock } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -178,7 +178,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   })
 
   it('inspect and list show the last run of a schedule, and not its register', async () => {
-    const [a, b] = clients as [LeaseClient, LeaseClient]
+    const [a, b] = clients as [OperatorClient, OperatorClient]
     const task = a.schedule('shown', 200, (run) => run.markDone())
     await waitUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
     await task.stop()
@@ -217,7 +217,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   })
 
   it('a list of keys is held together, and released together', async () => {
-    const [a, b] = clients as [LeaseClient, LeaseClient]
+    const [a, b] = clients as [OperatorClient, OperatorClient]
     await a.hold(['seat:2', 'seat:1'], { waitMs: 20_000 }, async ({ grants }) => {
       expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
       for (const key of ['seat:1', 'seat:2']) expect((await b.inspect(key)).holders).toMatchObject([{ holder: 'a' }])
@@ -259,7 +259,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   const RENEW_OFTEN = { ttlMs: 120_000, renewEveryMs: 200 }
 
   it('a revoked holder keeps the key until it has finished', async () => {
-    const [a, b] = clients as [LeaseClient, LeaseClient]
+    const [a, b] = clients as [OperatorClient, OperatorClient]
     const token = await a.hold('revoked', RENEW_OFTEN, async (lease) => {
       expect(await b.revoke('revoked')).toMatchObject([{ holder: 'a' }])
       await waitUntil('the abort', () => lease.signal.aborted)
@@ -272,7 +272,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   })
 
   it('a holder that is revoked by force loses its lease', async () => {
-    const [a, b] = clients as [LeaseClient, LeaseClient]
+    const [a, b] = clients as [OperatorClient, OperatorClient]
     const lease = await a.acquire('forced', RENEW_OFTEN)
     await b.revoke('forced', { force: true })
     await waitUntil('the abort', () => lease.signal.aborted)
@@ -281,7 +281,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   })
 
   it('the page shows a leader with its standby, a schedule, and how a term ended', async () => {
-    const [a, b, c] = clients as [LeaseClient, LeaseClient, LeaseClient]
+    const [a, b, c] = clients as [OperatorClient, OperatorClient, OperatorClient]
     const ui = createUi({ leases: c })
     const leader = a.elect('shown/leader', { ttlMs: 120_000 }, untilAborted)
     await waitUntil('a leader', () => leader.lease)
