@@ -129,7 +129,9 @@ describe('every entrance', () => {
       return { pool, transaction: Promise.reject, close: () => pool.end() }
     },
     mysql2: driver,
-    ...Object.fromEntries(ORMS.map((name) => [name, async () => (await (await loadOrms())[name](place())) as Client])),
+    ...Object.fromEntries(
+      ORMS.map((name) => [name, async () => (await (await loadOrms())[name](place())) as unknown as Client]),
+    ),
   })
   afterAll(() => Promise.all([close(), admin.end()]))
 

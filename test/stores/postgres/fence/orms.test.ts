@@ -111,7 +111,7 @@ describe('every entrance', () => {
     ...Object.fromEntries(
       ([...ORMS, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
         name,
-        async () => (await (await loadOrms())[name](place())) as Client,
+        async () => (await (await loadOrms())[name](place())) as unknown as Client,
       ]),
     ),
   })

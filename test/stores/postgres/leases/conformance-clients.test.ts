@@ -1,4 +1,4 @@
-// The Postgres store under the whole suite on one server, with each client but pg.
+// The Postgres store under the whole suite on one server, with postgres.js 3, and in the soak with postgres.js 4.
 
 import { PostgresServer } from '../../../servers/postgres.js'
 import { clientKinds } from '../clients.js'
@@ -6,6 +6,8 @@ import { postgresConformance } from '../conformance.js'
 
 const servers = { start: () => PostgresServer.start(), stop: (server: PostgresServer) => server.stop() }
 
-for (const kind of clientKinds.filter(({ name }) => name !== 'pg')) {
+const leftOut = process.env.HOLDFAST_SOAK === '1' ? ['pg'] : ['pg', 'postgres.js 4']
+
+for (const kind of clientKinds.filter(({ name }) => !leftOut.includes(name))) {
   postgresConformance(`postgres, ${kind.name}`, servers, ({ url }) => kind.open(url))
 }
