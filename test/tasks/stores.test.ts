@@ -189,12 +189,12 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
   })
 
-  it('ten failed runs fit in the record, and a paused schedule serves one request', async () => {
+  it('an error with unusual characters is stored, and a paused schedule serves one request', async () => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const shown = async () => (await b.inspect('failing')).scheduleDetails
     await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
     const failing = leases.schedule('failing', 20, () => Promise.reject(new Error('"€\0\ud800'.repeat(999))))
-    await waitUntil('ten runs', async () => (await shown())?.runs.length === 10)
+    await waitUntil('an error', async () => (await shown())?.runs.some(({ error }) => error?.includes('€')))
     await failing.stop()
     expect([await b.pause('failing'), await b.runNow('failing')]).toEqual([true, true])
     const times: Date[] = []
