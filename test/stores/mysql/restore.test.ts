@@ -53,6 +53,7 @@ it.each([
   ['leases', 'a table is dropped', /^CREATE TABLE `holdfast_lease(_meta)?` /gm, 0.3],
   ['leases', 'a table is empty', /^LOCK TABLES `holdfast_lease(_waiter)?` /gm, 0.3],
   ['records', 'a table is dropped', /^CREATE TABLE `holdfast_record` /gm, 0.3],
+  ['fence', 'a table is dropped', /^CREATE TABLE `holdfast_fence` /gm, 0.3],
   ['changes', 'a table is dropped', /^CREATE TABLE `holdfast_changes(_log)?` /gm, 0.3],
   ['changes', 'a followed table is being loaded', /^\/\*!40000 ALTER TABLE `items` ENABLE /gm, 2.5],
 ])('a restore succeeds if %s are used while %s', async (feature, _, next, seconds) => {

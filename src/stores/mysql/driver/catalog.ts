@@ -4,7 +4,6 @@ import type { Activity } from '../../shared/sql/restore.js'
 import type { Condition } from '../../shared/sql/schema.js'
 import { textOf } from './client.js'
 import { qualified, textSql } from './names.js'
-import { IS_NEW_CALL } from './proxies.js'
 
 /** For each view of information_schema, the two columns that hold an object's database and its name. */
 const COLUMNS = {
@@ -53,7 +52,7 @@ export async function activity({ query }: Executor, database?: string): Promise<
     `(SELECT CONCAT_WS(' ', COUNT(*), MAX(${time})) FROM information_schema.${kind}
       WHERE ${COLUMNS[kind][0]} = ${schemaSql(database)})`
   const { rows } = await query(
-    `SELECT CONCAT(${stampOf('tables', 'create_time')}, ${stampOf('routines', 'created')}) AS stamp FROM DUAL WHERE ${IS_NEW_CALL}`,
+    `SELECT CONCAT(${stampOf('tables', 'create_time')}, ${stampOf('routines', 'created')}) AS stamp`,
   )
   return { isRestoring: false, stamp: textOf(rows[0]?.[0]) }
 }

@@ -13,9 +13,10 @@ import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { type OrmObject, ormOf } from '../../shared/sql/orms.js'
+import { awaitRestore } from '../../shared/sql/restore.js'
 import { repairTrouble } from '../../shared/sql/schema.js'
 import { joinConnection } from '../driver/application.js'
-import { inspectMarked, markerSql } from '../driver/catalog.js'
+import { activity, inspectMarked, markerSql } from '../driver/catalog.js'
 import { bytesOf, cellsOf, type Header, type MysqlCallbackPool, promised } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { identifier, type MysqlNames, namesOf, qualified } from '../driver/names.js'
@@ -216,10 +217,15 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   async function install(connection: MysqlFenceConnection): Promise<void> {
     const hadSeenTable = hasSeenTable
     const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
-    const { missing, wasInstalled } = await inspectMarked({ query }, database, table)
+    const isLost = async (): Promise<boolean> => {
+      const { missing, wasInstalled } = await inspectMarked({ query }, database, table)
+      return missing.length > 0 && (wasInstalled || hadSeenTable)
+    }
+    const restored = () => awaitRestore(systemClock, () => activity({ query }, database), true)
+    const isRepair = (await isLost()) && (await restored().then(isLost))
     await connection.query(schema)
     await connection.query(markerSql(database, table)).catch(() => {})
-    if (missing.length > 0 && (wasInstalled || hadSeenTable)) warn(systemClock, repairTrouble(FENCE, missing))
+    if (isRepair) warn(systemClock, repairTrouble(FENCE, [table]))
   }
 
   function checkOf(grant: Grant, lock: Check['lock'], options?: AdmitOptions): Check {

@@ -95,6 +95,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
     name: 'the table of idempotency records',
     command: 'holdfast schema mysql --records',
     api: 'mysqlRecordsSchema()',
+    database: options.database,
     loss: 'The records are gone, so a repeated request runs again',
     inspect: (executor) => inspectMarked(executor, options.database, tableName),
     async create() {

@@ -15,7 +15,8 @@ import { Database } from '../../shared/sql/database.js'
 import { fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
-import { reportRepair, type Schema } from '../../shared/sql/schema.js'
+import { awaitRestore } from '../../shared/sql/restore.js'
+import { NO_PRIMARY_KEY, reportRepair, restoringError, type Schema } from '../../shared/sql/schema.js'
 import { executorOf, guard, join, outsideTransaction, type PostgresTransaction } from '../driver/application.js'
 import {
   beginInstallSql,
@@ -27,9 +28,10 @@ import {
 } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
-import { classify } from '../driver/failure.js'
+import { classify, codeOf } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW, namesOf, type PostgresNames } from '../driver/names.js'
+import { activity } from '../driver/restore.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'
 import { type Checked, FenceChecks } from './check.js'
 import { FAIL_AS_OUTDATED } from './sql.js'
@@ -240,6 +242,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const executor = executorOf(db)
       // Some ORMs send only one statement at a time.
       const tables = tablesOn(() => executor.query(`do ${literal(`begin execute ${literal(schema)}; end`)}`))
+      const { missing, wasInstalled } = await tables.inspect(executor)
+      if (missing.length > 0) await awaitRestore(systemClock, () => activity(executor), wasInstalled)
       const before = await tables.inspect(executor)
       await tables.create()
       reportRepair(systemClock, tables, before)
@@ -257,6 +261,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
             }),
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.
           async repair(error) {
+            refuseKeyless(error)
             if (classify(error) !== 'missing') return classify(error) === 'conflict' || driver.failOver(error)
             await database.install()
             return true
@@ -324,10 +329,16 @@ end`)}`
 const NO_LEASES =
   'the table of the leases is not in this database: whileHeld needs both in one; give postgresFence the names that postgresStore has, as the option leases'
 
+/** Replaces the error of `on conflict` for a table without its primary key. */
+function refuseKeyless(cause: unknown): void {
+  if (codeOf(cause) === '42P10') throw restoringError({ name: 'the table of the fence' }, NO_PRIMARY_KEY)
+}
+
 /** Replaces the error for a missing table by one with advice. */
 const advise =
   (advice: string) =>
   (cause: unknown): never => {
+    refuseKeyless(cause)
     throw classify(cause) === 'missing' ? new StoreError(advice, { outcome: 'none', permanent: true, cause }) : cause
   }
 
