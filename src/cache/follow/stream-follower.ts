@@ -50,6 +50,8 @@ export class StreamFollower {
 
   run(): Promise<void> {
     return this.#read().catch((cause: unknown) => {
+      // After `close`, the application closes its client, which fails the read that is still waiting.
+      if (this.#loop.isStopped) return
       this.#waitingSinceMs ??= this.#context.time.now()
       throw cause
     })

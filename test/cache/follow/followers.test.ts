@@ -233,6 +233,20 @@ describe('following an iterable', () => {
     expect(cache.types()).toEqual(['follow-failed'])
     await expect(cache.follow(streamOf(), handlers)).rejects.toThrow('closed')
   })
+
+  it('does not report an iterable that throws after the follower was closed', async () => {
+    const { cache, handlers } = await setup()
+    const gate = new Gate()
+    async function* failing() {
+      await gate.pass()
+      yield await Promise.reject(new Error('the client was closed'))
+    }
+    const follower = await cache.follow(failing(), handlers)
+    await follower.close()
+    gate.open()
+    await new Promise((resolve) => setImmediate(resolve))
+    expect(cache.types()).toEqual([])
+  })
 })
 
 describe('following a log', () => {
