@@ -1,4 +1,5 @@
 // The public client. It adds tasks (leader elections, schedules and partitions) to the lock client of `client/`.
+import type { Finishing } from './client/close.js'
 import { Client, type LockClient } from './client/create-leases.js'
 import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
@@ -158,9 +159,11 @@ class ClientWithTasks extends Client implements OperatorClient {
     return closed
   }
 
-  protected override finishing(): Promise<unknown> | undefined {
-    const finishing = [...this.#host.tasks].filter(({ mayFinish }) => mayFinish)
-    return finishing.length === 0 ? undefined : Promise.all(finishing.map(({ done }) => done))
+  protected override finishing(): Finishing | undefined {
+    const tasks = [...this.#host.tasks].filter(({ mayFinish }) => mayFinish !== undefined)
+    if (tasks.length === 0) return undefined
+    const sinceMs = Math.min(...tasks.flatMap(({ mayFinish }) => mayFinish?.receivedMs ?? []))
+    return { ended: Promise.all(tasks.map(({ done }) => done)), sinceMs }
   }
 }
 

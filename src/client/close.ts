@@ -8,24 +8,33 @@ import type { LocalQueues } from './local-queue.js'
 /** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_MS = 2_000
 
-/** How long `stop` and `close` wait for the record of a term's end. Without it, the leader seems to have died. */
+/** How long `stop` and `close` wait for the record of a term's or a run's end. Without it, the process seems to have died. */
 export const RECORDS_WAIT_MS = 1_000
 
 /** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
 export const FINISH_SHARE = 0.9
 
-/** `finishing` settles when the runs with `finishOnShutdown` have ended. Until then, the client works as usual. */
+/** The runs with `finishOnShutdown`. Until they have ended, the client grants leases as usual. */
+export interface Finishing {
+  readonly ended: Promise<unknown>
+  /** When the first of them got its lease. An older lease is none of their inner leases. */
+  readonly sinceMs: number
+}
+
 export async function close(
   context: Context,
   queues: LocalQueues,
   drainMs: number,
   closeStore: boolean,
-  finishing: Promise<unknown> | undefined,
+  finishing: Finishing | undefined,
 ): Promise<void> {
   const { held, withdrawals, recordWrites, store, timeline } = context
   const untilMs = timeline.now() + drainMs
   context.stopping = true
-  if (finishing !== undefined) await waitUntil(context, timeline.now() + FINISH_SHARE * drainMs, () => finishing)
+  if (finishing !== undefined) {
+    for (const lease of held.all()) if (lease.receivedMs < finishing.sinceMs) lease.close()
+    await waitUntil(context, timeline.now() + FINISH_SHARE * drainMs, () => finishing.ended)
+  }
   context.closing = true
   queues.close()
   for (const lease of held.all()) lease.close()

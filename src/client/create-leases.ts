@@ -8,7 +8,7 @@ import { inLeaseSpan, telemetry } from '../core/telemetry.js'
 import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
 import type { LockClient, TryHeld, Work } from './api.js'
-import { close } from './close.js'
+import { close, type Finishing } from './close.js'
 import { Coalescer, type Wait } from './coalesce.js'
 import { Context } from './context.js'
 import { HeldErrors } from './held-error.js'
@@ -188,8 +188,8 @@ export class Client implements LockClient {
     return this.#closed
   }
 
-  /** Returns a promise if `close` has to wait for work that still needs the client. */
-  protected finishing(): Promise<unknown> | undefined {
+  /** Defined if `close` has to wait for work that still needs the client. */
+  protected finishing(): Finishing | undefined {
     return undefined
   }
 

@@ -62,8 +62,8 @@ export class BackgroundTask implements Task {
   readonly done: Promise<void>
   /** How long `stop` or `close` waits for this task to end after aborting it. */
   drainMs: number
-  /** True during a run with `finishOnShutdown`, which gets time to finish when the task is stopped. */
-  mayFinish = false
+  /** The lease of a run with `finishOnShutdown`, which gets time to finish when the task is stopped. */
+  mayFinish: LeaseHandle | undefined
   readonly #host: TaskHost
   readonly #controller = new AbortController()
   #lease: Lease | undefined
@@ -104,7 +104,7 @@ export class BackgroundTask implements Task {
 
   /** Like `abort`, when the client closes. The work gets the same reason as the work under any other lease. */
   close(drainMs?: number): void {
-    if (!this.mayFinish) (this.#lease as LeaseHandle | undefined)?.close()
+    if (this.mayFinish === undefined) (this.#lease as LeaseHandle | undefined)?.close()
     this.abort(drainMs)
   }
 

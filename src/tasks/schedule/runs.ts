@@ -39,6 +39,10 @@ export class Runs {
     this.#records = records
   }
 
+  get hasUnrecorded(): boolean {
+    return this.#unrecorded !== undefined
+  }
+
   /** Stores the end of a run after an outage, unless a later run has started. Returns false after a competing write. */
   async recordLate(rules: Rules): Promise<boolean> {
     const ended = this.#unrecorded
@@ -69,7 +73,7 @@ export class Runs {
     const progress = withNext({ last, run: record, ...past, ...unfinished }, Math.max(last, afterMs), rules)
     const reportLostRun = () =>
       restartInterrupted || requested || reports.skippedBetween(next, afterMs, run.time, 'store-failed')
-    this.#task.mayFinish = finishOnShutdown && !this.#task.stopped
+    this.#task.mayFinish = finishOnShutdown && !this.#task.stopped ? lease : undefined
     let started: Stored | undefined
     try {
       started = await this.#records.write(lease, progress, before)

@@ -52,11 +52,12 @@ export class Scheduler {
     task.signal.addEventListener('abort', () => {
       const { alarms, timeline } = host.context
       const abort = (): void => {
-        task.mayFinish = false
+        task.mayFinish = undefined
         this.#shutdown.abort(task.signal.reason)
       }
-      if (task.mayFinish) alarms.set(timeline.now() + FINISH_SHARE * task.drainMs, abort, false)
+      if (task.mayFinish !== undefined) alarms.set(timeline.now() + FINISH_SHARE * task.drainMs, abort, false)
       else abort()
+      if (this.#runs.hasUnrecorded) this.#recordBeforeClose()
     })
   }
 
@@ -79,12 +80,22 @@ export class Scheduler {
         backoff.reset()
       } catch (cause) {
         if (task.stopped) return
-        pauseMs = Math.min(backoff.next(), Math.max(0, nextTime - this.#now()))
+        // Until the outcome of a run is stored, another process could take the run for crashed and repeat it.
+        const longestMs = this.#runs.hasUnrecorded ? RECHECK_BACKOFF.maxMs : Number.POSITIVE_INFINITY
+        pauseMs = Math.min(backoff.next(), longestMs, Math.max(0, nextTime - this.#now()))
         this.#missedBecause = 'store-failed'
         task.reportFailure(cause, pauseMs)
       }
       await this.#sleepUntilChange(Math.min(nextTime + this.#stepBackMs(nextTime), this.#now() + pauseMs))
     }
+  }
+
+  /** Makes a last attempt to store a run's outcome. `close` waits for it briefly. */
+  #recordBeforeClose(): void {
+    const { recordWrites } = this.#host.context
+    const forget = (): void => void recordWrites.delete(writing)
+    const writing = this.#runs.recordLate(this.#rules).then(forget, forget)
+    recordWrites.add(writing)
   }
 
   /**
@@ -139,7 +150,7 @@ export class Scheduler {
     } finally {
       // If the job's function did not run, the lease is released at once, regardless of `minHoldMs`.
       await (this.#runs.count > runsBefore ? lease.release() : lease.releaseUnused())
-      this.#task.mayFinish = false
+      this.#task.mayFinish = undefined
     }
   }
 
@@ -180,6 +191,9 @@ export class Scheduler {
         break
       }
       default:
+        // On a slow store, a run can become too late while its lease is acquired.
+        if (decision.is === 'too-late')
+          reports.skippedBetween(this.#job.next, dueAfter(progress, this.#rules), decision.time, this.#missedBecause)
         return !mustAnnounce || this.#announce(lease, stored)
     }
     return written !== undefined && !lease.signal.aborted && this.#advance(lease, written, mustAnnounce)

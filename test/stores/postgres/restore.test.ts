@@ -13,6 +13,7 @@ import { once } from '../../../src/idempotency/index.js'
 import { postgresChanges, postgresFence, postgresJournal, postgresRecords } from '../../../src/stores/postgres/index.js'
 import { pass } from '../../servers/postgres.js'
 import { programPath, requires } from '../../servers/programs.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { Bench, errorOf, fresh, granted, grantOf, request } from './harness.js'
 
 requires('pg_dump', 'pg_restore', 'psql')
@@ -101,6 +102,26 @@ describe.concurrent('a restore succeeds while all features are in use', { timeou
     const slow = backup.replace(next, 'select pg_sleep(3);\n$&')
     expect(await whileUsing(features, () => restore('psql', ['-X', '-q', url], slow))).toBe('')
     await useAll()
+  })
+
+  it('if a process with another role starts after psql has dropped everything', async () => {
+    const name = fresh('restored')
+    await bench.server.sql(`create role ${name} login`)
+    await bench.server.sql(`create database ${name} owner ${name}`)
+    const url = bench.server.url.replace(/postgres$/, name)
+    const start = () => bench.store({}, bench.pool({ max: 2 }, url.replace('//postgres@', `//${name}@`)))
+    await granted(start(), 'before', 'a')
+    const slow = String(await dump(url, '--clean', '--if-exists')).replace(
+      /^CREATE FUNCTION /m,
+      'select pg_sleep(4);\n$&',
+    )
+    const restoring = restore('psql', ['-X', '-q', url], slow)
+    const watching = bench.pool({ max: 1 }, url)
+    const isPaused = `select from pg_stat_activity where datname = '${name}' and wait_event = 'PgSleep'`
+    await waitUntil('psql has dropped everything', async () => (await watching.query(isPaused)).rowCount === 1)
+    const store = start()
+    expect(await whileUsing([() => granted(store, fresh('key'), 'a')], () => restoring)).toBe('')
+    await granted(store, 'after', 'a')
   })
 
   it.each([[[]], [['--single-transaction']]])('with pg_restore --clean %j', async (flags) => {

@@ -244,6 +244,12 @@ it("a late outcome does not replace the record of another process's restart", as
   expect([minutes(), (await shown())?.lastRun?.holder]).toEqual([[60, 60], name])
 })
 
+it('a run that becomes too late while a slow store grants its lease is reported as skipped', async () => {
+  worker(() => {}, { maxLateMs: 0 }, cluster.start({ faults: () => ({ delayAfterMs: 3_000 }) }))
+  await advanceTo(2.5)
+  expect([minutes(), cluster.events('run-skipped').length]).toEqual([[], 2])
+})
+
 it('with finishOnShutdown, a lost lease aborts the run at once', async () => {
   worker(lasting(50_000), { finishOnShutdown: true })
   await advanceTo(1.01)

@@ -66,6 +66,34 @@ it('while a run finishes, leaders and partitions stop and no task starts, and ot
   ])
 })
 
+it('a lease that is older than the finishing run is aborted immediately, and keeps all of drainMs', async () => {
+  const { leases, process } = cluster.start()
+  leases.schedule('billing', 60_000, { finishOnShutdown: true }, untilAborted)
+  const held = leases.hold('import', (lease) =>
+    untilAborted(lease)
+      .then(() => process.wait(5_000))
+      .then(() => lease.held),
+  )
+  await cluster.advance(60_500)
+  await cluster.finish(leases.close())
+  expect([await held, cluster.events('lost')]).toEqual([true, []])
+})
+
+it('close stores an outcome that an outage has held up', async () => {
+  let isDown = false
+  const { leases, network } = cluster.start({ faults: () => (isDown ? { dropBefore: 'error' } : { delayBeforeMs: 1 }) })
+  leases.schedule('billing', 3_600_000, { restartInterrupted: true }, () => {
+    isDown = true
+  })
+  await cluster.advance(3_700_000)
+  const calls = network.calls.length
+  await cluster.until(() => network.calls.length > calls)
+  await cluster.advance(100)
+  isDown = false
+  await cluster.finish(leases.close())
+  expect(await outcome()).toBe('ok')
+})
+
 it('without a run that may finish, close rejects new callers immediately', async () => {
   const { leases } = await billing(1)
   await cluster.advance(5_000)

@@ -20,15 +20,17 @@ const ACTIVITY = `with tools as (
         and mode in ('ShareLock', 'ShareRowExclusiveLock', 'AccessExclusiveLock'))
       or (query ~ '^(DROP|CREATE|ALTER|COPY) [A-Z ]*\\S+[.]' and (state = 'active' or state_change > clock_timestamp() - interval '1s'))
       as is_restoring,
-    exists (select from pg_locks l where l.pid = a.pid) as is_working
+    exists (select from pg_locks l where l.pid = a.pid) as is_working,
+    state is null as is_hidden
   from pg_stat_activity a
   where datname = current_database() and application_name in ('pg_restore', 'psql') and pid <> pg_backend_pid()
 )
 select coalesce(bool_or(is_restoring), false)::text as restoring, case when count(*) = 0 then '' else concat_ws(' ',
-  (select count(*) from pg_depend), case when bool_or(is_working) then clock_timestamp() end) end as stamp
+  (select count(*) from pg_depend), case when bool_or(is_working) then clock_timestamp() end) end as stamp,
+  coalesce(bool_or(is_hidden), false)::text as hidden
 from tools`
 
 export async function activity(executor: Executor): Promise<Activity> {
-  const [isRestoring, stamp] = (await executor.query(ACTIVITY)).rows[0] ?? []
-  return { isRestoring: isRestoring === 'true', stamp: String(stamp) }
+  const [isRestoring, stamp, isHidden] = (await executor.query(ACTIVITY)).rows[0] ?? []
+  return { isRestoring: isRestoring === 'true', isHidden: isHidden === 'true', stamp: String(stamp) }
 }

@@ -7,6 +7,8 @@ import { sleep } from '../../../core/sleep.js'
 export interface Activity {
   /** Whether a restore is certainly running. */
   readonly isRestoring: boolean
+  /** Whether a session that could be a restore hides its statements from this user. */
+  readonly isHidden?: boolean
   /** If this differs between two readings, a restore may be running. */
   readonly stamp: string
 }
@@ -18,7 +20,8 @@ const INSTALL_WAIT_MS = 10_000
 
 /**
  * Waits until no restore is running, and returns whether one may still be running when the time is over. With
- * `isSuspected`, the database has to stay unchanged for a second. Otherwise only a certain restore causes a wait.
+ * `isSuspected`, the database has to stay unchanged for a second. Otherwise only a certain or a hidden restore
+ * causes a wait.
  */
 export async function awaitRestore(
   clock: Clock,
@@ -26,7 +29,7 @@ export async function awaitRestore(
   isSuspected: boolean,
 ): Promise<{ hasWaited: boolean; isBusy: boolean }> {
   let before = await read()
-  if (!isSuspected && !before.isRestoring) return { hasWaited: false, isBusy: false }
+  if (!isSuspected && !before.isRestoring && before.isHidden !== true) return { hasWaited: false, isBusy: false }
   const endMonoMs = clock.monoMs() + (isSuspected ? REPAIR_WAIT_MS : INSTALL_WAIT_MS)
   for (;;) {
     await sleep(clock, RESTORE_POLL_MS)
