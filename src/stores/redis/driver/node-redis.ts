@@ -113,6 +113,9 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
     send(key, command) {
       if (tagged.kind === 'client') return tagged.client.sendCommand(command)
       if (tagged.kind === 'sentinel') return tagged.client.sendCommand(false, command)
+      // node-redis 6 sends INFO to a node of its own choice, whatever the key.
+      if (command[0] === 'info' && key !== undefined)
+        return nodeOf(tagged.client, key).then((node) => node.sendCommand(command))
       return tagged.client.sendCommand(key, false, command)
     },
 
