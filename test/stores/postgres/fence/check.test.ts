@@ -2,6 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { EventEmitter, once } from 'node:events'
 import { drizzle } from 'drizzle-orm/postgres-js'
+import type pg from 'pg'
 import postgres from 'postgres'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
@@ -139,4 +140,17 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
   await blocker.query('rollback')
   await waiting
   for (const tx of [first, second]) await tx.query('rollback')
+})
+
+it('a holder that froze between the messages of one statement is ended too', { timeout: 150_000 }, async () => {
+  const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
+  await old.query('begin')
+  await fence.admit(old, grantOf(key, 'a', 1))
+  // postgres.js waits in this state for the types of a statement's parameters. The server shows it as active.
+  void old.query({
+    submit: (connection) => connection.parse({ name: '', text: 'select 1', types: [] }, true),
+    handleError() {},
+  } as pg.Submittable)
+  await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), grantOf(key, 'b', 2))
+  expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
