@@ -11,6 +11,11 @@ import { failure, timeoutError } from './failure.js'
 /** The time limit of a call that names none. */
 const TIMEOUT_MS = 30_000
 const OPEN_POLL_MS = 20
+/**
+ * How long a command may go on after its caller has stopped waiting. Aborting it closes its connection. If that happened
+ * at the deadline, the calls to a slow server would spend their time on new connections, and none would succeed.
+ */
+const GRACE_MS = 5_000
 /** The `readyState` of a Mongoose connection that is being opened. */
 const CONNECTING = 2
 
@@ -86,12 +91,14 @@ export class MongodbDriver {
   async send<T>(request: Request, run: (collection: Collection, limits: object, db: Db) => Promise<T>): Promise<T> {
     const { what, deadlineMs, writes = false } = request
     const db = this.db ?? (await this.opened(request))
-    const ms = Math.min(Math.ceil(deadlineMs - this.clock.monoMs()), 2 ** 31 - 1)
+    const ms = Math.min(Math.ceil(deadlineMs - this.clock.monoMs()), 2 ** 30)
     if (ms <= 0) throw timeoutError(db, what, false)
+    const { clock } = this
     try {
-      return await withTimeLimit(this.clock, { ms, timedOut: () => timeoutError(db, what, writes) }, (signal) =>
-        run(this.collection(db), { maxTimeMS: ms, signal }, db),
+      const running = withTimeLimit(clock, { ms: ms + GRACE_MS }, (signal) =>
+        run(this.collection(db), { maxTimeMS: ms + GRACE_MS, signal }, db),
       )
+      return await withTimeLimit(clock, { ms, timedOut: () => timeoutError(db, what, writes) }, () => running)
     } catch (error) {
       throw failure(error, what, writes)
     }

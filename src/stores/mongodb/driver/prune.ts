@@ -29,11 +29,15 @@ export function pruningOf<State>(
     start: '',
     rowsPerPass: 500,
     async pass(limit, after) {
-      // Dropping the collection removes the index, so each pass creates it. Without it, a pass is only slower.
-      const indexing = driver.request('the creation of an index', { timeoutMs: INDEX_WAIT_MS })
-      if (!after) await driver.send(indexing, (to, limits) => to.createIndex({ [field]: 1 }, limits)).catch(() => {})
-
       const request = driver.request('pruning', call)
+      if (!after) {
+        // The index would create the collection. A transaction that is creating it too would then fail at its commit.
+        const any = await driver.send(request, (to, limits) => to.findOne({}, { projection: { _id: 1 }, ...limits }))
+        if (any === null) return { forgotten: 0, last: undefined }
+        // Dropping the collection removes the index, so each pass creates it. Without it, a pass is only slower.
+        const indexing = driver.request('the creation of an index', { timeoutMs: INDEX_WAIT_MS })
+        await driver.send(indexing, (to, limits) => to.createIndex({ [field]: 1 }, limits)).catch(() => {})
+      }
       const due = { [field]: { $lte: dueAt(await driver.timeMs(request)) } }
       const candidates = await (after === undefined
         ? documents.readAll(request, due, { limit })

@@ -117,9 +117,9 @@ export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptio
       return pruneAll(pruningOf(documents, EXPIRY, call))
     },
     inTransaction: {
-      begin: (tx, request) => stepIn(tx, request.key, beginning(request)).then(counted),
+      begin: (tx, request) => stepIn(tx, request.key, beginning(request)),
       finish: (tx, { key, claim }, end, retentionMs) =>
-        stepIn(tx, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+        stepIn(tx, key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)).then(counted),
     },
     async close() {
       closed = true

@@ -12,7 +12,7 @@ export function recordsCases(h: Harness): void {
     async () => {
       const collection = fresh()
       const open = () => mongodbRecords(h.db, { collection })
-      await open().prune() // creates the collection, outside the times that a case measures
+      await h.db.collection(collection).createIndex({ keepMs: 1 }) // outside the times that a case measures
       const [records, other] = [open(), open()]
       const close = async () => void (await Promise.all([records.close(), other.close()]))
       return { records, other, unitMs: 3_000, passMs: pass, close }

@@ -1,8 +1,8 @@
 // Idempotency records in MongoDB, on a replica set of one member.
 import { expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
-import { mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
-import { asking, fresh, useMongodb } from '../harness.js'
+import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
+import { asking, fresh, grantOf, useMongodb } from '../harness.js'
 import { recordsCases } from './cases.js'
 
 const h = useMongodb()
@@ -12,14 +12,25 @@ recordsCases(h)
 it('twelve concurrent transactions of Mongoose with one key all get the result of one run', async () => {
   const { connection, open } = h.mongoose()
   await open()
-  const records = mongodbRecords(connection, { collection: fresh() })
-  await records.prune()
+  const collection = fresh()
+  await h.db.collection(collection).createIndex({ keepMs: 1 })
+  const records = mongodbRecords(connection, { collection })
   let runs = 0
   const pay = () =>
     connection.transaction((session) =>
       onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => ++runs),
     )
   expect(await Promise.all(Array.from({ length: 12 }, pay))).toEqual(Array(12).fill(1))
+  await records.close()
+})
+
+it('the first record commits in a fenced transaction, although pruning runs before the commit', async () => {
+  const records = mongodbRecords(h.db, { collection: fresh() })
+  await mongodbFence(h.db).transaction(grantOf(fresh(), 1), async (session) => {
+    await onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => 1)
+    await records.prune()
+  })
+  expect(await records.inspect('k')).toMatchObject({ state: 'done' })
   await records.close()
 })
 

@@ -9,8 +9,8 @@ export function runMongodbConformance(name: string, h: Harness): void {
   describe('mongodb', () => {
     const collections = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
     beforeAll(async () => {
-      // Pruning creates the collection and its index, which would otherwise take time from the first cases.
-      for (const collection of collections) await mongodbStore(h.db, { collection }).prune()
+      // Creating the collection and its index would take time from the first cases.
+      for (const collection of collections) await h.db.collection(collection).createIndex({ stamp: 1 })
     })
     conformanceOnServer({
       name,

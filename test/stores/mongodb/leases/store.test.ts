@@ -153,7 +153,7 @@ describe('failures', () => {
     await waitUntil('the cause', async () => /no primary is reachable \(.*ECONNREFUSED/.test(await failure()))
   })
 
-  it('a half-open connection delays the next step on its key only briefly, and is closed at the timeout', async () => {
+  it('a half-open connection delays the next step on its key only briefly, and is closed after the timeout', async () => {
     const proxy = await tcpProxy({ port: h.server.port })
     h.defer(() => proxy.close())
     const stuck = deferred()
