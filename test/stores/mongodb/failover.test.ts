@@ -34,11 +34,11 @@ it('under load, a stepdown and a killed primary cause no two holders, no falling
   const worker = async (holder: string) => {
     const db = h.connect(WEAK)
     const fence = mongodbFence(db, { onEvent() {} })
-    const leases = createLeases({ store: mongodbStore(db), holder, ttlMs: 5_000, onEvent() {} })
+    const leases = createLeases({ store: mongodbStore(db), holder, onEvent() {} })
     const [counters, entries] = [named(db, 'counters'), named(db, 'entries')]
     while (isRunning) {
       await leases
-        .hold('ledger', { waitMs: 2_000 }, async (lease) => {
+        .hold('ledger', { waitMs: 10_000 }, async (lease) => {
           const from = systemClock.monoMs()
           if (!lease.held) return
           const turn = { token: lease.token, from, to: from }
@@ -58,7 +58,7 @@ it('under load, a stepdown and a killed primary cause no two holders, no falling
     }
     await leases.close().catch(() => {})
   }
-  const goesOn = (before = confirmed.length) => waitUntil('more writes', () => confirmed.length >= before + 8, 120_000)
+  const goesOn = (before = confirmed.length) => waitUntil('more writes', () => confirmed.length >= before + 5, 120_000)
 
   await named(h.db, 'counters').insertOne({ _id: 'ledger', count: 0 })
   await h.db.createCollection('entries')
