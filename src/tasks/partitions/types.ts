@@ -38,8 +38,8 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition, or undefined if `run` would refuse the id. No I/O. You get the same lease object
-   * until this process loses the partition.
+   * The lease of the id's partition, or undefined if `run` would refuse the id or wait for the next term (`maxHoldMs`).
+   * No I/O. You get the same lease object until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
