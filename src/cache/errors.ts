@@ -1,6 +1,6 @@
 // The errors that only the cache throws.
 import { HoldfastError, registerError } from '../core/errors.js'
-import { keyInMessage } from './names.js'
+import { keyInMessage, pathInMessage } from './names.js'
 import type { CacheKey } from './types.js'
 
 const ADVICE = {
@@ -32,7 +32,7 @@ export class NotCacheableError extends HoldfastError {
   readonly path: string
 
   constructor(path: string, reason: string, options?: { cause?: unknown }) {
-    super('NOT_CACHEABLE', `value${path} cannot be cached: ${reason}`, options)
+    super('NOT_CACHEABLE', `value${pathInMessage(path)} cannot be cached: ${reason}`, options)
     this.path = path
   }
 }

@@ -64,9 +64,13 @@ export const keyInMessage = (key: unknown): string => shortened(keyText(withInst
 /** The name of an entry as messages show it: the whole namespace, and the shortened key. */
 export const nameInMessage = (name: string): string => name.replace(/(?<=:).*/s, shortened)
 
+/** The path to a member of a value as messages show it. A long name with a digit is probably a key, and is cut. */
+export const pathInMessage = (path: string): string =>
+  path.replace(/[^.[\]"]{16,}/g, (name) => (/\d/.test(name) ? shortened(name) : name))
+
 const shortened = (text: string): string =>
   text
-    .replace(/[^&=,{}]{13,}/g, (part) => `${part.slice(0, Math.min(8, part.length / 3))}...`)
+    .replace(/[^&=,:{}]{13,}/g, (part) => `${part.slice(0, Math.min(8, part.length / 3))}...`)
     .replace(/(?<=^.{80}).+/s, '...')
 
 /** Copies a key that `keyText` has accepted. */
@@ -136,7 +140,11 @@ function partText(option: string, part: unknown, depth: number): string {
 
 function escaped(option: string, text: string): string {
   if (text.length > LENGTH_MAX) {
-    throw new InvalidArgumentError(option, text, `must be at most ${LENGTH_MAX} characters: use a hash of it`)
+    throw new InvalidArgumentError(
+      option,
+      `${text.slice(0, 8)}...`,
+      `must be at most ${LENGTH_MAX} characters: use a hash of it`,
+    )
   }
   if (/^[\w:.-]*$/.test(text)) return text
   return text.replace(RESERVED, (character) => `%${character.charCodeAt(0).toString(16)};`)

@@ -239,20 +239,37 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
 /** Any other object in place of a loader, such as a promise, is a mistake that `loaderForOne` reports. */
 const isOptions = (value: unknown): value is GetOptions =>
-  typeof value === 'object' && value !== null && (isPlainObject(value) || 'signal' in value)
+  typeof value === 'object' && value !== null && (isPlainObject(value) || 'signal' in value || 'aborted' in value)
 
 function untilAborted<Result>(options: GetOptions, read: () => Promise<Result>): Promise<Result> {
   return new Promise((resolve, reject) => {
+    if ('aborted' in Object(options)) throw new InvalidArgumentError('options', options, 'must be { signal }')
     checkOptions(options, ['signal'])
     const { signal } = options
     if (signal !== undefined) checkFunction('signal.throwIfAborted', signal?.throwIfAborted)
     signal?.throwIfAborted()
-    const abort = () => reject(signal?.reason)
-    signal?.addEventListener('abort', abort)
-    void read()
-      .then(resolve, reject)
-      .then(() => signal?.removeEventListener('abort', abort))
+    const stop = signal && onAbort(signal, () => reject(signal.reason))
+    void read().then(resolve, reject).then(stop)
   })
+}
+
+/** The reads of one signal share a listener, because Node warns about more than ten. */
+const waitingReads = new WeakMap<AbortSignal, { readonly callbacks: Set<() => void>; listener(): void }>()
+
+/** Returns a function that removes the callback. */
+function onAbort(signal: AbortSignal, callback: () => void): () => void {
+  const reads = waitingReads.get(signal) ?? {
+    callbacks: new Set<() => void>(),
+    listener(): void {
+      for (const one of reads.callbacks) one()
+    },
+  }
+  waitingReads.set(signal, reads)
+  if (reads.callbacks.add(callback).size === 1) signal.addEventListener('abort', reads.listener)
+  return () => {
+    reads.callbacks.delete(callback)
+    if (reads.callbacks.size === 0) signal.removeEventListener('abort', reads.listener)
+  }
 }
 
 const namesOf = (changes: readonly Change[]): string[] => changes.map(({ invalidation }) => invalidation.name)

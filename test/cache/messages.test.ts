@@ -1,6 +1,7 @@
 // Keys can be secrets, so messages shorten them.
+import { getEventListeners } from 'node:events'
 import { expect, it } from 'vitest'
-import { createCache, type LoadTimeoutError } from '../../src/cache/index.js'
+import { createCache, type LoadTimeoutError, NotCacheableError } from '../../src/cache/index.js'
 import { keyInMessage, nameInMessage } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
@@ -11,6 +12,7 @@ const TOKEN = 'sess_4f9c1e7ab2d85c3690e1f4a7b8d2c5e6'
 it.each([
   [42, '42'],
   ['a-short-name', 'a-short-name'],
+  ['tenant:12:user:12345', 'tenant:12:user:12345'],
   [TOKEN, 'sess_4f9...'],
   [TOKEN.slice(-16), '90e1f...'],
   [{ user: 1_234_567, token: TOKEN }, 'token=sess_4f9...&user=1234567'],
@@ -45,4 +47,30 @@ it('warnings and errors shorten the key, and error.key keeps it', async () => {
   await clock.advance(10_000)
   expect(error?.key).toBe(TOKEN)
   expect([...printed, error?.message]).toEqual(range(4).map(() => expect.stringContaining(' sess_4f9... ')))
+})
+
+it('errors shorten a key that is too long, and a token that is the name of a member', async () => {
+  await expect(createCache().namespace('a').invalidate(TOKEN.repeat(300))).rejects.toThrow(/got .sess_4f9\.\.\..$/)
+  const path = `.sessionsOfCustomers.${TOKEN}`
+  const message = 'value.sessionsOfCustomers.sess_4f9... cannot be cached: why'
+  expect(new NotCacheableError(path, 'why')).toMatchObject({ path, message })
+})
+
+it('a signal in place of the options is rejected with the right form', async () => {
+  const rows = createCache().namespace('rows', { load: (id: number) => id })
+  const signal = new AbortController().signal as never
+  for (const read of [() => rows.get(1, signal), () => rows.getMany([1], signal)]) {
+    await expect(read()).rejects.toThrow('options must be { signal }')
+  }
+})
+
+it('reads with one signal share a listener, so that Node prints no warning', async () => {
+  const rows = createCache({ clock: new VirtualClock() }).namespace<number, number>('rows')
+  const controller = new AbortController()
+  const { signal } = controller
+  await rows.get(99, (id) => id, { signal })
+  const reads = range(12).map((id) => rows.get(id, () => new Promise(() => {}), { signal }).catch((error) => error))
+  expect(getEventListeners(signal, 'abort')).toHaveLength(1)
+  controller.abort('gone')
+  expect(await Promise.all(reads)).toEqual(range(12).map(() => 'gone'))
 })

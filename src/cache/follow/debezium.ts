@@ -35,6 +35,12 @@ export function debeziumRows(message: ChangedRow, schema: Field | undefined): (C
   return [before, rowOf('after', before)]
 }
 
+/** Whether Debezium uses this value for a column that Postgres has not sent: null, or the zero value of its type. */
+export function mayBePlaceholder(value: unknown): boolean {
+  if (typeof value === 'string') return /^(|0(\.0+)?|AA==|\{\}|1970-01-01.*)$/.test(value)
+  return !value || (Array.isArray(value) && value.length === 0)
+}
+
 const mapValues = (row: object, map: (value: unknown, column: string) => unknown): ChangedRow =>
   Object.fromEntries(Object.entries(row).map(([column, value]) => [column, map(value, column)]))
 

@@ -42,15 +42,16 @@ function fromDebezium(message: ChangedRow, schema: Field | undefined): RowChange
   const [database, table] = [source.schema ?? source.db, source.table ?? source.collection]
   if (op === 't') return named(database, table, [null])
   const [before, after] = debeziumRows(message, schema)
-  if ((op === 'u' || op === 'd') && before === undefined) {
+  const isPostgres = source.connector === 'postgresql'
+  const newRows = after === undefined ? [] : [after]
+  const isPartial = isPostgres && Object.keys(after ?? {}).some((column) => !Object.hasOwn(before ?? {}, column))
+  if ((op === 'u' || op === 'd') && (before === undefined || isPartial)) {
     const advice = 'set REPLICA IDENTITY FULL in Postgres, or capture pre-images in MongoDB'
-    return withoutOldRow(database, table, after === undefined ? [] : [after], advice)
+    return withoutOldRow(database, table, newRows, advice)
   }
-  return named(
-    database,
-    table,
-    [before, after].filter((row) => row !== undefined),
-  )
+  const oldRows = named(database, table, before === undefined ? [] : [before])
+  const marked = oldRows.map((change): RowChange => ({ ...change, oldRowOf: op === 'd' ? 'delete' : 'update' }))
+  return [...(isPostgres ? marked : oldRows), ...named(database, table, newRows)]
 }
 
 const withoutOldRow = (database: string, table: string, rows: readonly ChangedRow[], advice: string): RowChange[] =>

@@ -6,6 +6,7 @@ import { getOrInsert } from '../../core/maps.js'
 import type { Context } from '../context.js'
 import { CACHE_EPOCH, epochName, keyText } from '../names.js'
 import type { Change } from '../write/invalidator.js'
+import { mayBePlaceholder } from './debezium.js'
 import { digest } from './digest.js'
 import { reportLost } from './trouble.js'
 import type { ChangedRow, ChangeHandlers, FollowOptions, RowChange } from './types.js'
@@ -33,6 +34,8 @@ export class Handlers {
    * Undefined if the source always has the old rows.
    */
   readonly #touched: Map<string, Set<string>> | undefined
+  /** For each table, the columns that Debezium is known to send in old rows. */
+  readonly #sentColumns = new Map<string, Set<string>>()
 
   constructor(
     context: Context,
@@ -72,15 +75,20 @@ export class Handlers {
     const progress = { calls: 0, table: '', isGivenUp: false }
     const callAll = async (): Promise<void> => {
       const withoutOldRows = new Map<string, string>()
-      for (const { table, row, lost, withoutOldRow, omitted } of rows()) {
+      for (const { table, row, lost, withoutOldRow, oldRowOf, omitted } of rows()) {
         if (!this.#byTable.has(table) || progress.isGivenUp) continue
         if (lost !== undefined) throw lost
         progress.calls++
         progress.table = table
-        if (row !== null) await this.#call(table, row, omitted)
+        const onGuess = (column: string) =>
+          withoutOldRows.set(table, `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`)
+        if (row !== null) await this.#call(table, this.#watched(table, row, oldRowOf, onGuess), omitted)
         else if (withoutOldRow === undefined) await transactions.submit([CLEAR_ALL])
-        const isEnough = row !== null && this.#newRowOnly.includes(table)
-        if (withoutOldRow !== undefined && !isEnough) withoutOldRows.set(table, withoutOldRow)
+        if (withoutOldRow === undefined) continue
+        if (row === null) withoutOldRows.set(table, withoutOldRow)
+        else if (!this.#newRowOnly.includes(table)) {
+          withoutOldRows.set(table, `${withoutOldRow}, or list the table in newRowOnly`)
+        }
       }
       for (const [table, advice] of withoutOldRows) await this.#clearTouched(table, advice)
     }
@@ -105,6 +113,24 @@ export class Handlers {
     } finally {
       timer?.cancel()
     }
+  }
+
+  /**
+   * With the default replica identity, Postgres sends only the primary key of a deleted row, and Debezium fills the
+   * other columns with placeholders. The returned row calls `onGuess` when the handler reads a possible placeholder.
+   */
+  #watched(table: string, row: ChangedRow, of: RowChange['oldRowOf'], onGuess: (column: string) => void): ChangedRow {
+    if (of === undefined) return row
+    const sent = getOrInsert(this.#sentColumns, table, () => new Set())
+    for (const column in row) if (of === 'update' || !mayBePlaceholder(row[column])) sent.add(column)
+    if (of === 'update') return row
+    return new Proxy(row, {
+      get(_, column) {
+        const value: unknown = Reflect.get(row, column)
+        if (typeof column === 'string' && !sent.has(column) && mayBePlaceholder(value)) onGuess(column)
+        return value
+      },
+    })
   }
 
   /** Throws if the handler reads a column that was not copied, because it has then invalidated the wrong key. */
@@ -142,12 +168,13 @@ export class Handlers {
    */
   async #clearTouched(table: string, advice: string): Promise<void> {
     const { transactions, events } = this.#context
-    const cause = new Error(`a message for ${table} lacks the old row: ${advice}, or list the table in newRowOnly`)
+    const cause = new Error(`a message for ${table} lacks the old row: ${advice}`)
     const namespaces = [...(this.#touched?.get(table) ?? [])]
     if (namespaces.length === 0 || namespaces.includes('')) throw cause
     await transactions.submit(
       namespaces.map((namespace) => ({ invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace })),
     )
+    cause.message += '. Until then, a namespace that the handler has not touched in this process can keep stale values'
     reportLost(events, [table], cause, namespaces)
   }
 }

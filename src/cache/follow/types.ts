@@ -17,8 +17,8 @@ export interface ChangeHandlers {
 /** The options of `cache.follow`. */
 export interface FollowOptions {
   /**
-   * The tables whose handlers need only the new row of an update, because they read only columns that never change. A
-   * message that lacks the old row then clears nothing. Default: none.
+   * The tables whose handlers need only the new row of an update, because they read only columns that never change. An
+   * update that lacks the old row then clears nothing. Default: none.
    */
   readonly newRowOnly?: readonly string[]
 }
@@ -49,6 +49,8 @@ export interface RowChange {
   readonly lost?: unknown
   /** Set if the message lacks the old row, and says how to get it. `row` is then the new row, or null for a delete. */
   readonly withoutOldRow?: string
+  /** Set for an old row from Debezium on Postgres. In a delete, only the primary key may have real values. */
+  readonly oldRowOf?: 'update' | 'delete'
   /** The columns of the table that were not copied into `row`. */
   readonly omitted?: readonly string[]
 }

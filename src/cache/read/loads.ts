@@ -1,6 +1,6 @@
 // Runs every load of a namespace: for a miss, a reload or a verification, and with or without the store. Applies
 // `loadTimeoutMs`, counts the loads, and decides which of them wait for a slot of `maxFallbackLoads`.
-import { runAsLoader } from '../async-slot.js'
+import { detachedWithSlots, runAsLoader } from '../async-slot.js'
 import type { Context } from '../context.js'
 import type { CacheKey } from '../types.js'
 import { FAILING_MS, GENERAL_FAILURES } from './failures.js'
@@ -68,7 +68,7 @@ export class Loads<Key extends CacheKey, Value> {
     loader: Loader<Key, Value>,
     where: 'transaction' | undefined,
   ): Promise<Value[]> {
-    const { time, hasEventual } = this.#context
+    const { time, hasEventual, ambientTransactions } = this.#context
     const source = this.#source
     const startMs = time.now()
     const successes = this.#successes
@@ -80,10 +80,13 @@ export class Loads<Key extends CacheKey, Value> {
       reject(error)
       controller.abort(error)
     })
+    const load = () => loader.run(targets, controller.signal)
+    const mayJoin = where === undefined && ambientTransactions !== undefined
     const run = () =>
       new Promise<Value[]>((resolve, fail) => {
         reject = fail
-        loader.run(targets, controller.signal).then(resolve, fail)
+        const loading = mayJoin ? this.#outsideTransactions(load, controller.signal) : load()
+        loading.then(resolve, fail)
       })
     source.stats.loads++
     source.runningLoads++
@@ -100,6 +103,20 @@ export class Loads<Key extends CacheKey, Value> {
       source.runningLoads--
       source.stats.loadMs += time.now() - startMs
     }
+  }
+
+  /**
+   * A shared load runs in the async context of the read that started it. That request may have gone on and begun a
+   * transaction, which the loader would join. The load then runs outside of that context, if necessary a second time.
+   */
+  async #outsideTransactions(load: () => Promise<Value[]>, signal: AbortSignal): Promise<Value[]> {
+    const isInside = () => Boolean(this.#context.ambientTransactions?.current())
+    if (!isInside()) {
+      const loading = load()
+      await loading.catch(() => {})
+      if (!isInside() || signal.aborted) return loading
+    }
+    return detachedWithSlots(load)
   }
 
   /** The query of a load that has timed out usually stays in the pool's queue. Unlimited, such queries pile up. */

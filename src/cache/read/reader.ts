@@ -90,6 +90,7 @@ export class Reader<Key extends CacheKey, Value> {
       return this.#context.transactions.hasInvalidated(names) ? undefined : hit
     })
     const misses = targets.map((target, index) => ({ ...target, index })).filter(({ index }) => !answers[index])
+    for (const [i, { key }] of targets.entries()) if (answers[i]) source.verifier?.onHit(key)
     source.stats.hits += targets.length - misses.length
     source.stats.misses += misses.length
     for (const part of perLoad(loader, misses)) {

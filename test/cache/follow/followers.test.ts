@@ -125,6 +125,28 @@ describe('following an iterable', () => {
     expect(cache.types()).toEqual(cleared.length > 0 ? ['changes-lost'] : [])
   })
 
+  const fromPostgres = (op: string, before: object, after?: object) =>
+    debezium(op, JSON.stringify(before), JSON.stringify(after ?? null), '"connector":"postgresql","schema":"public"')
+  const deleted = (org: unknown) => fromPostgres('d', { id: 2, org, unread: null })
+  it.each<[string, ChangeMessage[], boolean]>([
+    ...[null, undefined, '', 0, false, '1970-01-01T00:00:00Z'].map((org): [string, ChangeMessage[], boolean] => [
+      `a delete in which the handler reads ${JSON.stringify(org)}`,
+      [deleted(org)],
+      true,
+    ]),
+    ['a delete in which the handler reads real values', [deleted(7)], false],
+    ['a null after a delete that had the column', [deleted(7), deleted(null)], false],
+    ['a null after a whole update', [fromPostgres('u', { id: 2, org: 0 }, { id: 2, org: 0 }), deleted(null)], false],
+    ['a null after an update of the key only', [fromPostgres('u', { id: 2 }, { id: 2, org: 7 }), deleted(null)], true],
+    ['a null from MySQL', [debezium('d', '{"id":2,"org":null}')], false],
+  ])("clears the handler's namespace if a deleted row may have only its key: %s", async (_, messages, clears) => {
+    const { cache, table, users } = await setup()
+    table.write(1)
+    const handlers = { users: ({ id, org }: ChangedRow) => users.invalidate([id, `org ${org}`]) }
+    await (await cache.follow(streamOf(...messages), handlers, { newRowOnly: ['users'] })).done
+    expect([await versionOf(users.get(1)), cache.types()]).toEqual(clears ? [2, ['changes-lost']] : [1, []])
+  })
+
   it('rejects a table in newRowOnly that has no handler', async () => {
     const following = openCache().follow(streamOf(), { users() {} }, { newRowOnly: ['user'] })
     await expect(following).rejects.toThrow('tables that have a handler: users')

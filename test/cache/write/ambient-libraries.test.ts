@@ -98,6 +98,25 @@ describe.each(LIBRARIES)('the cache with %s', (name) => {
     expect(prices.stats.hits).toBe(0)
   })
 
+  it('serves a request that shares its load with code that outlives its transaction', async () => {
+    const { id, prices } = setUp()
+    const late = await library.transactional(async () => AsyncResource.bind(() => prices.get(id)))
+    expect(await Promise.all([late(), prices.get(id)])).toEqual([350, 350])
+  })
+
+  if (name === 'Sequelize') {
+    it('invalidates before the afterCommit hooks run', async () => {
+      const { id, prices, write } = setUp()
+      const seen = [await prices.get(id)]
+      await library.transactional(() => {
+        const tx = library.tx() as unknown as { afterCommit(hook: () => unknown): void }
+        tx.afterCommit(async () => seen.push(await prices.get(id)))
+        return write('cents = 400')
+      })
+      expect(seen).toEqual([350, 400])
+    })
+  }
+
   it('fills an entry of hitsInTransactions with the committed row', async () => {
     const { id, cache, prices, write } = setUp({ hitsInTransactions: true })
     await library.transactional(() => write('cents = 400').then(() => prices.get(id)))

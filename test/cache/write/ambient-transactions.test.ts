@@ -238,3 +238,35 @@ it.each([
 ])('ambientTransactions needs the function %s', (name, ambientTransactions) => {
   expect(() => createCache({ ambientTransactions } as never)).toThrow(`ambientTransactions.${name} must be a function`)
 })
+
+it.each(['before', 'during'])(
+  'a shared load ignores a transaction that its request begins %s the load',
+  async (when) => {
+    const request = new AsyncLocalStorage<{ transaction?: object }>()
+    const current = () => request.getStore()?.transaction
+    const gate = new Gate()
+    const load = (_: number) => gate.pass().then(() => (current() ? 'uncommitted' : 'committed'))
+    const rows = openCache({ ambientTransactions: { current, onEnd() {} } }).namespace('rows', { load })
+    const state = {}
+    const read = request.run(state, () => rows.get(1))
+    if (when === 'during') await gate.reached
+    Object.assign(state, { transaction: {} })
+    gate.open()
+    expect([await read, await rows.get(1), rows.stats.hits]).toEqual(['committed', 'committed', 1])
+  },
+)
+
+it("a shared load keeps its request's async context", async () => {
+  const tenant = new AsyncLocalStorage<string>()
+  const tenants = setUp().cache.namespace('tenants', { load: (_: number) => tenant.getStore() })
+  expect(await tenant.run('a', () => tenants.get(1))).toBe('a')
+})
+
+it('verifyRate checks the hits of transactions', async () => {
+  const { clock, cache, rows, table, ambient, seen } = setUp({ hitsInTransactions: true, verifyRate: 1 })
+  await seen(1)
+  table.write(1)
+  await ambient(() => rows.get(1))
+  await clock.advance(15_000)
+  expect(cache.types()).toEqual(['stale-entry'])
+})

@@ -65,11 +65,12 @@ export const libraries: Libraries = {
 
   async MikroORM(url, { mikroOrmTransactions }) {
     const orm = await MikroORM.init({ clientUrl: url, entities: [], discovery: { warnWhenNoEntities: false } })
+    const ambientTransactions = mikroOrmTransactions(orm.em)
     return {
-      ambientTransactions: mikroOrmTransactions(orm.em),
+      ambientTransactions,
       transactional: (work) => orm.em.transactional(work),
       savepoint: (work) => orm.em.transactional(work),
-      query: (sql) => orm.em.fork({ keepTransactionContext: true }).execute(sql),
+      query: (sql) => orm.em.fork({ keepTransactionContext: !!ambientTransactions.current() }).execute(sql),
       tx: () => orm.em,
       close: () => orm.close(),
     }
