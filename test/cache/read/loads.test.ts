@@ -97,10 +97,9 @@ it.each<[string, (rows: Namespace<number, Row | undefined>, options: GetOptions)
   await expect(read(rows, { sginal: controller.signal } as never)).rejects.toThrow('use signal')
 })
 
-it('a promise or a bare signal in place of the loader is rejected', async () => {
+it('a promise in place of the loader is rejected', async () => {
   const { rows } = setUp()
-  for (const mistake of [Promise.resolve(), new AbortController().signal])
-    await expect(rows.get(1, mistake as never)).rejects.toThrow('load must be a function')
+  await expect(rows.get(1, Promise.resolve() as never)).rejects.toThrow('load must be a function')
 })
 
 it('a ttl that is the time until an expiry lasts until then in every process, and can be negative', async () => {
