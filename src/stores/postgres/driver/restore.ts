@@ -7,8 +7,11 @@ import type { Activity } from '../../shared/sql/restore.js'
  * A condition that is always true and costs nothing to run. But the server refuses the statement if `key` is not the
  * table's primary key, because only then may a query select columns that it does not group by.
  */
-export const hasKeySql = (table: string, key: string): string =>
-  `(true or exists (select keyed.ctid from ${table} keyed group by ${key}))`
+export function hasKeySql(table: string, key: string): string {
+  // With these prefixes, the error for a missing column names the table.
+  const columns = key.split(', ').map((column) => `${table}.${column}`)
+  return `(true or exists (select ctid from ${table} group by ${columns.join(', ')}))`
+}
 
 /**
  * Every role sees the names and locks of other sessions, but their statements only with the right to do so. A `psql`
