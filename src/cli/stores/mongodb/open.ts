@@ -51,7 +51,9 @@ export const open: Open = async (url) => {
     client = new module.MongoClient(forDriver, isSet ? {} : { serverSelectionTimeoutMS: CONNECT_MS })
     client.db()
   } catch (error) {
-    throw usageError(`the mongodb: URL is invalid: ${hidePasswords(messageOf(error).replaceAll(forDriver, shown))}`)
+    const message = hidePasswords(messageOf(error).replaceAll(forDriver, shown))
+    const advice = URL_ADVICE.find(([pattern]) => pattern.test(message))?.[1]
+    throw usageError(`the mongodb: URL is invalid: ${message}${advice === undefined ? '' : `; ${advice}`}`)
   }
   const db = client.db()
   const within = (ms: number, work: () => Promise<unknown>) =>
@@ -84,6 +86,12 @@ async function connect(client: MongoClient): Promise<void> {
     throw new Error(`no primary of the replica set ${error.reason.setName} responds`, { cause: error })
   })
 }
+
+/** An unknown parameter is not named, because it can be a part of a password. */
+const URL_ADVICE: readonly Advice[] = [
+  [/unsupported options/, "check the spelling: the URL takes the driver's parameters, and collection"],
+  [/Invalid connection string/, 'in the user name and the password, write @ as %40 and % as %25'],
+]
 
 const ADVICE: readonly Advice[] = [
   [/Authentication failed/, 'check the user name and the password in the URL; a user of admin needs ?authSource=admin'],

@@ -45,6 +45,7 @@ export interface Session extends MongodbSession {
 export interface Db {
   readonly client: {
     withSession<T>(run: (session: Session) => Promise<T>): Promise<T>
+    readonly options?: { readonly driverInfo?: { readonly name?: string } }
     /** Not a public part of the driver, so it is read only to explain a timeout. */
     readonly topology?: { readonly description?: { readonly servers?: Map<string, ServerDescription> } }
   }
@@ -80,6 +81,13 @@ function adviceFor(object: object): string {
   if (hasMethods(object, 'createConnection')) return ': pass mongoose.connection'
   if (hasMethods(object, 'then')) return ', not a promise: await it first'
   return ", such as client.db('NAME') or mongoose.connection"
+}
+
+/** Models join only the transactions that a Mongoose connection opens, so with its `Db` they would write unfenced. */
+export function checkNotDbOfMongoose(source: Db | Connection): void {
+  if (isMongoose(source) || source.client?.options?.driverInfo?.name !== 'Mongoose') return
+  const expected = 'must be the Mongoose connection, not its Db, or models cannot join: pass mongoose.connection'
+  throw new InvalidArgumentError('db', source, expected)
 }
 
 export function checkCollectionName(name: unknown): string {

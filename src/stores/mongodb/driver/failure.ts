@@ -33,7 +33,9 @@ const PERMANENT = new Map<unknown, string>([
 export function failure(error: unknown, what: string, writes: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error
   const advice = PERMANENT.get(codeOf(error)) ?? PERMANENT.get(Object(error).name)
-  return new StoreError(`${what} failed in MongoDB: ${messageOf(error)}${advice === undefined ? '' : `; ${advice}`}`, {
+  // The server quotes the whole command that it rejects.
+  const message = messageOf(error).replace(/(?<=^not authorized on \S+) to execute command \{.*/s, '')
+  return new StoreError(`${what} failed in MongoDB: ${message}${advice === undefined ? '' : `; ${advice}`}`, {
     outcome: writes && advice === undefined ? 'unknown' : 'none',
     permanent: advice !== undefined,
     cause: error,

@@ -10,7 +10,14 @@ import { type AdmitOptions, inKeyOrder, resourceOf } from '../../../fence/fence.
 import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { FenceEventOptions } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
-import { type Db, type MongodbDatabase, type MongodbSession, type Session, transactionOf } from '../driver/client.js'
+import {
+  checkNotDbOfMongoose,
+  type Db,
+  type MongodbDatabase,
+  type MongodbSession,
+  type Session,
+  transactionOf,
+} from '../driver/client.js'
 import { MAJORITY, MongodbDriver } from '../driver/driver.js'
 import { codeOf, failure, WRITE_CONFLICT } from '../driver/failure.js'
 import { Admissions } from './admission.js'
@@ -62,7 +69,7 @@ const NAMESPACE_EXISTS = 48
 
 /**
  * Keeps clients that have lost their lease from writing to the application's collections. `db` must belong to the
- * client that writes them.
+ * client that writes them. With Mongoose, it must be the connection of the models.
  *
  * @example
  * ```ts
@@ -83,6 +90,7 @@ export function mongodbFence<ClientSession = MongodbSession>(
   checkOptions(options, ['collection', 'onEvent', 'keepWarnings'])
   const { collection = 'holdfast_fence' } = options
   const driver = new MongodbDriver(db, collection, systemClock)
+  checkNotDbOfMongoose(driver.source)
   const admissions = new Admissions(driver, options)
   const transactions = new FencedTransactions()
   let isInstalled = false

@@ -29,7 +29,9 @@ interface Model {
     trusted(filter: object): object
     readonly transactionAsyncLocalStorage?: { getStore(): { session?: MongodbSession } | undefined }
   }
-  readonly schema: { path(name: string): { instance: string; options: { immutable?: unknown } } | undefined }
+  readonly schema: {
+    path(name: string): { instance: string; defaultValue?: unknown; options: { immutable?: unknown } } | undefined
+  }
 }
 
 export async function updateOne(
@@ -55,9 +57,11 @@ export async function updateOne(
   const notStale = { $not: { $gt: grant.token } }
   const fenced = { $and: [filter, { [field]: model?.base.trusted(notStale) ?? notStale }] }
   const token = { [field]: grant.token }
+  // Mongoose moves top-level fields into `$set`, where the token of a copied document would replace the grant's.
+  const { [field]: _copied, ...change } = update as Document
   const raising = Array.isArray(update)
     ? [...update, { $set: token }]
-    : { ...update, $set: { ...(update as { $set?: object }).$set, ...token } }
+    : { ...change, $set: { ...(change.$set as object | undefined), ...token } }
   const { matchedCount } = await collection.updateOne(fenced, raising, {
     ...(session && { session }),
     ...(session?.inTransaction() !== true && MAJORITY),
@@ -99,6 +103,10 @@ function checkArguments(target: unknown, field: unknown, filter: unknown, update
 /** Mongoose silently drops a field that its schema is missing or that is immutable, and a stale write would succeed. */
 function checkModel(model: Model, field: string): Model {
   const path = model.schema.path(field)
+  if (path?.defaultValue !== undefined) {
+    const expected = `must have no default for the field ${field}: save() could replace a stored token with the default`
+    throw new InvalidArgumentError('model', model, expected)
+  }
   if (['Number', 'Double', 'BigInt'].includes(path?.instance ?? '') && !path?.options.immutable) return model
   throw new InvalidArgumentError(
     'model',

@@ -32,6 +32,12 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
   for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
 })
 
+it("the Db of a Mongoose connection is rejected, because models would write outside the fence's transaction", async () => {
+  const { connection, open } = h.mongoose()
+  await open()
+  expect(() => mongodbFence(connection.db as never)).toThrow('pass mongoose.connection')
+})
+
 describe('updateOne', () => {
   const [old, next] = [grantOf('prices', 2 ** 51), grantOf('prices', 2 ** 51 + 1)]
 
@@ -66,6 +72,8 @@ describe('updateOne', () => {
       const update = (grant: typeof old, change: object) =>
         mongodbFence(connection).updateOne(Price, grant, { _id: id }, change, { field: 'token' })
       expect(await update(old, { cents: 2 })).toBe('written')
+      expect(await update(next, { cents: 2, token: old.token })).toBe('written') // a copy of the document as it was read
+      await expect(update(old, { cents: 4 })).rejects.toThrow(StaleTokenError)
       expect(await update(next, [{ $set: { cents: 3 } }])).toBe('written')
       await expect(update(old, { $set: { cents: 4 } })).rejects.toThrow(StaleTokenError)
       expect(await Price.findById(id)).toMatchObject({ cents: 3 })
@@ -90,6 +98,9 @@ describe('updateOne', () => {
     for (const fields of [{ cents: Number }, { fence: String }, { fence: { type: Number, immutable: true } }]) {
       await expect(fence.updateOne(modelOf(fields), old, {}, {})).rejects.toThrow('add { fence: Number }')
     }
+    await expect(fence.updateOne(modelOf({ fence: { type: Number, default: 0 } }), old, {}, {})).rejects.toThrow(
+      'no default',
+    )
     const Price = modelOf({ fence: Number })
     await expect(fence.updateOne(Price, old, {}, {}, { upsert: true } as never)).rejects.toThrow('second document')
     await expect(fence.updateOne(new Price() as never, old, {}, {})).rejects.toMatchObject({ option: 'collection' })
