@@ -30,9 +30,9 @@ describe('a mongodb: URL', () => {
     [`mongodb+srv://me:${PASSWORD}@a.example.test/?w=1`, 'must name one database'],
     [`mongodb://me:12/${PASSWORD}@db/x`, 'as %2F'],
     [`mongodb://me:12/x?${PASSWORD}@db/x`, 'as %2F'],
-    [`mongodb://me:a@${PASSWORD}@db/x`, 'is invalid'],
+    [`mongodb://me:a@${PASSWORD}@db/x`, 'write @ as %40'],
     [`mongodb://me:%${PASSWORD}@db/x`, 'is invalid'],
-    [`mongodb://me:${PASSWORD}@db/x?replicaSett=rs`, 'unsupported options'],
+    [`mongodb://me:${PASSWORD}@db/x?replicaSett=rs`, 'check the spelling'],
     [`mongodb://me:${PASSWORD}@db/x?collection=a$b`, 'must be a collection name'],
     [`mongodb://me:${PASSWORD}@db/a.b`, 'is invalid'],
     [`mongodb+srv://me:${PASSWORD}@a.example.test:1/x`, 'port'],
@@ -97,7 +97,7 @@ describe('on a server', { timeout: 180_000 }, () => {
     expect(await reader.holdfast('doctor')).toMatchObject({ code: 0, stdout: expect.stringContaining('may only read') })
     expect(await reader.holdfast('revoke', 'report')).toMatchObject({
       code: 69,
-      stderr: expect.stringContaining('role readWrite'),
+      stderr: expect.stringContaining('not authorized on shop; log in as a user with the role readWrite'),
     })
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
     held.write('\n')
