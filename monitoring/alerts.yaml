@@ -16,10 +16,12 @@ groups:
           runbook: docs/guides/operations.md#store-down
 
       # A process reported the task in the last day, and none does now. A schedule that was last seen paused is left out.
+      # After a rollback to Holdfast 0.3, a process reports its tasks only in holdfast_lease_held.
       - alert: HoldfastNoWorker
         expr: |
           max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_active[1d])) > 0
           unless max by (job, namespace, holdfast_group) (holdfast_task_active) > 0
+          unless max by (job, namespace, holdfast_group) (holdfast_lease_held{holdfast_kind!="lease"} unless holdfast_task_active)
           unless last_over_time((max by (job, namespace, holdfast_group) (holdfast_schedule_paused))[1d:1m]) == 1
         for: 5m
         labels:
@@ -104,6 +106,15 @@ groups:
         annotations:
           summary: "Run missed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-missed
+
+      - alert: HoldfastPauseIgnored
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="Pause ignored"}[2m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Pause ignored: {{ $labels.holdfast_group }}"
+          runbook: docs/guides/operations.md#pause-ignored
 
       - alert: HoldfastLeaderKeepsChanging
         expr: |

@@ -1,8 +1,7 @@
 // Builds the data of the dashboard page from the latest poll of the store, and carries out the page's actions.
 import type { ClientInternals, LockClient } from '../client/create-leases.js'
 import { getOrInsert } from '../core/maps.js'
-import { hidePasswords } from '../core/passwords.js'
-import type { Json } from '../protocol/contract.js'
+import { metaText } from '../core/secrets.js'
 import type { Facts } from '../tasks/health/facts.js'
 import { type Problem, problemsOf, type Thresholds } from '../tasks/health/problems.js'
 import { isRegister } from '../tasks/health/records.js'
@@ -16,10 +15,6 @@ const ROWS_MAX = 100
 const PROBLEMS_MAX = 20
 const TERMS_PER_ROW_MAX = 40
 const TERMS_PER_KEY_MAX = 2_000
-const SECRET_FIELD =
-  /passw|passphrase|secret|^(pwd|pass|claim|auth|sid)$|authorization|cookie|credential|bearer|jwt|(api|access|private|signing).?key|session.?(id|key)?$/i
-/** A number in such a field is a fencing token or a count, and is shown. */
-const TOKEN_FIELD = /token/i
 
 export interface DashboardOptions {
   readonly leases: LockClient
@@ -105,7 +100,7 @@ export class Dashboard {
           token: oldest.token,
           ttlMs: record.ttlMs,
           expiresMs: seenMs + oldest.remainingMs,
-          meta: oldest.meta === null ? undefined : withoutSecrets(oldest.meta),
+          meta: oldest.meta === null ? undefined : metaText(oldest.meta, 2),
         },
       lastHolder: row.holders.length > 0 ? undefined : inspected?.holder || terms.at(-1)?.holder,
       hasActions: this.options.hasActions && !isRegister(key, record),
@@ -160,13 +155,4 @@ export class Dashboard {
 function processesOf({ holders, waiting, partitions, schedule }: Row): string[] {
   const named = [...holders, ...(partitions?.owners ?? []), ...(schedule?.lastRun ? [schedule.lastRun] : [])]
   return [...named.map(({ holder }) => holder), ...(waiting?.holders ?? [])]
-}
-
-const isSecret = (name: string, value: unknown): boolean =>
-  SECRET_FIELD.test(name) || (TOKEN_FIELD.test(name) && typeof value !== 'number')
-
-function withoutSecrets(meta: Json): string {
-  const hide = (name: string, value: unknown): unknown =>
-    isSecret(name, value) ? '***' : typeof value === 'string' ? hidePasswords(value) : value
-  return JSON.stringify(meta, hide, 2)
 }

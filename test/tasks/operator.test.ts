@@ -53,6 +53,26 @@ describe('runNow', () => {
     expect([...world.events('run-skipped'), ...world.events('run-interrupted')]).toEqual([])
   })
 
+  it('delays a time that passes during its run by more than maxLateMs, and does not skip it', async () => {
+    for (let count = 0; count < 2; count++) worker(10 * MINUTE, 3 * MINUTE, { maxLateMs: 0 })
+    await world.advanceTo(9 * MINUTE)
+    await world.act('runNow')
+    await world.advanceTo(16 * MINUTE)
+    expect([minutes(), world.events('run-skipped'), await world.problems()]).toEqual([[9, 10], [], []])
+  })
+
+  it('does not excuse a time that no process starts soon after its run', async () => {
+    const first = worker(10 * MINUTE, 3 * MINUTE, { maxLateMs: 0 })
+    await world.advanceTo(9 * MINUTE)
+    await world.act('runNow')
+    await world.advanceTo(11 * MINUTE)
+    await world.finish(first.leases.close())
+    await world.advanceTo(13 * MINUTE)
+    worker(10 * MINUTE, SECOND, { maxLateMs: 0 })
+    await world.advance(MINUTE)
+    expect(minutes()).toEqual([9])
+  })
+
   it('is served by a job that is always due', async () => {
     worker(SECOND, 1, { minHoldMs: 5 * SECOND })
     await world.advanceTo(2_500)
@@ -126,6 +146,31 @@ describe('a pause', () => {
     expect([await world.act('resume'), await world.act('resume')]).toEqual([true, false])
     expect(await world.watch(5 * MINUTE, 10 * SECOND)).toEqual([''])
     expect([minutes(), world.events('run-skipped')]).toEqual([[5, 12, 20], []])
+  })
+
+  it('that a process ignores is a problem, and so are the failures of that process', async () => {
+    const { store } = world
+    world.store = { ...store, inspect: (key) => store.inspect(key === 'job#ctrl' ? 'unknown' : key) }
+    world.start({ holder: 'old' }).leases.schedule('job', MINUTE, () => Promise.reject(new Error('broken')))
+    await world.advanceTo(1.5 * MINUTE)
+    await world.act('pause')
+    expect(await world.problems()).toEqual([])
+    await world.advanceTo(2.5 * MINUTE)
+    expect(await world.problems()).toEqual([
+      expect.stringMatching(/^Run failed: .* broken$/),
+      expect.stringMatching(/^Pause ignored: old started a run/),
+    ])
+  })
+
+  it('shows the pattern of the latest deploy', async () => {
+    const first = worker(2 * MINUTE)
+    await world.advanceTo(SECOND)
+    await world.act('pause')
+    await world.finish(first.leases.close())
+    await world.advanceTo(3 * MINUTE)
+    worker(MINUTE)
+    await world.advance(5 * SECOND)
+    expect([(await shown())?.pattern, minutes()]).toEqual([expect.stringMatching(/^every (1 min|60 s)$/), []])
   })
 
   it('holds back the restart of an interrupted run until it ends', async () => {

@@ -1,6 +1,7 @@
 // `holdfast show KEY`: prints the holders and waiters of a key, the runs of a schedule, the terms of an election, or
 // the owners of partitions.
 import type { Command } from 'commander'
+import { metaText } from '../../core/secrets.js'
 import type { LeaseRecord } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
 import { taskFactsOf } from '../../tasks/health/records.js'
@@ -67,7 +68,7 @@ function recordLines(record: LeaseRecord): Line[] {
     ['changes', String(record.changes)],
     ['waiting', waitingOf(record)],
   ]
-  if (record.meta !== null && !record.holders) lines.push(['meta', printable(JSON.stringify(record.meta))])
+  if (record.meta !== null && !record.holders) lines.push(['meta', printable(metaText(record.meta))])
   return lines
 }
 
@@ -83,7 +84,7 @@ function soleHolderLines(record: LeaseRecord): Line[] {
 
 function sharedHolderLine({ holder, token, limit, heldMs, remainingMs, meta }: HolderRecord): Line {
   const times = `held for ${roughDuration(heldMs)}, ${roughDuration(remainingMs)} left`
-  const more = meta === null ? '' : `, meta ${printable(JSON.stringify(meta))}`
+  const more = meta === null ? '' : `, meta ${printable(metaText(meta))}`
   return ['holder', `${shownName(holder)} (token ${token}, limit ${limit}, ${times}${more})`]
 }
 

@@ -11,6 +11,7 @@ export const PROBLEM_NAMES = [
   'Key stuck',
   'Run failed',
   'Run missed',
+  'Pause ignored',
   'Leader keeps changing',
   'Renewals late',
 ] as const
@@ -43,6 +44,8 @@ const CHANGES_WINDOW_MS = 900_000
 const RESTART_MS = 300_000
 /** After a failure, a process delays its next start by up to this time, so that another process can go first. */
 const STEP_BACK_MS = 60_000
+/** A process that read the records just before a pause can still start the run that is due then. */
+const PAUSE_RACE_MS = 5_000
 
 type Found = Partial<Record<ProblemName, string | undefined>>
 
@@ -72,9 +75,12 @@ function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Threshol
       if (vacancy !== undefined) return { 'No leader': vacancy }
       return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
     }
-    case 'schedule':
-      if (facts.pausedMs !== undefined) return {}
-      return { ...found, 'Run failed': runFailed(facts, nowMs), 'Run missed': runMissed(facts, nowMs, thresholds) }
+    case 'schedule': {
+      const failed = { ...found, 'Run failed': runFailed(facts, nowMs) }
+      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': runMissed(facts, nowMs, thresholds) }
+      const ignored = pauseIgnored(facts, facts.pausedMs)
+      return ignored === undefined ? {} : { ...failed, 'Pause ignored': ignored }
+    }
   }
 }
 
@@ -140,6 +146,11 @@ function runFailed({ runs, failuresInARow }: ScheduleFacts, nowMs: number): stri
   if (run === undefined) return `${start} failed.`
   const what = run.outcome === 'given-up' ? 'was given up' : run.outcome === 'interrupted' ? 'was cut off' : 'failed'
   return withError(`${start} ${what} on ${run.holder}`, run.error)
+}
+
+function pauseIgnored({ runs: [last] }: ScheduleFacts, pausedMs: number): string | undefined {
+  if (last === undefined || last.isRequested || last.scheduledMs <= pausedMs + PAUSE_RACE_MS) return undefined
+  return `${last.holder} started a run during the pause. It has Holdfast 0.3.0 or older, or may not read the pause.`
 }
 
 function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds): string | undefined {

@@ -1,7 +1,7 @@
 // Makes text and lists small and plain enough for the `meta` of a record in every store.
-import { messageOf } from '../../core/causes.js'
+import { describeCauses } from '../../core/causes.js'
 import { utf8Bytes } from '../../core/keys.js'
-import { hidePasswords } from '../../core/passwords.js'
+import { hideSecrets } from '../../core/secrets.js'
 
 /** How many runs, terms or failing partitions a record keeps. */
 export const ENTRIES_MAX = 10
@@ -26,15 +26,15 @@ export function shortened(text: string, bytesMax: number): string {
   return `${kept}...`
 }
 
-/** The class and the first line of anything thrown, without passwords. Never throws. */
+/** The class and the first line of anything thrown and its causes, without secrets. Never throws. */
 export function errorSummary(thrown: unknown): string {
   try {
     const { name, constructor: type } = Object(thrown) as Partial<Error>
     const kind = typeof name === 'string' && (name === 'Error' ? type?.name || name : name)
-    // Passwords are hidden before the cut, which could remove the `@` that marks one.
-    const [line = ''] = hidePasswords(messageOf(thrown))
-      .trim()
-      .split(/[\r\n]/, 1)
+    // Secrets are hidden before the cut, which could remove the `@` that marks a password.
+    const text = hideSecrets(describeCauses(thrown) || String(thrown)).trim()
+    // The first line of indented JSON is only a bracket.
+    const [line = ''] = /^[[{][\r\n]/.test(text) ? [text.replace(/\s+/g, ' ')] : text.split(/[\r\n]/, 1)
     return shortened(kind ? `${kind}: ${line}` : line, ERROR_BYTES_MAX)
   } catch {
     return 'an error that cannot be read'

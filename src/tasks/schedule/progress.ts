@@ -84,6 +84,8 @@ export type Decision =
 export const STARTS_MAX = 3
 /** A process that was up at the scheduled time may start the run up to 5 s late, even if `maxLateMs` is smaller. */
 export const ON_TIME_MS = 5_000
+/** A time that had to wait for a requested run may start this long after that run, even if `maxLateMs` is smaller. */
+const AFTER_REQUEST_MS = 30_000
 /**
  * An interrupted run is restarted only if its age is at most `maxLateMs` or one day, whichever is longer. `maxLateMs`
  * alone would be too strict. The time of a crash is unknown, so the age of a crashed run is measured from its start. A
@@ -181,5 +183,12 @@ function decideByTime(progress: Progress, nowMs: number, rules: Rules): Decision
   const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs
-  return nowMs - time > allowedMs ? { is: 'too-late', time } : { is: 'start', run: { time, starts: 1 } }
+  const { run } = progress
+  // If the time had to wait for a requested run, it is late only from the end of that run.
+  const hasWaited =
+    run?.requested &&
+    run.startedAt - time <= allowedMs &&
+    time <= run.startedAt + (run.durationMs ?? 0) &&
+    nowMs - run.startedAt - (run.durationMs ?? 0) <= Math.max(allowedMs, AFTER_REQUEST_MS)
+  return nowMs - time > allowedMs && !hasWaited ? { is: 'too-late', time } : { is: 'start', run: { time, starts: 1 } }
 }

@@ -132,7 +132,8 @@ export class Scheduler {
     if ('time' in decision) reports.skippedBetween(next, afterMs, decision.time, this.#missedBecause)
     // A new or changed job must write its next time to the register, even if no run is due. If all processes are down
     // at that time, a process that starts later can then see the missed run and start it.
-    this.#isAnnounced ||= isCurrent && (progress.next === undefined || progress.next === next(afterMs))
+    const isDescribed = progress.pattern === undefined || progress.pattern === this.#job.description.pattern
+    this.#isAnnounced ||= isCurrent && isDescribed && (progress.next === undefined || progress.next === next(afterMs))
     if (isCurrent && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
 
     const signal = this.#shutdown.signal

@@ -1,0 +1,43 @@
+// The rule for secrets in the errors of tasks and in `meta`.
+import { expect, it } from 'vitest'
+import { hideSecrets, metaText } from '../../src/core/secrets.js'
+
+it.each([
+  'GET https://x.test/v1?page=2&api_key=%&access_token=% failed',
+  'url=https://x.test/?X-Amz-Signature=%',
+  '401 Authorization: %',
+  'sent Bearer % twice',
+  'x-api-key: % was rejected',
+  'Command failed: DB_PASS=% deploy --token % --force',
+  'Command failed: mysqldump -u root -p% db',
+  'Command failed: curl -u admin:% x',
+  'Command failed: redis-cli -h db -a % ping',
+  'cannot reach postgres://app:%@db',
+])('the secret is hidden in: %s', (text) => {
+  expect(hideSecrets(text.replaceAll('%', 'hunter2'))).toBe(text.replaceAll('%', '***'))
+})
+
+it.each(['Cookie: a=1; b=hunter2', 'Authorization: Basic hunter2', '{"apiKey":"a hunter2"}', "{ secret: 'a hunter2' }"])(
+  'a value of several words is hidden in: %s',
+  (text) => expect(hideSecrets(text)).not.toContain('hunter2'),
+)
+
+it.each([
+  'Unexpected token < in JSON',
+  'TokenExpiredError: jwt expired',
+  'password authentication failed for user "app"',
+  'lost "session:42" with token=17',
+  'Command failed: mkdir -p out && psql -p5432 author=ada',
+])('text without a secret is unchanged: %s', (text) => expect(hideSecrets(text)).toBe(text))
+
+it('meta is shown without secret fields, headers and parameters', () => {
+  const meta = (secret: string) => ({
+    DB_PASS: secret,
+    url: `https://h/?token=${secret}`,
+    headers: [['x-api-key', secret]],
+    pair: [{ toString: 1 }, 2],
+    passenger: 'bob',
+    tokens: 12,
+  })
+  expect(metaText(meta('hunter2'))).toBe(JSON.stringify(meta('***')))
+})
