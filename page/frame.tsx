@@ -72,6 +72,7 @@ const ADVICE: Record<ProblemName, string> = {
   'Run missed':
     'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
     'have removed the schedule from the code, forget it, here or with "holdfast forget".',
+  'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
   'Leader keeps changing':
     'The last terms say why. Returned or failed: the function ends too early. Died or lost its lease: the process ' +
     'crashed, was frozen, or lost the store. The changes of a deploy are not counted.',

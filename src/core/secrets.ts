@@ -1,6 +1,5 @@
 // Hides credentials in an application's own data before it is stored or shown: the errors of tasks, and `meta`. The
 // rule is wider than that of passwords.ts, which also changes the errors that the application receives.
-import type { Json } from '../protocol/contract.js'
 import { hidePasswords } from './passwords.js'
 
 const WORD = 'passw|passphrase|secret|authorization|cookie|credential|bearer|jwt|(?:api|access|private|signing).?key'
@@ -22,7 +21,10 @@ const UNNAMED = [
   /(\bBearer )[\w.~+/=-]+/g,
   /(\s(?:-u ?|--user[ =])["']?[^\s:]{0,64}:)\S+/g,
   new RegExp(String.raw`(\b(?:mysql|mariadb)[^\n]{0,256}?\s-p)(?:${VALUE})`, 'g'),
-  new RegExp(String.raw`(\b(?:redis-cli[^\n]{0,256}?\s-a|(?:sshpass|mongo|login)[^\n]{0,256}?\s-p) ?)(?:${VALUE})`, 'g'),
+  new RegExp(
+    String.raw`(\b(?:redis-cli[^\n]{0,256}?\s-a|(?:sshpass|mongo|login)[^\n]{0,256}?\s-p) ?)(?:${VALUE})`,
+    'g',
+  ),
 ]
 
 /** Returns `text` with `***` in place of passwords, tokens and keys, in URLs, headers, JSON and command lines. */
@@ -35,7 +37,7 @@ export function hideSecrets(text: string): string {
 }
 
 /** `meta` as JSON for a person to read, without secrets. */
-export function metaText(meta: Json, indent?: number): string {
+export function metaText(meta: unknown, indent?: number): string {
   const hide = (name: string, value: unknown): unknown => {
     if (isSecret(name, typeof value === 'number')) return '***'
     // Headers are often pairs of a name and a value.

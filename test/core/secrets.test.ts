@@ -17,10 +17,12 @@ it.each([
   expect(hideSecrets(text.replaceAll('%', 'hunter2'))).toBe(text.replaceAll('%', '***'))
 })
 
-it.each(['Cookie: a=1; b=hunter2', 'Authorization: Basic hunter2', '{"apiKey":"a hunter2"}', "{ secret: 'a hunter2' }"])(
-  'a value of several words is hidden in: %s',
-  (text) => expect(hideSecrets(text)).not.toContain('hunter2'),
-)
+it.each([
+  'Cookie: a=1; b=hunter2',
+  'Authorization: Basic hunter2',
+  '{"apiKey":"a hunter2"}',
+  "{ secret: 'a hunter2' }",
+])('a value of several words is hidden in: %s', (text) => expect(hideSecrets(text)).not.toContain('hunter2'))
 
 it.each([
   'Unexpected token < in JSON',

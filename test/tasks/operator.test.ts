@@ -170,7 +170,7 @@ describe('a pause', () => {
     await world.advanceTo(3 * MINUTE)
     worker(MINUTE)
     await world.advance(5 * SECOND)
-    expect([(await shown())?.pattern, minutes()]).toEqual([expect.stringMatching(/^every (1 min|60 s)$/), []])
+    expect([(await shown())?.pattern, minutes()]).toEqual(['every 1 min', []])
   })
 
   it('holds back the restart of an interrupted run until it ends', async () => {
