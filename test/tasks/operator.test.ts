@@ -53,13 +53,19 @@ describe('runNow', () => {
     expect([...world.events('run-skipped'), ...world.events('run-interrupted')]).toEqual([])
   })
 
-  it('delays a time that passes during its run by more than maxLateMs, and does not skip it', async () => {
-    for (let count = 0; count < 2; count++) worker(10 * MINUTE, 3 * MINUTE, { maxLateMs: 0 })
-    await world.advanceTo(9 * MINUTE)
-    await world.act('runNow')
-    await world.advanceTo(16 * MINUTE)
-    expect([minutes(), world.events('run-skipped'), await world.problems()]).toEqual([[9, 10], [], []])
-  })
+  it.each([
+    ['its run', 3 * MINUTE, 0],
+    ['its minHoldMs', SECOND, 3 * MINUTE],
+  ])(
+    'delays a time that passes during %s by more than maxLateMs, and does not skip it',
+    async (_, runMs, minHoldMs) => {
+      for (let count = 0; count < 2; count++) worker(10 * MINUTE, runMs, { maxLateMs: 0, minHoldMs })
+      await world.advanceTo(9 * MINUTE)
+      await world.act('runNow')
+      await world.advanceTo(16 * MINUTE)
+      expect([minutes(), world.events('run-skipped'), await world.problems()]).toEqual([[9, 10], [], []])
+    },
+  )
 
   it('does not excuse a time that no process starts soon after its run', async () => {
     const first = worker(10 * MINUTE, 3 * MINUTE, { maxLateMs: 0 })

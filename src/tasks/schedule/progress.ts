@@ -67,6 +67,7 @@ export type Progress = {
 export interface Rules {
   readonly next: NextTime
   readonly maxLateMs: number
+  readonly minHoldMs: number
   readonly restartInterrupted: boolean
   /** When this process called `schedule`. */
   readonly upSinceMs: number
@@ -183,12 +184,12 @@ function decideByTime(progress: Progress, nowMs: number, rules: Rules): Decision
   const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs
+  const start = { is: 'start', run: { time, starts: 1 } } as const
+  if (nowMs - time <= allowedMs) return start
   const { run } = progress
-  // If the time had to wait for a requested run, it is late only from the end of that run.
-  const hasWaited =
-    run?.requested &&
-    run.startedAt - time <= allowedMs &&
-    time <= run.startedAt + (run.durationMs ?? 0) &&
-    nowMs - run.startedAt - (run.durationMs ?? 0) <= Math.max(allowedMs, AFTER_REQUEST_MS)
-  return nowMs - time > allowedMs && !hasWaited ? { is: 'too-late', time } : { is: 'start', run: { time, starts: 1 } }
+  if (!run?.requested) return { is: 'too-late', time }
+  // A time that had to wait for a requested run is late only from the release of that run's lease.
+  const freeMs = run.startedAt + Math.max(run.durationMs ?? 0, rules.minHoldMs)
+  const hasWaited = time >= run.startedAt - allowedMs && time <= freeMs
+  return hasWaited && nowMs - freeMs <= Math.max(allowedMs, AFTER_REQUEST_MS) ? start : { is: 'too-late', time }
 }

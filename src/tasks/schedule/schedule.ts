@@ -33,7 +33,7 @@ export class Schedules {
     checkOptions(options, ['maxLateMs', 'restartInterrupted', 'finishOnShutdown', ...TASK_OPTIONS])
     checkFunction('work', work)
     const { maxLateMs = 3_600_000, restartInterrupted = false, finishOnShutdown = false, ...leaseOptions } = options
-    const { callTimeoutMs, lateMs, ttlMs } = host.settings(leaseOptions)
+    const { callTimeoutMs, lateMs, minHoldMs, ttlMs } = host.settings(leaseOptions)
     const callTimes = { callTimeoutMs, lateMs }
     const reports = new Reports(host.context.events, name)
     const job = {
@@ -48,6 +48,7 @@ export class Schedules {
       leaseOptions,
       callTimes,
       ttlMs,
+      minHoldMs,
       calendar,
       reports,
       work,
