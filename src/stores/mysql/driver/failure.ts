@@ -113,6 +113,14 @@ export function classify(error: unknown): FailureKind {
 
 export const isHarmless = (error: unknown): boolean =>
   error instanceof OpenTransactionError ? !error.hasWritten : HARMLESS.has(errnoOf(error) ?? 0)
+
+/**
+ * Whether a procedure that failed with this error may have left its transaction open. MariaDB runs no handler for some
+ * errors, such as the lock timeout of an UPDATE. With 1568 the procedure has not begun, and the transaction is the
+ * application's.
+ */
+export const mayStayOpen = (error: unknown): boolean => errnoOf(error) !== 1568 && classify(error) !== 'missing'
+
 export const isReadOnly = (error: unknown): boolean => READ_ONLY_SERVER.has(errnoOf(error) ?? 0)
 
 /**

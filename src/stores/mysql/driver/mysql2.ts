@@ -31,7 +31,16 @@ import {
   statusOf,
   textOf,
 } from './client.js'
-import { classify, errnoOf, failure, isHarmless, isReadOnly, OpenTransactionError, timedOut } from './failure.js'
+import {
+  classify,
+  errnoOf,
+  failure,
+  isHarmless,
+  isReadOnly,
+  mayStayOpen,
+  OpenTransactionError,
+  timedOut,
+} from './failure.js'
 import { withProxyValue } from './proxies.js'
 
 type Done<T> = (error: unknown, value?: T) => void
@@ -41,6 +50,9 @@ const EXISTS = [1061, 1304, 1359]
 const DATABASE_DENIED = 1044
 /** The timeout of an installation grows by this much for each statement, to allow for slow round trips. */
 const SLOW_ANSWER_MS = 3_000
+
+/** Connections on which a failed procedure may have left its transaction open, and its lock timeout set. */
+const unfinished = new WeakSet<MysqlConnection>()
 
 export class MysqlDriver implements Driver<Answer> {
   readonly classify = classify
@@ -142,7 +154,7 @@ export class MysqlDriver implements Driver<Answer> {
         timer.connected()
         const done: Done<T> = (failed, value) => {
           if (isSettled || connection !== given) return
-          if (options === undefined && (!failed || isHarmless(failed))) given.release()
+          if (options === undefined && (!failed || isHarmless(failed)) && !unfinished.has(given)) given.release()
           else given.destroy()
           const needsAnother = isReadOnly(failed) || (failed instanceof OpenTransactionError && failed.hasWritten)
           if (needsAnother && !isNew(given)) {
@@ -179,7 +191,7 @@ const executorOf = (connection: MysqlConnection): Executor<Answer> => ({
  * the statement fails with OpenTransactionError.
  *
  * A CALL is not checked. Holdfast's stored procedures fail if a transaction is already open, and they commit their own
- * work.
+ * work. After a CALL that may have failed halfway, the connection does not go back to the pool.
  */
 function send(connection: MysqlConnection, statement: Statement, done: Done<Answer>): void {
   const { text: sql } = statement
@@ -187,6 +199,7 @@ function send(connection: MysqlConnection, statement: Statement, done: Done<Answ
   const answered: Answered = (error, answer) => {
     const finish = (later?: unknown): void =>
       later || error ? done(later || error) : done(undefined, answerOf(answer))
+    if (error && sql.startsWith('CALL') && mayStayOpen(error)) unfinished.add(connection)
     if (sql.startsWith('CALL') || (error && !isHarmless(error))) return finish()
     const ownStatus = statusOf(answer)
     const endTransaction = (status = 0): void => {

@@ -5,7 +5,7 @@ import { sleep } from '../../../core/sleep.js'
 import { type Blocker, type FenceWaits, IDLE_LIMIT_MS } from '../../../fence/waits.js'
 import { errnoOf } from '../driver/failure.js'
 import { Marks } from './marks.js'
-import { RaisedTokens } from './raised-tokens.js'
+import { type RaisedToken, raisedTokenOf } from './raised-tokens.js'
 import { type Connection, LOCK_WAIT_TIMEOUT, Session } from './session.js'
 
 export interface Check {
@@ -32,7 +32,8 @@ const isTimeout = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIME
 export class FenceChecks {
   readonly #table: string
   readonly #waits: FenceWaits
-  readonly #raised = new RaisedTokens()
+  /** This fence's latest admission of each token. */
+  readonly #latest = new WeakMap<RaisedToken, { readonly connection: number; readonly atMs: number }>()
   /** For each database user, whether it may set marks. */
   readonly #mayMark = new Map<string, boolean>()
 
@@ -54,14 +55,14 @@ export class FenceChecks {
     let needsMarks = mayMark
     let hasBounds = false
     let mustYield = false
-    const raised = this.#raised.of(resource, token)
+    const raised = raisedTokenOf(JSON.stringify([session.database, this.#table, resource]), token)
 
     const compare = async (limited: Connection, waitMs: number, isLast: boolean): Promise<boolean> => {
       const isDone =
         lock === 'concurrent' && (await raised.run(session.id, waitMs, (isShared) => check.compare(limited, isShared)))
       if (!isDone && lock === 'concurrent' && !isLast) return false
-      if (!isDone) await check.compare(limited, lock === 'shared')
-      raised.latest = { connection: session.id, atMs: systemClock.monoMs() }
+      if (!isDone) raised.record(session.id, await check.compare(limited, lock === 'shared'))
+      this.#latest.set(raised, { connection: session.id, atMs: systemClock.monoMs() })
       return true
     }
 
@@ -90,7 +91,7 @@ export class FenceChecks {
     const blockers = async (): Promise<Found[]> => {
       // An inspection locks gaps, which delays the marks of later transactions. So a holder whose transactions are
       // taking turns does without it.
-      const { latest } = raised
+      const latest = this.#latest.get(raised)
       if (
         latest &&
         systemClock.monoMs() - latest.atMs < OWN_TURN_MS &&

@@ -8,8 +8,6 @@ const RESOURCES_MAX = 10_000
 
 export class RaisedToken {
   readonly token: number
-  /** The latest admission of the token in this process. */
-  latest: { readonly connection: number; readonly atMs: number } | undefined
   /** The connection that last raised the token. Its transaction may still be open, or may have rolled back. */
   #raisedBy: number | undefined
   #isCommitted = false
@@ -17,6 +15,12 @@ export class RaisedToken {
 
   constructor(token: number) {
     this.token = token
+  }
+
+  /** Records an admission of the token. */
+  record(connection: number, hasRaised: boolean): void {
+    if (hasRaised) this.#raisedBy = connection
+    else if (this.#raisedBy !== connection) this.#isCommitted = true
   }
 
   /**
@@ -34,10 +38,9 @@ export class RaisedToken {
       await Promise.race([this.#running, sleep(systemClock, leftMs, { signal: waiting.signal })])
       waiting.abort()
     }
-    const checking = check(this.#raisedBy !== undefined).then((hasRaised) => {
-      if (hasRaised) this.#raisedBy = connection
-      else if (this.#raisedBy !== connection) this.#isCommitted = true
-    })
+    const checking = check(this.#isCommitted || this.#raisedBy !== undefined).then((hasRaised) =>
+      this.record(connection, hasRaised),
+    )
     const settle = (): void => {
       if (this.#running === running) this.#running = undefined
     }
@@ -48,18 +51,18 @@ export class RaisedToken {
   }
 }
 
-export class RaisedTokens {
-  readonly #byResource = new Map<string, RaisedToken>()
+/** Shared by all fences of the process, since an application may create a fence for each call. */
+const byRow = new Map<string, RaisedToken>()
 
-  of(resource: string, token: number): RaisedToken {
-    const known = this.#byResource.get(resource)
-    if (known?.token === token) return known
-    const raised = new RaisedToken(token)
-    if (known !== undefined && known.token > token) return raised
-    this.#byResource.delete(resource)
-    this.#byResource.set(resource, raised)
-    const [oldest = ''] = this.#byResource.keys()
-    if (this.#byResource.size > RESOURCES_MAX) this.#byResource.delete(oldest)
-    return raised
-  }
+/** `row` identifies the resource's row: its server, table and key. */
+export function raisedTokenOf(row: string, token: number): RaisedToken {
+  const known = byRow.get(row)
+  if (known?.token === token) return known
+  const raised = new RaisedToken(token)
+  if (known !== undefined && known.token > token) return raised
+  byRow.delete(row)
+  byRow.set(row, raised)
+  const [oldest = ''] = byRow.keys()
+  if (byRow.size > RESOURCES_MAX) byRow.delete(oldest)
+  return raised
 }

@@ -53,6 +53,8 @@ async function textsOf(
 export class Session {
   readonly id: number
   readonly user: string
+  /** Identifies the server and the connection's default database. */
+  readonly database: string
   /** The application's `innodb_lock_wait_timeout`. */
   readonly limitMs: number
   /** False if a lock timeout rolls back the whole transaction. */
@@ -61,7 +63,9 @@ export class Session {
   readonly #tx: Connection
   readonly #table: string
 
-  private constructor(tx: Connection, table: string, [id, user = '', limit, rollsBack, version = '']: string[]) {
+  private constructor(tx: Connection, table: string, cells: string[]) {
+    const [id, user = '', limit, rollsBack, version = '', database = ''] = cells
+    this.database = database
     this.id = Number(id)
     this.user = user
     this.limitMs = Number(limit) * 1000
@@ -73,7 +77,8 @@ export class Session {
 
   static async of(tx: Connection, table: string): Promise<Session> {
     const columns = ['CONNECTION_ID()', 'CURRENT_USER()', OWN_LIMIT, '@@innodb_rollback_on_timeout + 0', 'VERSION()']
-    return new Session(tx, table, (await textsOf(tx, columns, 'DUAL WHERE 1'))[0] ?? [])
+    const database = "CONCAT_WS(' ', @@hostname, @@port, DATABASE())"
+    return new Session(tx, table, (await textsOf(tx, [...columns, database], 'DUAL WHERE 1'))[0] ?? [])
   }
 
   /** In MySQL's process list, the time of an idle connection includes its last statement. So a waiter measures it. */

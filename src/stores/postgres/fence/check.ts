@@ -18,8 +18,8 @@ export interface Checked {
   /** The rows for `verify`. There are none if the statements did not run in one transaction. */
   readonly rows: readonly Cells[]
   readonly lock: FenceLock
-  /** Whether another transaction held the lock at first. */
-  readonly wasBlocked: boolean
+  /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
+  readonly missesCommits: boolean
 }
 
 interface Attempt {
@@ -27,6 +27,8 @@ interface Attempt {
   readonly state: 'locked' | 'blocked' | 'row'
   readonly lock: FenceLock
   readonly isSafe: unknown
+  /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
+  readonly isHandover: boolean
   readonly limits: { readonly lockMs: number; readonly statementMs: number }
 }
 
@@ -61,16 +63,16 @@ export class FenceChecks {
       const shared = last.lock === 'shared' ? (await tx.query(this.sql.shared, values)).rows : []
       const rows = shared.length > 0 ? shared : (await tx.query(this.sql.raise, values)).rows
       if (rows.length > 0) warnIfUnsafe(first.isSafe)
-      return { rows, lock: last.lock, wasBlocked: first.state === 'blocked' }
+      return { rows, lock: last.lock, missesCommits: first.isHandover && first.state !== 'locked' }
     })
   }
 
   async #attempt(tx: Guarded, { grant, resource, isConcurrent }: Check): Promise<Attempt> {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
-    const [transaction, state, lock, isSafe, lockMs, statementMs] =
-      (await tx.query(this.sql.attempt(tx.isSafe), values)).rows[0] ?? []
+    const row = (await tx.query(this.sql.attempt(tx.isSafe), values)).rows[0] ?? []
+    const [transaction, state, lock, isSafe, lockMs, statementMs] = row
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
-    return { transaction, state, lock, isSafe, limits } as Attempt
+    return { transaction, state, lock, isSafe, isHandover: row.at(-1) === 'true', limits } as Attempt
   }
 
   #lockOf(tx: Guarded, check: Check, { limits }: Attempt, isDone: () => Promise<boolean>): SlicedLock<Backend> {

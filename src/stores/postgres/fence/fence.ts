@@ -277,9 +277,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     async admit(tx, grant, admit) {
       const results = await check(tx, inKeyOrder(grant, admit), concurrent, admit).catch(advise(noFence))
       // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
-      if (concurrent && results.some(({ lock, wasBlocked }) => lock === 'outdated' && wasBlocked)) {
-        await executorOf(tx).query(FAIL_AS_OUTDATED)
-      }
+      if (results.some(({ missesCommits }) => missesCommits)) await executorOf(tx).query(FAIL_AS_OUTDATED)
     },
 
     predicate(grant, predicateOptions) {

@@ -95,7 +95,9 @@ select ${TRANSACTION_ID} as id,
     || pg_try_advisory_xact_lock_shared((id & ${HALF})::int, (token & ${HALF})::int)::text end as marks,
   case when is_taken and has_room and not is_held then length(${hold('id')}) end as held,
   length(set_config('holdfast.request',
-    array[$1::text, token::text, $3::text, case when is_held or has_room then id::text end]::text, true)) as request
+    array[$1::text, token::text, $3::text, case when is_held or has_room then id::text end]::text, true)) as request,
+  case when current_setting('transaction_isolation') = 'read committed' then false
+    else exists (select from ${table} f where f.resource = $1::text and f.token < tried.token) end::text as is_handover
 from tried`,
 
     wait: (ms, failsAs) =>

@@ -3,9 +3,10 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
-import { mysqlChanges, mysqlRecords } from '../../../../src/stores/mysql/index.js'
+import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
 import { asks } from '../../../idempotency/record-cases.js'
-import { Bench, fresh, reasonOf } from '../harness.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { Bench, fresh, granted, grantOf, reasonOf, request } from '../harness.js'
 
 const bench = Bench.here()
 
@@ -35,6 +36,44 @@ describe('the MySQL driver', () => {
     await blocker.rollback()
     blocker.release()
     await blocked
+  })
+
+  it('leaves no transaction open and no setting changed after a lock timeout in a procedure', async () => {
+    const [pool, table] = [bench.pool({ connectionLimit: 1 }), fresh('leases')]
+    const store = bench.store({ table }, pool)
+    await granted(store, 'invoices', 'a')
+    await store.release(grantOf('invoices', 'a'))
+    await granted(store, 'orders', 'a')
+    const session = async () => [
+      await isInTransaction(pool),
+      (await pool.query('SELECT @@innodb_lock_wait_timeout'))[0],
+    ]
+    const before = await session()
+
+    // This locks the gap into which the next token of `invoices` goes.
+    const blocker = await bench.shared.getConnection()
+    await blocker.query('START TRANSACTION')
+    await blocker.query(`SELECT token FROM ${table} FORCE INDEX (by_token) WHERE lease_key > 'j' LOCK IN SHARE MODE`)
+    const blocked = store.acquire(request('invoices', 'b'), { timeoutMs: 60_000 })
+    const isRunning = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'UPDATE%' AND COMMAND <> 'Sleep'"
+    await waitUntil('a wait', async () => (await bench.shared.query<RowDataPacket[]>(isRunning))[0].length)
+    expect(await session()).toEqual(before)
+    await blocker.rollback()
+    blocker.release()
+    expect(await blocked).toMatchObject({ is: 'granted' })
+  })
+
+  it('at READ COMMITTED, whileHeld does not delay the neighbouring keys', async () => {
+    const table = fresh('leases')
+    const store = bench.store({ table })
+    const grant = grantOf('orders', 'a', await granted(store, 'orders', 'a'))
+    const tx = await bench.shared.getConnection()
+    await tx.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED')
+    await tx.beginTransaction()
+    await mysqlFence({ leases: { table } }).whileHeld(tx, grant)
+    for (const key of ['invoices', 'payments']) await granted(store, key, 'b')
+    await tx.rollback()
+    tx.release()
   })
 
   it('never commits a transaction that the application left open on a connection of the pool', async () => {

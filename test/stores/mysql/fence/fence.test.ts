@@ -139,6 +139,18 @@ describe('admit', () => {
     expect(() => mysqlFence({ table: '' })).toThrow(InvalidArgumentError)
   })
 
+  it('with concurrent, transactions overlap after an empty one through any entrance and any fence object', async () => {
+    const pool = bench.pool()
+    const concurrently = (key: string, work = async () => {}) =>
+      inTransaction((tx) => mysqlFence({ concurrent: true }).admit(tx, grantOf(key, 'a')).then(work), pool)
+    const byTransaction = (key: string) => fence.transaction(pool, grantOf(key, 'a'))
+    for (const begin of [concurrently, byTransaction, (key: string) => admit(key, 'a', 1)]) {
+      const key = fresh()
+      await begin(key)
+      await concurrently(key, () => concurrently(key))
+    }
+  })
+
   it('the two statements for query builders make the same check', async () => {
     const key = fresh()
     const run = (claim: string, token: number) =>

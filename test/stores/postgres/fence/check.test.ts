@@ -98,16 +98,27 @@ it('a transaction of postgres.js 3 that cannot be guarded gets no mark, and one 
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*Upgrade to postgres.js 4/)])
 })
 
-it('with concurrent, a new holder whose snapshot is older than its wait gets a serialization failure', async () => {
-  const [concurrent, key] = [postgresFence({ concurrent: true }), fresh()]
-  const [old, next] = [await bench.session(), await bench.session()]
+it.each([
+  { concurrent: true, token: 2, hasOnlyRowLock: false, outcome: '40001' },
+  { concurrent: false, token: 2, hasOnlyRowLock: false, outcome: '40001' },
+  { concurrent: false, token: 2, hasOnlyRowLock: true, outcome: '40001' }, // behind Holdfast 0.3.0
+  { concurrent: false, token: 1, hasOnlyRowLock: false, outcome: 'admitted' },
+])('after a wait at REPEATABLE READ, only a new holder gets a serialization failure: %j', async (example) => {
+  const { concurrent, token, hasOnlyRowLock, outcome } = example
+  const [key, old, next] = [fresh(), await bench.session(), await bench.session()]
   await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
   await Promise.all([old.query('begin'), next.query('begin isolation level repeatable read')])
-  await concurrent.admit(old, grantOf(key, 'a', 1))
-  const failure = expect(concurrent.admit(next, grantOf(key, 'b', 2))).rejects.toMatchObject({ code: '40001' })
+  if (hasOnlyRowLock) await old.query('select from holdfast_fence where resource = $1 for share', [key])
+  else await postgresFence({ concurrent: true }).admit(old, grantOf(key, 'a', 1))
+  const admitting = postgresFence({ concurrent })
+    .admit(next, grantOf(key, 'a', token))
+    .then(
+      () => 'admitted',
+      (error: pg.DatabaseError) => error.code,
+    )
   await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
   await old.query('commit')
-  await failure
+  expect(await admitting).toBe(outcome)
   await next.query('rollback')
 })
 
