@@ -250,17 +250,18 @@ describe('tables and rights', () => {
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({ table }, pool)
     await store.install()
-    // A session variable is not rolled back: the first two writes fail.
+    // An AUTO_INCREMENT counter is not rolled back: the first two writes fail.
+    await pool.query('CREATE TABLE tries (id INT AUTO_INCREMENT PRIMARY KEY)')
     for (const event of ['INSERT', 'UPDATE']) {
       await pool.query(`CREATE TRIGGER ${table}_${event} BEFORE ${event} ON ${table} FOR EACH ROW BEGIN
-        SET @tries = COALESCE(@tries, 0) + 1;
-        IF @tries <= 2 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
+        INSERT INTO tries VALUES ();
+        IF LAST_INSERT_ID() <= 2 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
       END`)
     }
     const lost = async <T>(ask: () => Promise<T>): Promise<T> => {
-      await pool.query('SET @tries = 0')
+      await pool.query('TRUNCATE tries')
       const answer = await ask()
-      const [[row]] = await pool.query<RowDataPacket[]>('SELECT @tries AS tries')
+      const [[row]] = await pool.query<RowDataPacket[]>('SELECT MAX(id) AS tries FROM tries')
       expect(Number(row?.tries)).toBeGreaterThan(2)
       return answer
     }
