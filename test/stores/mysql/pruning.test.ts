@@ -90,7 +90,7 @@ describe('pruning in MySQL', () => {
   it('a pruning restores the row that keeps its position', async () => {
     printedWarnings()
     const table = fresh('leases')
-    const store = bench.store({ table, clock })
+    const store = bench.store({ table }) // The lenient clock would stretch the repair's wait beyond the timeout.
     await store.install()
     await store.prune()
     await bench.shared.query(`DELETE FROM ${table}_meta`)
