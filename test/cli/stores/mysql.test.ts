@@ -37,7 +37,7 @@ describe('on one server', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await at.holdfast('ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second\n$/)
+    expect((await at.holdfast('ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
     expect((await at.holdfast('show', 'none')).code).toBe(1)
     expect((await at.holdfast('revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)

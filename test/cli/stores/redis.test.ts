@@ -52,7 +52,7 @@ describe('on one server', () => {
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
     expect((await at.holdfast('ls', '--prefix', 'jobs/')).stdout).toMatch(
-      /\njobs\/k +first +\d+ +[\d.]+ s +1 +second\n$/,
+      /\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/,
     )
     expect((await at.holdfast('ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
     const shown = JSON.parse((await at.holdfast('show', 'jobs/k', '--json')).stdout) as {
