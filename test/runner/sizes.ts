@@ -26,7 +26,7 @@ export const SOAK_PARTS = {
     about: 'removes one guard of the locks at a time, and expects their simulation to fail',
     path: /mutations/,
   },
-  spec: { about: 'the exhaustive model of the cache', path: /^spec\// },
+  spec: { about: 'the exhaustive model of the cache, and the largest models of locks', path: /^spec\/|\/model\// },
   random: {
     about: 'simulations and property tests with many more seeds, and the mutants of the cache and of tasks',
     path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers/,

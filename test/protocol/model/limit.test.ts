@@ -1,19 +1,22 @@
-// Checks the rule of `limit` exhaustively for four and five clients, and that each departure from it does harm.
+// Checks the rule of `limit` exhaustively for four clients (five in the soak), and that each departure from it does harm.
 import { expect, it } from 'vitest'
 import { LIMIT_MAX as READER } from '../../../src/protocol/contract.js'
 import { explore } from './explorer.js'
 import { type Fault, LimitModel, type Violation } from './limit-model.js'
 
 const readersAndWriter = [READER, READER, READER, 1]
+const fiveClients: [string, number[]][] = process.env.HOLDFAST_SOAK
+  ? [['a semaphore of 2 with five clients', [2, 2, 2, 2, 2]]]
+  : []
 
-it.each([
+it.each<[string, number[]]>([
   ['a semaphore of 2', [2, 2, 2, 2]],
   ['a semaphore of 3', [3, 3, 3, 3]],
   ['three readers and one writer', readersAndWriter],
   ['two readers and two writers', [READER, READER, 1, 1]],
   ['a deploy that changes 3 to 2', [3, 3, 3, 2]],
   ['a deploy that changes 1 to 3', [1, 1, 3, 3]],
-  ['a semaphore of 2 with five clients', [2, 2, 2, 2, 2]],
+  ...fiveClients,
 ])('%s: no invariant is violated, and no client starves', { timeout: 600_000 }, (_, limits) => {
   const model = new LimitModel(limits)
   expect([...explore(model).broken]).toEqual([])

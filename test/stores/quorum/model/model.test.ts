@@ -26,6 +26,10 @@ const ends: Scope = {
   clients: [{ asks: 1, repeats: 1 }, { asks: 1 }],
 }
 
+/** The scope with clocks and a loss of data takes twice as long as all others together, so only the soak explores it. */
+const lossWithClocks: Scope = { ...loss, clocks: true }
+const isInThisRun = ([, scope]: readonly unknown[]) => scope !== lossWithClocks || process.env.HOLDFAST_SOAK === '1'
+
 const holds: [string, Scope, Rule[]?][] = [
   [
     'requests late, lost and in any order; two clients, one asks twice',
@@ -42,7 +46,7 @@ const holds: [string, Scope, Rule[]?][] = [
   ['a withdrawal that is late for a claim that asks again', again],
   ['two nodes', { ...two, nodes: 2, lateReplies: true }],
   ['four nodes', { ...two, nodes: 4, ttl: 1 }],
-  ['one node loses its data, and ballots rise like clocks', { ...loss, clocks: true }],
+  ['one node loses its data, and ballots rise like clocks', lossWithClocks],
 ]
 
 const breaks: [Guard | string, Scope, Guard[], Rule][] = [
@@ -57,7 +61,7 @@ const breaks: [Guard | string, Scope, Guard[], Rule][] = [
   ['withdrawsInFlight', twice, ['withdrawsInFlight'], 'orphaned lease'],
   ['releaseWaitsForAcquire', two, ['releaseWaitsForAcquire'], 'orphaned lease'],
   ['neverRevives', twoLosses, ['waitsAfterLoss', 'neverRevives'], 'revived'],
-  ['silentInRenewals', { ...loss, clocks: true }, ['silentInRenewals'], 'two holders'],
+  ['silentInRenewals', lossWithClocks, ['silentInRenewals'], 'two holders'],
   ['waitsAfterLoss', loss, ['waitsAfterLoss'], 'two holders'],
   ['a majority of 2 of 4', { ...two, nodes: 4, majority: 2 }, [], 'two holders'],
   ['a majority of 1 of 2', { ...two, nodes: 2, majority: 1 }, [], 'two holders'],
@@ -65,7 +69,7 @@ const breaks: [Guard | string, Scope, Guard[], Rule][] = [
 ]
 
 describe('a quorum in small scope', () => {
-  it.each(holds)(
+  it.each(holds.filter(isInThisRun))(
     'holds: %s',
     (name, scope, allowed = []) => {
       const { states, steps, depth, broken } = explore(quorumModel(scope))
@@ -82,7 +86,7 @@ describe('a quorum in small scope', () => {
     expect(broken.has('two holders')).toBe(true) // no quorum can prevent this
   }, 300_000)
 
-  it.each(breaks)(
+  it.each(breaks.filter(isInThisRun))(
     'breaks without: %s',
     (_, scope, off, rule) => {
       const { broken } = explore(quorumModel(scope, off), { until: [rule] })
