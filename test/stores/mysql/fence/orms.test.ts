@@ -2,6 +2,8 @@
 import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { InvalidArgumentError } from '../../../../src/core/errors.js'
+import { memoize } from '../../../../src/core/maps.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
 import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
@@ -96,11 +98,24 @@ describe('every entrance', () => {
     }
   }
 
+  // At the boundary of two pages, a mark can lock a gap that keeps another resource's transaction from being marked.
+  // These cases run side by side and depend on their marks, so each has a table of one page.
+  const SCENES = 80
+  const tableOf = (grant: Grant | readonly Grant[]) => `scene_${/\d+/.exec([grant].flat()[0]?.key ?? '')}`
+
   const engine: Engine = {
-    fence: mysqlFence,
+    fence(options) {
+      const fenceIn = memoize((table: string) => mysqlFence({ ...options, table }))
+      return {
+        install: fenceIn('holdfast_fence').install,
+        admit: (tx, grant) => fenceIn(tableOf(grant)).admit(tx, grant),
+        transaction: (pool, grant, work) => fenceIn(tableOf(grant)).transaction(pool, grant, work as never),
+      }
+    },
     async install(fence) {
       admin = bench.server.pool()
       await fence.install(admin as never)
+      for (let n = 1; n <= SCENES; n++) await admin.query(`CREATE TABLE scene_${n} LIKE holdfast_fence`)
       await admin.query('CREATE USER first, second')
       await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON test.* TO first, second')
     },
@@ -114,7 +129,7 @@ describe('every entrance', () => {
     has: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
     driver,
     async admitAsBefore(tx: PoolConnection, grant) {
-      const fence = mysqlFence()
+      const fence = mysqlFence({ table: tableOf(grant) })
       const { raise, read } = fence.statements(grant)
       await tx.query(raise.sql, [...raise.params])
       fence.verify((await tx.query<RowDataPacket[]>(read.sql, [...read.params]))[0])
@@ -142,6 +157,7 @@ describe('every entrance', () => {
     const client = driver({ user: 'third' })
     onTestFinished(async () => void (await client.close()))
     await client.transaction((tx) => mysqlFence().admit(tx, grantOf('no delete', 'a')))
-    expect(await rowsOf('SELECT 1 FROM holdfast_fence WHERE token = 0')).toEqual([])
+    const marks = Array.from({ length: SCENES }, (_, n) => `SELECT 1 FROM scene_${n + 1} WHERE token = 0`)
+    expect(await rowsOf(marks.join(' UNION ALL '))).toEqual([])
   })
 })
