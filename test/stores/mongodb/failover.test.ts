@@ -128,11 +128,15 @@ it('a primary that is cut off confirms no grant, no release and no result of a r
   )
   await expect(records.begin(asks(), brief)).rejects.toMatchObject({ code: 'STORE_ERROR' })
 
+  // The outcome of these calls is unknown, and the driver would repeat a recent one on the next primary.
+  await Promise.all([store.close(), records.close(), db.client.close()])
   await primary.kill()
   await replication('off')
   await elect(othersThan(primary))
-  expect(await store.inspect('new')).toBe(null)
-  expect(await store.inspect('held')).toMatchObject({ state: 'held', token: held.token })
-  expect(await records.begin(asks())).toMatchObject({ is: 'running' })
-  await Promise.all([store.close(), records.close()])
+  const next = h.connect(WEAK)
+  const [nextStore, nextRecords] = [mongodbStore(next), mongodbRecords(next)]
+  expect(await nextStore.inspect('new')).toBe(null)
+  expect(await nextStore.inspect('held')).toMatchObject({ state: 'held', token: held.token })
+  expect(await nextRecords.begin(asks())).toMatchObject({ is: 'running' })
+  await Promise.all([nextStore.close(), nextRecords.close()])
 })

@@ -211,10 +211,13 @@ describe('failures', () => {
       expect(await store.renew(longer)).toEqual(longer.map(({ ttlMs }) => ({ is: 'renewed', ttlMs })))
     expect(writes).toEqual(Array(4).fill({ name: 'update', w: 'majority' }))
     expect((await other.inspect('k0'))?.remainingMs).toBeGreaterThan(3_600_000)
-    // The second call finds the versions of the first.
     const twice = await Promise.all([store.renew(longer), store.renew(longer)])
     expect(twice.flat().filter(({ is }) => is === 'renewed')).toHaveLength(200)
-    expect(writes.length).toBeLessThan(50)
+    // After another write, the first attempt only learns the new versions.
+    await other.renew(longer)
+    writes.length = 0
+    expect((await store.renew(longer)).filter(({ is }) => is === 'renewed')).toHaveLength(100)
+    expect(writes).toHaveLength(4)
     await other.revoke('k1')
     expect(await store.renew(grants.slice(0, 2))).toMatchObject([{ is: 'renewed' }, { is: 'lost', reason: 'revoked' }])
   })
