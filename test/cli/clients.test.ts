@@ -85,12 +85,13 @@ describe('a client', () => {
   })
 })
 
-/** Copies the built command and its argument parser away from the clients of this repository. */
+/** Copies the built command and its two dependencies away from the clients of this repository. */
 function installHoldfast(folder: string): void {
   const filter = (path: string) => !/\.(d\.ts|map|tsbuildinfo)$/.test(path)
   cpSync(join(ROOT, 'dist'), join(folder, 'holdfast/dist'), { recursive: true, filter })
   cpSync(join(ROOT, 'package.json'), join(folder, 'holdfast/package.json'))
-  cpSync(join(ROOT, 'node_modules/commander'), join(folder, 'commander'), { recursive: true })
+  for (const name of ['commander', 'croner'])
+    cpSync(join(ROOT, 'node_modules', name), join(folder, name), { recursive: true })
 }
 
 describe('the installed command', () => {
