@@ -12,7 +12,8 @@ import { ormCases } from '../../shared/sql/orm-cases.js'
 import { pgPool } from '../clients.js'
 import { Bench, grantOf } from '../harness.js'
 
-const bench = Bench.here()
+// The pools of all entrances are open together, with up to ten connections each.
+const bench = Bench.here({ settings: ['max_connections = 600'] })
 beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
 
 const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
