@@ -130,7 +130,7 @@ const tables = () => {
   ])
   return [
     table(['store', 'clock', 'tokens come from', 'a lease survives', 'tokens survive'], keeps),
-    table(['store', 'wake-up', 'order of waiters', '`limit`', 'smallest ttl', 'cost of an operation'], costs),
+    table(['store', 'wake-up', 'order of waiters', '`limit`', 'smallest TTL', 'cost of an operation'], costs),
   ].join('\n')
 }
 
