@@ -208,14 +208,15 @@ export class Connection {
   #reportDown(sinceMs: number, cause: unknown): void {
     const error = new StoreError(`the cache's store is down: ${messageOf(cause)}`, { outcome: 'none', cause })
     this.#outage = { sinceMs, error, isExplained: !isTimeout(cause) }
-    this.#emit({ type: 'store-down', cause })
+    // A background call can outlive `close`, and fails when the application then closes its client.
+    if (!this.#closed) this.#emit({ type: 'store-down', cause })
   }
 
   #retryLater(sinceMs: number): void {
     if (this.#closed) return
     const failed = (error: unknown): void => {
       const cause = this.#explain(error)
-      if (this.#outage?.isExplained === false && !isTimeout(cause) && !this.#closed) this.#reportDown(sinceMs, cause)
+      if (this.#outage?.isExplained === false && !isTimeout(cause)) this.#reportDown(sinceMs, cause)
       this.#retryLater(sinceMs)
     }
     this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover(sinceMs).catch(failed))

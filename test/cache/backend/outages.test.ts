@@ -4,6 +4,7 @@ import type { Backend } from '../../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import type { CacheOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { REFRESH_MS } from '../../../src/cache/time.js'
 import { StoreError, TooManyWaitersError } from '../../../src/core/errors.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -265,6 +266,20 @@ it.each(['block', 'sleep'] as const)('after a %s of 10 s, the first eventual rea
   expect(await versionOf(rows.get(1))).toBe(1)
   clock[pause](10_000)
   expect(await versionOf(rows.get(1))).toBe(2)
+})
+
+it('a background refresh that fails after close is not reported as an outage', async () => {
+  const { clock, network, cache, rows } = setUp()
+  await clock.advanceUntil(rows.get(1))
+  await clock.advance(REFRESH_MS)
+  const gate = new Gate()
+  network.before = () => (network.calls.at(-1) === 'status' ? gate.pass().then(refuse) : Promise.resolve())
+  await rows.get(1)
+  await gate.reached
+  await clock.advanceUntil(cache.close())
+  gate.open()
+  await clock.settle()
+  expect(cache.events).toEqual([])
 })
 
 it('a write that ends after close reports the invalidation that the store refuses as lost', async () => {
