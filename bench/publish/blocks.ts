@@ -1,24 +1,29 @@
 // The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
-import { HOLDFAST, MANY, ONE } from '../harness/benchmark.js'
+import { HOLDFAST } from '../harness/benchmark.js'
 import type { Figure, Result } from '../harness/result.js'
 import { markdown, ratio, table } from '../harness/table.js'
 import { CHART_TITLE, chart } from './chart.js'
+import { comparison } from './comparison.js'
 
 export const CHART_FILE = 'benchmarks.svg'
 const BLOCK = /(<!--bench:([a-z-]+)-->\n)[\s\S]*?(<!--\/bench-->)/g
 const NO_RESULT = 'Not measured.'
+const IN_FLIGHT = ' in flight'
 
 /** The README's rows, by the names of their benchmarks. */
 const HEADLINES = {
+  'redis-distant': 'A lock in Redis, 1 ms away',
   redis: 'A lock in Redis',
+  'redis-cluster': 'A lock in a Redis Cluster',
   postgres: 'A lock in Postgres',
   'cache-redis': 'A cache hit in Redis',
 }
 
 export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
 
-export function fillBlocks(text: string, results: readonly Result[]): string {
-  return text.replace(BLOCK, (_, start, name, end) => `${start}\n${block(name, results) ?? NO_RESULT}\n\n${end}`)
+export function fillBlocks(text: string, results: readonly Result[], comparisonPage: string): string {
+  const fill = (name: string) => (name === 'comparison' ? comparison(comparisonPage) : block(name, results))
+  return text.replace(BLOCK, (_, start, name, end) => `${start}\n${fill(name) ?? NO_RESULT}\n\n${end}`)
 }
 
 function block(name: string, results: readonly Result[]): string | undefined {
@@ -44,12 +49,15 @@ function machines(results: readonly Result[]): string | undefined {
 
 function headlines(results: readonly Result[]): string | undefined {
   const lines = Object.entries(HEADLINES).flatMap(([name, title]) => {
-    const figures = results.find(({ bench }) => bench === name)?.figures
-    if (figures === undefined) return []
-    return [[title, ...[ONE, MANY].flatMap((one) => ownAndBest(figures.filter(({ column }) => column === one.title)))]]
+    const figures = results.find(({ bench }) => bench === name)?.figures ?? []
+    const columns = [...new Set(figures.map(({ column }) => column))].filter((column) => column.endsWith(IN_FLIGHT))
+    return columns.map((column, i) => [
+      i === 0 ? title : '',
+      column.replace(IN_FLIGHT, ''),
+      ...ownAndBest(figures.filter((figure) => figure.column === column)),
+    ])
   })
-  const headings = ['', 'one at a time', 'best alternative', '64 at once', 'best alternative']
-  return lines.length === 0 ? undefined : markdown(headings, lines)
+  return lines.length === 0 ? undefined : markdown(['', 'concurrent callers', HOLDFAST, 'best alternative'], lines)
 }
 
 function ownAndBest(figures: readonly Figure[]): string[] {

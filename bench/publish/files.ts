@@ -6,6 +6,7 @@ import { fileURLToPath } from 'node:url'
 import type { Result } from '../harness/result.js'
 import { CHART_FILE, fillBlocks } from './blocks.js'
 import { chart } from './chart.js'
+import { COMPARISON_PAGE } from './comparison.js'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 const RESULTS = 'bench/results'
@@ -16,6 +17,10 @@ export async function publish(result: Result, root = ROOT): Promise<void> {
   // One line for each figure.
   const json = JSON.stringify(result, (_, value) => (typeof value === 'number' ? Number(value.toFixed(4)) : value))
   await writeFile(join(root, RESULTS, `${result.bench}.json`), `${json.replaceAll('{"row"', '\n{"row"')}\n`)
+  await rewriteDocs(root)
+}
+
+export async function rewriteDocs(root = ROOT): Promise<void> {
   for (const [path, text] of await rendered(root)) await writeFile(join(root, path), text)
 }
 
@@ -25,7 +30,8 @@ export async function rendered(root = ROOT): Promise<Map<string, string>> {
   const files = existsSync(join(root, RESULTS)) ? (await readdir(join(root, RESULTS))).sort() : []
   const results = await Promise.all(files.map(async (file) => JSON.parse(await read(RESULTS, file)) as Result))
   const texts = new Map<string, string>()
-  for (const path of [PAGE, 'README.md']) texts.set(path, fillBlocks(await read(path), results))
+  const comparisonPage = await read(COMPARISON_PAGE)
+  for (const path of [PAGE, 'README.md']) texts.set(path, fillBlocks(await read(path), results, comparisonPage))
   const svg = chart(results)
   if (svg !== undefined) texts.set(join(PAGE, '..', CHART_FILE), svg)
   return texts

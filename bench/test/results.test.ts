@@ -5,6 +5,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { compare } from '../harness/compare.js'
 import type { Figure, Result } from '../harness/result.js'
 import { digits, table } from '../harness/table.js'
+import { COMPARISON_PAGE, comparison } from '../publish/comparison.js'
 import { PAGE, publish, rendered } from '../publish/files.js'
 
 const machine = { cpu: 'Z80', cores: 2, memory: 2 ** 33, os: 'Linux', node: 'v20' }
@@ -72,6 +73,7 @@ describe('publishing', () => {
     await mkdir(dirname(join(root, PAGE)), { recursive: true })
     await writeFile(join(root, PAGE), ['machine', 'redis', 'etcd', 'nats'].map((name) => block(name)).join(''))
     await writeFile(join(root, 'README.md'), block('headlines'))
+    await writeFile(join(root, COMPARISON_PAGE), '')
 
     await publish(result('redis', 0.5), root)
     await publish(result('etcd', 0.6), root)
@@ -84,9 +86,31 @@ describe('publishing', () => {
         block('etcd', `\n${table(result('etcd', 0.6))}\n\n`) +
         block('nats', '\nNot measured.\n\n'),
     )
-    expect(await read('README.md')).toMatch(/\| A lock in Redis \| 0\.70× +\| 0\.90× \(peer\) /)
+    expect(await read('README.md')).toMatch(/\| A lock in Redis \| 1 +\| 0\.70× +\| 0\.90× \(peer\) /)
     const bars = (await read('docs/reference/benchmarks.svg')).matchAll(/<rect class="(own|other)".* width="(\d+)"/g)
     expect([...bars].map(([, kind, width]) => `${kind} ${width}`)).toEqual(['own 189', 'other 243'])
+  })
+
+  it('counts the passed fault tests and the stale caches from the tables of the comparison', () => {
+    const page = `## Locks
+
+| | Holdfast | a | b |
+| --- | --- | --- | --- |
+| one | yes | in part | yes |
+| two | yes | **no** | n/a |
+| three | **no** | n/a | **no** |
+
+## Caches
+
+| library | race |
+| --- | --- |
+| holdfast | new |
+| c | **old** |
+| d | new |
+`
+    expect(comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')).toMatch(
+      /^Holdfast passes 2 of 3 fault tests.* best of 2 other lock libraries passes 1\.\n.* 1 of 2 other caches/,
+    )
   })
 
   it('has left the docs with exactly the figures in bench/results', async () => {

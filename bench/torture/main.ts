@@ -7,6 +7,7 @@ import { parseArgs } from 'node:util'
 import { peers } from '../peers/index.js'
 import type { Library } from '../peers/library.js'
 import { areInstalled, install } from '../peers/load.js'
+import { rewriteDocs } from '../publish/files.js'
 import type { Fault, Line } from './fault.js'
 import { faults } from './faults/index.js'
 import { holdfast } from './holdfast.js'
@@ -17,7 +18,7 @@ const USAGE = `npm run torture [-- --fault NAME] [--library NAME] [--write FILE]
   --fault NAME     only this fault
   --library NAME   only this library
   --write FILE     puts the summary into FILE, between <!-- tables --> and <!-- end of tables -->,
-                   and the details into bench/torture/results.md
+                   the details into bench/torture/results.md, and the counts into the README
 
 faults: ${faults.map(({ name }) => name).join(', ')}
 libraries: ${[holdfast, ...peers].map(({ name }) => name).join(', ')}`
@@ -83,6 +84,7 @@ async function main(): Promise<void> {
     before.replace(BETWEEN, (_, start: string, end: string) => `${start}\n${summary}${end}`),
   )
   await writeFile(new URL('results.md', import.meta.url), `${details}\n`)
+  await rewriteDocs()
 }
 
 try {

@@ -5,6 +5,7 @@
 //   continued      it is appended to the block before it
 //   excerpt        it quotes the file of examples/ that its first line names, which scripts/applications.ts runs
 //
+// A diff block changes the example before it, and the result runs too.
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
 // A page without its own `leases.mjs` gets that of docs/getting-started.md. Addresses come from servers.ts.
 // The sql blocks of a page run first, in a Postgres database of that page.
@@ -42,9 +43,25 @@ function checkExcerpt(code: string, from: string): void {
   throw new Error(`${from}: this excerpt is not in a file of examples/:\n${code}`)
 }
 
+/** Deletes the lines with `-`, and puts those with `+` in the place of the last one. */
+function patched(code: string, diff: string, from: string): string {
+  const linesWith = (sign: string) => diff.split('\n').flatMap((line) => (line.startsWith(sign) ? [line.slice(1)] : []))
+  const [lines, deleted] = [code.split('\n'), linesWith('-')]
+  const missing = deleted.find((line) => !lines.includes(line))
+  if (missing !== undefined) throw new Error(`${from}: the example before this diff has no line "${missing}"`)
+  return lines
+    .flatMap((line) => (line === deleted.at(-1) ? linesWith('+') : deleted.includes(line) ? [] : [line]))
+    .join('\n')
+}
+
 function blocks(text: string, from: string): Example[] {
   const examples: Example[] = []
-  for (const [, language = '', marks = '', code = ''] of text.matchAll(/^```(js|ts)( .*)?\n([\s\S]*?)^```/gm)) {
+  for (const [, language = '', marks = '', code = ''] of text.matchAll(/^```(js|ts|diff)( .*)?\n([\s\S]*?)^```/gm)) {
+    const last = examples.at(-1)
+    if (language === 'diff' && last !== undefined) {
+      examples.push({ ...last, name: `${last.name}-changed`, code: patched(last.code, code, from) })
+      continue
+    }
     if (marks === ' excerpt') {
       checkExcerpt(code, from)
       continue

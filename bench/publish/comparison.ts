@@ -1,0 +1,29 @@
+// The README's sentences on other libraries, counted from the tables of the comparison page.
+
+export const COMPARISON_PAGE = 'docs/reference/comparison.md'
+
+/** The cells of the first table under a heading, without its header row and its first column. */
+function cellsUnder(page: string, heading: string): string[][] {
+  const [, table = ''] = new RegExp(`^## ${heading}\\n[^|]*((?:\\|.*\\n)+)`, 'm').exec(page) ?? []
+  const rows = table.trim().split('\n').slice(2)
+  return rows.map((row) =>
+    row
+      .split('|')
+      .slice(2, -1)
+      .map((cell) => cell.replaceAll('*', '').trim()),
+  )
+}
+
+/** Holdfast is the first column of the table of locks, and the first row of the table of caches. */
+export function comparison(page: string): string | undefined {
+  const faults = cellsUnder(page, 'Locks')
+  const [own, ...others] = (faults[0] ?? []).map((_, i) => faults.filter((row) => row[i] === 'yes').length)
+  if (own === undefined) return undefined
+  const [, ...caches] = cellsUnder(page, 'Caches')
+  const stale = caches.filter((races) => races.includes('old'))
+  return (
+    `Holdfast passes ${own} of [${faults.length} fault tests](${COMPARISON_PAGE}#locks), such as a lost response or a hung server. ` +
+    `The best of ${others.length} other lock libraries passes ${Math.max(...others)}.\n` +
+    `When a slow load races a delete, ${stale.length} of ${caches.length} other caches [return a stale value](${COMPARISON_PAGE}#caches).`
+  )
+}
