@@ -10,7 +10,7 @@ import { startServers } from './examples/servers.js'
 rmSync(out, { recursive: true, force: true })
 for (const name of ['comments', 'pages', 'node_modules']) mkdirSync(join(out, name), { recursive: true })
 symlinkSync(join(root, 'test/clients/node_modules/@kubernetes'), join(out, 'node_modules/@kubernetes'))
-for (const name of ['@mikro-orm', '@prisma', 'node-cron', 'sequelize', 'typeorm']) {
+for (const name of ['@mikro-orm', '@prisma', 'node-cron', 'sequelize', 'typeorm', 'typeorm-transactional']) {
   symlinkSync(join(root, 'test/clients/orms/node_modules', name), join(out, 'node_modules', name))
 }
 

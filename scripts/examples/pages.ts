@@ -57,6 +57,7 @@ function compile(examples: readonly Example[]): void {
     strict: true,
     noImplicitAny: false, // examples in JavaScript have no types
     useUnknownInCatchVariables: false,
+    experimentalDecorators: true,
     allowJs: true,
     checkJs: true,
     skipLibCheck: true,

@@ -109,7 +109,7 @@ export class Context {
    */
   checkOpen(): void {
     if (this.#closing === undefined || this.transactions.isInside || this.transactions.isCollecting) return
-    throw new ClosedError('this cache is closed')
+    throw new ClosedError('this cache is closed: call close() after its last use, or create a new cache')
   }
 
   close(): Promise<void> {

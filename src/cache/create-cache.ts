@@ -11,8 +11,8 @@ import type { Cache, CacheKey, CacheOptions, NamespaceOptions } from './types.js
 import type { Change } from './write/invalidator.js'
 
 /**
- * Makes a cache that does not return the old value after an invalidation, even if a slow load was still running. One
- * per process is enough. Without a store it keeps its entries in memory, which is right for one process only.
+ * Creates a cache that does not return a stale value after an invalidation, even if a slow load was still running. One
+ * cache per process is enough. Without a store, entries are kept in memory and are not shared with other processes.
  *
  * @example
  * ```ts

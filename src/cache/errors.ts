@@ -6,9 +6,9 @@ import type { CacheKey } from './types.js'
 const ADVICE = {
   loader: 'raise loadTimeoutMs, and check that the loader does not read its own key from the cache',
   transaction:
-    'it ran inside a transaction, so it probably waited for a connection of a pool that transactions have used up. ' +
-    "Pass get a loader that uses the transaction's client, or give the namespace hitsInTransactions: true",
-  queue: 'it waited behind other loads (maxFallbackLoads), because the cache is down or cold, or the database is slow',
+    'it ran inside a transaction, so the connection pool is probably exhausted. ' +
+    "Pass get() a loader that uses the transaction's client, or set hitsInTransactions: true on the namespace",
+  queue: 'it waited behind other loads (maxFallbackLoads). Check Redis and the database, or raise maxFallbackLoads',
 }
 
 /** A load took longer than `loadTimeoutMs`. With `loadMany`, `key` is the first of its keys. */
@@ -25,7 +25,7 @@ export class LoadTimeoutError extends HoldfastError {
 }
 
 /**
- * The cache cannot keep a value exactly. `path` names the offending part, such as `.price`. It is empty for the whole
+ * A value cannot be encoded without loss. `path` names the offending part, such as `.price`. It is empty for the whole
  * value.
  */
 export class NotCacheableError extends HoldfastError {

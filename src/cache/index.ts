@@ -1,4 +1,4 @@
-// `holdfast/cache`: a cache for the results of database queries that returns no old value after an invalidation.
+// `holdfast/cache`: a cache for the results of database queries that never returns a stale value after an invalidation.
 export type { CacheStore } from './backend/contract.js'
 export { createCache } from './create-cache.js'
 export { LoadTimeoutError, NotCacheableError } from './errors.js'

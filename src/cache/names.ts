@@ -9,7 +9,7 @@ import { isPlainObject } from '../core/options.js'
 import { CACHE_EPOCH } from './backend/contract.js'
 import type { CacheCodec, CacheType, CacheTypes } from './types.js'
 
-/** The longest key, part of a key, or tag, in characters. */
+/** The longest key, part of a key, or tag, in UTF-16 code units. */
 const LENGTH_MAX = 8_192
 const DEPTH_MAX = 32
 const KINDS = 'a string, a finite number, a bigint, a boolean, null, a valid date or a buffer'
@@ -53,7 +53,7 @@ export function tagText(tag: unknown): string {
 
 export function keyText(key: unknown): string {
   if (key === undefined || Array.isArray(key)) {
-    throw new InvalidArgumentError('key', key, `must be ${KINDS}, or a plain object, which can also contain lists`)
+    throw new InvalidArgumentError('key', key, `must be ${KINDS}, or a plain object (put an array inside an object)`)
   }
   return isRecord(key) ? membersText('key', key, 0) : partText('key', key, 0)
 }
@@ -133,7 +133,7 @@ function partText(option: string, part: unknown, depth: number): string {
     throw new InvalidArgumentError(
       option,
       part,
-      `must be ${KINDS}, or plain data made of these, or have its class in the option types`,
+      `must be ${KINDS}, plain data made of these, or an instance of a class in createCache({ types })`,
     )
   return `%[${Array.from(part, (item, i) => `${partText(`${option}[${i}]`, item, depth + 1)},`).join('')}%]`
 }
@@ -143,7 +143,7 @@ function escaped(option: string, text: string): string {
     throw new InvalidArgumentError(
       option,
       `${text.slice(0, 8)}...`,
-      `must be at most ${LENGTH_MAX} characters: use a hash of it`,
+      `must be at most ${LENGTH_MAX} UTF-16 code units: hash longer strings`,
     )
   }
   if (/^[\w:.-]*$/.test(text)) return text

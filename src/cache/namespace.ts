@@ -109,7 +109,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
       throw new InvalidArgumentError(
         'update',
         write,
-        'cannot be used with writeBehind, which would overwrite it: use set or delete',
+        'cannot be used with writeBehind, because a pending save would overwrite the write: use set or delete',
       )
     }
     return this.#update(keys, write)
@@ -122,7 +122,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#context.checkOpen()
     if (this.#writeBehind !== undefined) return this.#writeBehind.set(this.#source.target(key), value)
     if (save === undefined) {
-      const advice = `set writes to the database, so give the namespace "${namespace}" a save function`
+      const advice = `set writes to the database, so the namespace "${namespace}" needs a save function`
       throw new InvalidArgumentError('save', save, `is missing: ${advice}`)
     }
     const { name, key: ownKey } = this.#source.target(key)
@@ -140,7 +140,11 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   async delete(keys: Key | readonly Key[]): Promise<void> {
     this.#context.checkOpen()
     if (this.#writeBehind === undefined) {
-      throw new InvalidArgumentError('delete', keys, 'needs writeBehind: delete the row in update, or use invalidate')
+      throw new InvalidArgumentError(
+        'delete',
+        keys,
+        'needs writeBehind: without it, delete the row inside update(), or call invalidate() to remove only the cache entry',
+      )
     }
     return this.#writeBehind.delete(Array.from(listOf(keys), (key) => this.#source.target(key)))
   }

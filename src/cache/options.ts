@@ -4,7 +4,7 @@ import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, CacheTypes, NamespaceOptions } from './types.js'
 
-/** Every entry must expire, because if an invalidation is lost, only the ttl removes the stale value. */
+/** Every entry must expire, because if an invalidation is lost, only the TTL removes the stale value. */
 export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
 const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
@@ -25,7 +25,7 @@ export function checkCacheOptions(options: CacheOptions): void {
   ])
   const { store, onEvent, storeTimeoutMs } = options
   if (store !== undefined && store?.kind !== 'cache-store') {
-    throw new InvalidArgumentError('store', store, "must be made by redisCacheStore(client) of 'holdfast/redis'")
+    throw new InvalidArgumentError('store', store, "must be created by redisCacheStore(client) from 'holdfast/redis'")
   }
   checkVerifyRate(options.verifyRate)
   if (options.types !== undefined) checkTypes(options.types)
@@ -42,7 +42,7 @@ export function checkCacheOptions(options: CacheOptions): void {
 
 function checkVerifyRate(rate: unknown): void {
   if (rate === undefined || (typeof rate === 'number' && rate >= 0 && rate <= 1)) return
-  throw new InvalidArgumentError('verifyRate', rate, 'must be a share from 0 to 1, such as 0.01')
+  throw new InvalidArgumentError('verifyRate', rate, 'must be a fraction from 0 to 1, such as 0.01')
 }
 
 function checkTypes(types: CacheTypes): void {
@@ -79,7 +79,11 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   checkWriters(options)
   checkVerifyRate(options.verifyRate)
   if (options.verifyRate && options.load === undefined && options.loadMany === undefined) {
-    throw new InvalidArgumentError('verifyRate', options.verifyRate, "needs the namespace's own load or loadMany")
+    throw new InvalidArgumentError(
+      'verifyRate',
+      options.verifyRate,
+      'requires load or loadMany in the options of the namespace',
+    )
   }
   const { ttlMs, consistency, codec, writeTimeoutMs } = options
   const isGiven = (name: keyof typeof options) => options[name] !== undefined
@@ -94,17 +98,25 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   if (isGiven('hitsInTransactions')) checkBoolean('hitsInTransactions', options.hitsInTransactions)
   const { shapeVersion: shape } = options
   if (shape !== undefined && !Number.isFinite(shape) && !(typeof shape === 'string' && /^.{1,40}$/s.test(shape))) {
-    throw new InvalidArgumentError('shapeVersion', shape, 'must be a number, or a string of 1 to 40 characters')
+    throw new InvalidArgumentError('shapeVersion', shape, 'must be a number, or a string of 1 to 40 UTF-16 code units')
   }
   if (!LEVELS.includes(consistency)) {
     throw new InvalidArgumentError('consistency', consistency, "must be 'eventual', 'read-after-write' or 'strong'")
   }
   for (const name of staleTimes.filter(isGiven)) {
     if (checkDuration(name, options[name], DURATION_RANGE) === 0 || consistency !== 'strong') continue
-    throw new InvalidArgumentError(name, options[name], "cannot be used with 'strong', which returns no expired values")
+    throw new InvalidArgumentError(
+      name,
+      options[name],
+      "cannot be used with 'strong', which never returns stale values: remove one of the two",
+    )
   }
   if (writeTimeoutMs !== undefined && consistency !== 'strong') {
-    throw new InvalidArgumentError('writeTimeoutMs', writeTimeoutMs, "needs consistency 'strong': it limits the lock")
+    throw new InvalidArgumentError(
+      'writeTimeoutMs',
+      writeTimeoutMs,
+      "needs consistency 'strong': set that, or remove writeTimeoutMs",
+    )
   }
 }
 
@@ -112,17 +124,18 @@ function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
   const { writeBehind, owners } = options
   const refuse = (names: readonly (keyof typeof options)[], reason: string): void => {
     const name = names.find((one) => options[one])
-    if (name !== undefined) throw new InvalidArgumentError(name, options[name], `cannot be used with ${reason}`)
+    if (name !== undefined)
+      throw new InvalidArgumentError(name, options[name], `cannot be used with ${reason}: remove one of the two`)
   }
   if (writeBehind !== undefined) {
     if (writeBehind?.kind !== 'journal') {
       throw new InvalidArgumentError(
         'writeBehind',
         writeBehind,
-        "must be made by postgresJournal of 'holdfast/postgres'",
+        "must be created by postgresJournal from 'holdfast/postgres'",
       )
     }
-    refuse(['save', 'version', 'owners'], 'writeBehind, whose journal orders and saves the values')
+    refuse(['save', 'version', 'owners'], 'writeBehind, which saves values through its journal')
   }
   if (owners !== undefined) {
     if (typeof owners?.leaseOf !== 'function') {

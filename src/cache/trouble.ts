@@ -1,15 +1,17 @@
 // The warnings of the cache. If the user passed no `onEvent`, events that report a problem are printed as warnings.
-import { messageOf } from '../core/causes.js'
+import { causesOf, messageOf } from '../core/causes.js'
 import { describeDuration } from '../core/durations.js'
+import { ClosedError, StoreError } from '../core/errors.js'
 import type { Events } from '../core/events.js'
 import type { Trouble } from '../core/warnings.js'
+import { LoadTimeoutError } from './errors.js'
 import { keyInMessage } from './names.js'
 import type { CacheEvent } from './types.js'
 
 export function report(events: Events<CacheEvent>, event: CacheEvent): void {
   const trouble = troubleOf(event)
   if (trouble === undefined) events.emit(event)
-  else events.report(event, { ...trouble, cause: 'cause' in event ? event.cause : undefined })
+  else events.report(event, { cause: 'cause' in event ? event.cause : undefined, ...trouble })
 }
 
 /** Builds the warning for a mistake in a namespace's options or loader. Reads still work despite such a mistake. */
@@ -20,6 +22,23 @@ export const mistake = (namespace: string, summary: string, nextStep: string): T
   nextStep,
 })
 
+/**
+ * The end of a warning about Redis, with one piece of advice. The error for a rejected command already says what to
+ * change, so `afterFix` only says what happens next. The error for a closed client advises on lease stores, so it is
+ * replaced.
+ */
+function adviceFor(cause: unknown, ifUnreachable: string, afterFix: string): Pick<Trouble, 'cause' | 'nextStep'> {
+  if (isClientClosed(cause)) {
+    return { cause: CLIENT_CLOSED, nextStep: 'Keep the client connected until cache.close() has resolved' }
+  }
+  const original = causesOf(cause).findLast((one) => one instanceof StoreError)
+  return { cause: original ?? cause, nextStep: original?.outcome === 'none' ? afterFix : ifUnreachable }
+}
+
+const CLIENT_CLOSED = 'the Redis client is closed or was never connected'
+
+const isClientClosed = (cause: unknown): boolean => causesOf(cause).some((one) => one instanceof ClosedError)
+
 function troubleOf(event: CacheEvent): Trouble | undefined {
   switch (event.type) {
     case 'store-down':
@@ -27,40 +46,57 @@ function troubleOf(event: CacheEvent): Trouble | undefined {
         code: 'HOLDFAST_CACHE_DOWN',
         key: messageOf(event.cause),
         summary: "the cache's store is down, so reads go to the database",
-        nextStep: 'Check Redis and the settings of its client. The cache keeps trying',
+        ...adviceFor(
+          event.cause,
+          "Check that Redis is running, and that the client's address and credentials are correct",
+          'The cache resumes once this is fixed',
+        ),
       }
     case 'store-full':
       return {
         code: 'HOLDFAST_CACHE_FULL',
-        summary: 'the cache stores no new entries',
+        summary: 'the cache cannot store new entries',
         nextStep: 'Raise maxmemory, or lower ttlMs',
       }
     case 'invalidation-delayed':
       return {
         code: 'HOLDFAST_INVALIDATION_DELAYED',
         key: event.namespace,
-        summary: `an invalidation of ${event.namespace ? `"${event.namespace}"` : 'a tag'} is delayed, so other processes can read the old value`,
-        nextStep: 'Keep this process running until Redis is back, or await cache.close()',
+        summary: `an invalidation of ${event.namespace ? `"${event.namespace}"` : 'a tag'} is delayed, so other processes may read stale values`,
+        ...adviceFor(
+          event.cause,
+          'Keep this process running until Redis is back, or await cache.close() before it exits',
+          'The invalidation is sent once this is fixed, if this process is still running',
+        ),
       }
     case 'invalidations-lost':
       return {
         code: 'HOLDFAST_INVALIDATIONS_LOST',
         summary: `the cache was closed with ${event.count} of its invalidations undelivered`,
-        nextStep: 'Clear the namespaces that this process wrote to, or old values stay until their ttl ends',
+        cause: isClientClosed(event.cause) ? CLIENT_CLOSED : event.cause,
+        nextStep: 'Call clear() on the namespaces that this process wrote to, or stale values remain until they expire',
       }
     case 'load-failed':
+      if (event.cause instanceof LoadTimeoutError) {
+        return {
+          code: 'HOLDFAST_LOAD_FAILED',
+          key: event.namespace,
+          summary: `a load of "${event.namespace}" failed, and no caller received the error`,
+          nextStep: 'A later read retries the load',
+        }
+      }
       return {
         code: 'HOLDFAST_LOAD_FAILED',
         key: event.namespace,
-        summary: `loading ${keyInMessage(event.key)} of "${event.namespace}" failed, and no caller got the error`,
+        summary: `loading ${keyInMessage(event.key)} of "${event.namespace}" failed, and no caller received the error`,
         nextStep: 'Check the loader and its database',
       }
     case 'not-cacheable':
       return {
         code: 'HOLDFAST_NOT_CACHEABLE',
         key: event.namespace,
-        summary: `every read of ${keyInMessage(event.key)} of "${event.namespace}" goes to the database`,
-        nextStep: 'Change the loader or the option that the cause names',
+        summary: `the entry ${keyInMessage(event.key)} of "${event.namespace}" was not stored`,
+        nextStep: 'Until then, every read of this key goes to the database',
       }
     case 'stale-entry':
       return {

@@ -16,18 +16,18 @@ declare global {
 export interface CacheOptions {
   /** Where entries are kept. Default: the memory of this process, for tests and single processes. */
   readonly store?: CacheStore
-  /** Receives events from background work. Default: trouble is printed as a process warning. */
+  /** Receives events from background work. Default: failures are printed as process warnings. */
   readonly onEvent?: (event: CacheEvent) => void
   /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
   readonly keepWarnings?: boolean
-  /** How long the store may take to answer before it counts as down. Default 500. */
+  /** How long the store may take to respond before it counts as down. Default 500. */
   readonly storeTimeoutMs?: number
   /**
-   * How many loads this process runs at once while the cache or the database is in trouble. 0: reads fail while the
-   * store is down. Default 20.
+   * The maximum number of concurrent loads in this process while the cache is down or cold, or the database is slow.
+   * With 0, reads fail while the store is down. Default 20.
    */
   readonly maxFallbackLoads?: number
-  /** Memory for entries kept in this process, as an estimate. Default 64 MiB. */
+  /** The approximate memory limit for entries kept in this process. Default 64 MiB. */
   readonly maxMemoryBytes?: number
   /**
    * The classes whose instances can be cached, at any depth of a value. Entries refer to a class by the name that it
@@ -47,23 +47,23 @@ export interface CacheOptions {
   readonly random?: Random
 }
 
-/** How the cache finds the application's transactions, and learns of their end. */
+/** Tells the cache which transaction the caller is in, and when that transaction finishes. */
 // biome-ignore lint/suspicious/noExplicitAny: the transaction is an object of the application's ORM
 export interface AmbientTransactions<Transaction extends object = any> {
   /**
    * Returns an object that identifies the caller's open transaction, or undefined outside of one. Inside a savepoint,
-   * returns the object of the enclosing transaction. Every call of the cache calls this function.
+   * returns the object of the enclosing transaction. Called on every cache operation.
    */
   current(): Transaction | null | undefined
   /**
-   * Is called once for each transaction that uses the cache. Call `end` after the commit or rollback, also if that has
+   * Called once for each transaction that uses the cache. Call `end` after the commit or rollback, even if it
    * failed. `end` resolves when the transaction's invalidations have been sent, and never rejects.
    */
   onEnd(transaction: Transaction, end: (isCommitted: boolean) => Promise<void>): void
 }
 
 /**
- * How the instances of one class are cached. `encode` returns any value that can be cached, and `decode` gets it back.
+ * How the instances of one class are cached. `encode` returns any value that can be cached, and `decode` reverses it.
  */
 // biome-ignore lint/suspicious/noExplicitAny: one option lists many classes, each with its own data
 export interface CacheType<Instance = any, Data = any> {
@@ -76,7 +76,7 @@ export type CacheTypes = Readonly<Record<string, CacheType>>
 
 /** A cache, as `createCache` returns it. */
 export interface Cache {
-  /** Defines one kind of thing to cache. Change `shapeVersion` when the shape of the values changes. */
+  /** Defines a group of entries with shared options. Change `shapeVersion` when the shape of the values changes. */
   namespace<Key extends CacheKey, Value>(
     name: string,
     options: NamespaceOptions<Key, Value> & { readonly load: Load<Key, Value> },
@@ -87,7 +87,7 @@ export interface Cache {
   ): TypedByLoader<Key, Value> & Namespace<Key, Value | undefined>
   /** Invalidates all entries with one of these tags, in every namespace. */
   invalidateTag(tags: string | readonly string[]): Promise<void>
-  /** Wraps a database transaction. Invalidations inside it take effect when it has ended or failed. Can be nested. */
+  /** Wraps a database transaction. Invalidations inside it are sent when `run` settles. Can be nested. */
   transaction<Result>(run: () => PromiseLike<Result>): Promise<Result>
   /** Invalidates the rows that change in the database, whichever program changes them. Resolves when it has started. */
   follow(
@@ -96,14 +96,14 @@ export interface Cache {
     options?: FollowOptions,
   ): Promise<Follower>
   /**
-   * Delivers pending invalidations, or rejects after 10 seconds. Ends the work in the background. Your clients stay
-   * open.
+   * Stops background work and delivers pending invalidations, or rejects after 10 seconds. Does not close your Redis
+   * or database clients.
    */
   close(): Promise<void>
   [Symbol.asyncDispose](): Promise<void>
 }
 
-/** 42 and '42' are the same key. Use an object for keys of several parts: `{ org: 7, id: 42 }`. */
+/** 42 and '42' are the same key. Use an object for a composite key: `{ org: 7, id: 42 }`. */
 // biome-ignore lint/suspicious/noExplicitAny: only an index signature of `any` accepts an interface
 export type CacheKey = string | number | bigint | boolean | null | { readonly [part: string]: any }
 
@@ -115,27 +115,27 @@ type TypedByLoader<Key, Value> = 0 extends 1 & Value
     : unknown
 
 export interface GetOptions {
-  /** Ends this caller's wait. The load goes on for the other callers. */
+  /** Aborts this caller's wait. The load continues for other callers. */
   readonly signal?: AbortSignal
 }
 
-/** Gets a value from the database. The signal aborts when `loadTimeoutMs` is over. */
+/** Loads a value from the database. The signal aborts after `loadTimeoutMs`. */
 export type Load<Key, Value> = (key: Key, context: { readonly signal: AbortSignal }) => PromiseLike<Value> | Value
 
 /** The options of `cache.namespace`. */
 export interface NamespaceOptions<Key, Value> {
-  /** Gets a value from the database. Without it, pass a loader to `get`. */
+  /** Loads a value from the database. Without it, pass a loader to `get`. */
   readonly load?: Load<Key, Value>
-  /** Gets up to 1,000 values at once, as pairs of key and value. Use it instead of `load`. */
+  /** Loads up to 1,000 values in one call, as `[key, value]` pairs. Use it instead of `load`. */
   readonly loadMany?: Load<readonly Key[], Iterable<readonly [Key, Value]>>
   /**
-   * The maximum age of a value. Default 60,000, and at most 10,000 for null and undefined. A function returns the ttl
-   * of each value, including null and undefined. 0, or a negative result: do not cache.
+   * The maximum age of a value. Default 60,000, and at most 10,000 for null and undefined. A function returns the TTL
+   * of each value, including null and undefined. With 0 or a negative result, the value is not cached.
    */
   readonly ttlMs?: number | ((value: Value, key: Key) => number)
-  /** How long after its ttl a value is still returned while a new one is loaded in the background. Default 0. */
+  /** How long past its TTL a stale value is returned while a new one loads in the background. Default 0. */
   readonly staleWhileRevalidateMs?: number
-  /** How long after its ttl a value is still returned if loading fails. Default 0. */
+  /** How long past its TTL a stale value is returned if loading fails. Default 0. */
   readonly staleIfErrorMs?: number
   /** How fresh reads are. Default 'read-after-write'. */
   readonly consistency?: 'eventual' | 'read-after-write' | 'strong'
@@ -148,15 +148,15 @@ export interface NamespaceOptions<Key, Value> {
   // biome-ignore lint/suspicious/noConfusingVoidType: a function without a return statement has to fit
   readonly save?: (key: Key, value: NonNullable<Value>) => PromiseLike<Value | void>
   /**
-   * A whole number in the row that grows with every write, even across a delete and a new insert. Without it, `set`
-   * invalidates instead of caching the new value.
+   * Returns the row's version: an integer that increases with every write, even across a delete and a new insert.
+   * Without it, `set` invalidates instead of caching the new value.
    */
   readonly version?: (value: NonNullable<Value>) => number | bigint | string
   /** Makes `set` return before the row is written: the result of `postgresJournal`. Use it instead of `save`. */
   readonly writeBehind?: Journal<Key, NonNullable<Value>>
-  /** Gives each key one owner process, which answers from its memory: the result of `leases.partition`. */
+  /** Gives each key one owner process, which serves reads from memory: the result of `leases.partition`. */
   readonly owners?: Partitions
-  /** How values become text. Default: JSON that also keeps Date, BigInt, Map, Set, buffers and undefined. */
+  /** Converts values to strings. Default: JSON that also preserves Date, BigInt, Map, Set, buffers and undefined. */
   readonly codec?: CacheCodec
   /**
    * Change it when the shape of the values changes. An entry of another version is a miss. An invalidation removes the
@@ -168,7 +168,7 @@ export interface NamespaceOptions<Key, Value> {
    * After the transaction, the namespace's own loader fills the entries that were missing. Default false.
    */
   readonly hitsInTransactions?: boolean
-  /** The share of hits, from 0 to 1, that are loaded again to find forgotten invalidations. Default: the cache's. */
+  /** The fraction of hits, from 0 to 1, that are reloaded to detect missing invalidations. Default: the cache's. */
   readonly verifyRate?: number
   /** How long a load may take. If a process dies while loading, others wait this long. Default 5,000. */
   readonly loadTimeoutMs?: number
@@ -176,27 +176,27 @@ export interface NamespaceOptions<Key, Value> {
   readonly writeTimeoutMs?: number
 }
 
-/** Turns values into text and back. It is not called for null and undefined. */
+/** Converts values to strings and back. It is not called for null and undefined. */
 export interface CacheCodec {
   encode(value: unknown): string
   decode(text: string): unknown
 }
 
-/** One kind of cached thing, such as users by their id. */
+/** A group of cache entries with shared options, such as users by id. */
 export interface Namespace<Key, Value> {
-  /** The cached value, or a newly loaded one. A loader that is passed is used instead of the namespace's loader. */
+  /** Returns the cached value, or loads it on a miss. A loader passed here overrides the namespace's loader. */
   get(key: Key, loadOrOptions?: Load<Key, Value> | GetOptions, options?: GetOptions): Promise<Value>
   /** Like `get` for many keys. Returns the values in the order of the keys. */
   getMany(keys: readonly Key[], options?: GetOptions): Promise<Value[]>
-  /** Drops cached values. Call it after you have changed the rows. `reload` loads the dropped values again. */
+  /** Deletes cached values. Call it after you have changed the rows. `reload` loads the deleted values again. */
   invalidate(keys: Key | readonly Key[], options?: { readonly reload?: boolean }): Promise<void>
-  /** Runs your write and invalidates these keys, also when it fails. With 'strong', the keys are locked meanwhile. */
+  /** Runs your write and invalidates these keys, even if it fails. With 'strong', locks the keys during the write. */
   update<Result>(keys: Key | readonly Key[], write: (context: WriteContext) => PromiseLike<Result>): Promise<Result>
   /** Writes a value to the database through `save` or `writeBehind`, and then to the cache. */
   set(key: Key, value: NonNullable<Value>): Promise<void>
   /** With `writeBehind`: discards the unsaved values of these keys, and deletes their rows through the journal. */
   delete(keys: Key | readonly Key[]): Promise<void>
-  /** Drops the whole namespace. With Redis it takes about a second, whatever the size. */
+  /** Invalidates the whole namespace. With Redis, this takes about a second regardless of size. */
   clear(): Promise<void>
   /** Counters since the namespace was defined in this process. */
   readonly stats: NamespaceStats
@@ -204,17 +204,17 @@ export interface Namespace<Key, Value> {
 
 /** The argument of the function that `update` runs. */
 export interface WriteContext {
-  /** Aborts when `writeTimeoutMs` is over (with 'strong'), or when this process loses the key (with `owners`). */
+  /** Aborts after `writeTimeoutMs` (with 'strong'), or when this process loses the key (with `owners`). */
   readonly signal: AbortSignal
 }
 
-/** Counters that only grow. */
+/** Cumulative counters of a namespace. */
 export interface NamespaceStats {
-  /** Reads answered from process memory, with 'eventual' or `owners`. */
+  /** Reads served from process memory, with 'eventual' or `owners`. */
   readonly memoryHits: number
-  /** Reads answered from the store. */
+  /** Reads served from the store. */
   readonly hits: number
-  /** Reads answered with an expired value. */
+  /** Reads that returned a stale value after its TTL. */
   readonly staleHits: number
   /** Reads that had to load, or to wait for a load. */
   readonly misses: number
@@ -231,9 +231,9 @@ export interface NamespaceStats {
 
 /** Something that happened in the background. */
 export type CacheEvent =
-  /** The store does not answer or refuses commands. Reads go to the database. */
+  /** The store does not respond, or rejects commands. Reads go to the database. */
   | { readonly type: 'store-down'; readonly cause: unknown }
-  /** The store is out of memory. Hits and invalidations go on, and new entries are not stored. */
+  /** The store is out of memory. Hits and invalidations still work, but new entries are not stored. */
   | { readonly type: 'store-full'; readonly cause: unknown }
   /** The store works again, and has received all delayed invalidations. */
   | { readonly type: 'store-up'; readonly downMs: number }
@@ -247,9 +247,9 @@ export type CacheEvent =
       readonly keys: readonly CacheKey[]
       readonly cause: unknown
     }
-  /** The cache was closed while the store was down. Old values can stay until their ttl is over. */
+  /** The cache was closed while the store was down. Stale values can remain until they expire. */
   | { readonly type: 'invalidations-lost'; readonly count: number; readonly cause: unknown }
-  /** A load failed, and no caller got the error: the load ran in the background, or an expired value was returned. */
+  /** A load failed, and no caller received the error: the load ran in the background, or a stale value was returned. */
   | { readonly type: 'load-failed'; readonly namespace: string; readonly key: CacheKey; readonly cause: unknown }
   /**
    * Write-behind could not save a value and will retry. Newer values of the same key wait until then. If `key` is

@@ -27,7 +27,7 @@ it('an ObjectId of `types` reaches the loader, is cached in values, and is the s
   await things.getMany(keys)
   expect(things.stats).toMatchObject({ loads: 5, hits: 4 })
   expect(keyInMessage({ id: a })).toBe(`id=${a.toHexString().slice(0, 8)}...`)
-  await expect(openCache().namespace('things').get(a, String)).rejects.toThrow('its class in the option types')
+  await expect(openCache().namespace('things').get(a, String)).rejects.toThrow('a class in createCache({ types })')
 })
 
 it('no key has a brace or a space in its name, which would break hash tags and messages', () => {

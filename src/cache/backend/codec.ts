@@ -50,7 +50,8 @@ export function encode(value: unknown, codec?: CacheCodec, types: CacheTypes = {
 /** Throws if the text is damaged, or needs a codec or a type that is missing. */
 export function decode(text: string, codec?: CacheCodec, types?: CacheTypes): unknown {
   if (text[0] === CUSTOM) {
-    if (codec === undefined) throw new SyntaxError('the cached value needs the option codec, which is missing')
+    if (codec === undefined)
+      throw new SyntaxError('the cached value was written with a codec: set the same codec on this namespace')
     return codec.decode(text.slice(1))
   }
   if (text[0] !== CONVERTED) return JSON.parse(text)
@@ -61,7 +62,8 @@ export function decode(text: string, codec?: CacheCodec, types?: CacheTypes): un
     for (const step of path) {
       parent = parent[member] as typeof parent
       member = step
-      if (!Object.hasOwn(parent, member)) throw new SyntaxError(`the cached value has no member ${member}`)
+      if (!Object.hasOwn(parent, member))
+        throw new SyntaxError(`the cached value is corrupt (property ${member} is missing): invalidate its key`)
     }
     parent[member] = restore(type, parent[member], types)
   }
@@ -85,7 +87,8 @@ export const needsMetBy = (codec: CacheCodec | undefined, types: CacheTypes): st
 function restore(type: string, data: unknown, types: CacheTypes | undefined): unknown {
   if (!type.startsWith(CLASS)) return RESTORE[type as keyof typeof RESTORE](data as never)
   const known = types?.[type.slice(CLASS.length)]
-  if (known === undefined) throw new SyntaxError(`the cached value has the ${type}, which the option types lacks`)
+  if (known === undefined)
+    throw new SyntaxError(`the cached value contains the ${type}: add it to createCache({ types })`)
   return known.decode(data)
 }
 
@@ -100,7 +103,7 @@ function encodeWith(codec: CacheCodec, value: unknown): string {
   try {
     text = codec.encode(value)
   } catch (cause) {
-    throw new NotCacheableError('', `codec.encode threw ${String(cause)}`, { cause })
+    throw new NotCacheableError('', `codec.encode threw ${String(cause)}; make it handle this value`, { cause })
   }
   if (typeof text === 'string' && !/\p{Cs}/u.test(text)) return text
   throw new NotCacheableError('', 'codec.encode must return a well-formed string; use base64 for bytes')
@@ -124,8 +127,9 @@ class Encoder {
     if (Object.is(value, -0)) return '-0'
     if (typeof value === 'number') return Number.isFinite(value) ? `${value}` : this.#converted('number', `"${value}"`)
     if (typeof value !== 'object') this.#refuse(`it is a ${typeof value}; leave it out, or pass a codec`)
-    if (this.#parents.includes(value)) this.#refuse('it contains itself; pass a codec')
-    if (this.#parents.length === DEPTH_MAX) this.#refuse(`it is nested deeper than ${DEPTH_MAX} levels`)
+    if (this.#parents.includes(value)) this.#refuse('it contains itself; remove the cycle, or pass a codec')
+    if (this.#parents.length === DEPTH_MAX)
+      this.#refuse(`it is nested deeper than ${DEPTH_MAX} levels; flatten it, or pass a codec`)
     this.#parents.push(value)
     const json = this.#ofTypes(value) ?? (isPlainObject(value) ? this.#object(value) : this.#instance(value))
     this.#parents.pop()
@@ -144,7 +148,7 @@ class Encoder {
       try {
         data = type.encode(value)
       } catch (cause) {
-        this.#refuse(`types.${name}.encode threw ${String(cause)}`)
+        this.#refuse(`types.${name}.encode threw ${String(cause)}; make it handle this value`)
       }
       return this.#converted(CLASS + name, this.toJson(data))
     }
@@ -153,7 +157,8 @@ class Encoder {
 
   #object(value: object): string {
     const isEnumerable = (symbol: symbol) => Object.prototype.propertyIsEnumerable.call(value, symbol)
-    if (Object.getOwnPropertySymbols(value).some(isEnumerable)) this.#refuse('it has a symbol as a property name')
+    if (Object.getOwnPropertySymbols(value).some(isEnumerable))
+      this.#refuse('it has a symbol as a property name; remove that property, or pass a codec')
     const members = Object.entries(value).map(([name, item]) => `${JSON.stringify(name)}:${this.#member(name, item)}`)
     const json = `{${members.join()}}`
     return Object.getPrototypeOf(value) === null ? this.#converted('dictionary', json) : json

@@ -116,7 +116,7 @@ export class Connection {
       try {
         // A first connection or a slow server can take longer than `storeTimeoutMs`.
         await this.#sendDelayed(
-          new Watchdog(clock, Math.max(RETRY_MS, Math.ceil(endMs - this.#time.now())), 'the limit of close'),
+          new Watchdog(clock, Math.max(RETRY_MS, Math.ceil(endMs - this.#time.now())), 'the time limit of close()'),
         )
       } catch (error) {
         if (isPermanent(error) || this.#time.now() + 2 * RETRY_MS >= endMs) throw this.#lose(this.#explain(error))
@@ -128,7 +128,7 @@ export class Connection {
   #lose(cause: unknown): StoreError {
     const count = this.#delayed.size
     this.#emit({ type: 'invalidations-lost', count, cause })
-    const message = `the cache was closed with ${count} of its invalidations undelivered: ${messageOf(cause)}`
+    const message = `the cache was closed with ${count} of its invalidations undelivered: ${messageOf(cause)}. Call clear() on the namespaces that this process wrote to`
     return new StoreError(message, { outcome: 'unknown', cause })
   }
 
@@ -206,7 +206,8 @@ export class Connection {
   }
 
   #reportDown(sinceMs: number, cause: unknown): void {
-    const error = new StoreError(`the cache's store is down: ${messageOf(cause)}`, { outcome: 'none', cause })
+    const advice = isTimeout(cause) ? '. Check that Redis is running and reachable' : ''
+    const error = new StoreError(`the cache's store is down: ${messageOf(cause)}${advice}`, { outcome: 'none', cause })
     this.#outage = { sinceMs, error, isExplained: !isTimeout(cause) }
     // A background call can outlive `close`, and fails when the application then closes its client.
     if (!this.#closed) this.#emit({ type: 'store-down', cause })

@@ -22,7 +22,7 @@ export const fingerprintOf = (shape: string): string => /&.*/.exec(shape)?.[0] ?
 /** The store keeps the entries of at most this many shapes under one name. */
 export const SHAPES_MAX = 4
 
-/** Where a cache keeps its entries. `redisCacheStore` makes one. Its operations are not public. */
+/** The store of a cache's entries, created by `redisCacheStore`. Its operations are not public. */
 export interface CacheStore {
   readonly kind: 'cache-store'
 }

@@ -67,7 +67,7 @@ export class History {
     warn(this.#time.clock, {
       code: 'HOLDFAST_CACHE_NO_IDENTITY',
       summary:
-        'INFO of Redis shows neither run_id nor master_replid, so the cache is cleared after each broken connection, and misses a restart or a failover that breaks none',
+        'Redis reports neither run_id nor master_replid in INFO, so the cache is cleared after every disconnect, and cannot detect a restart or a failover without a disconnect',
       nextStep: 'Allow INFO for this user, or clear the namespaces after a restart or a failover',
     })
   }

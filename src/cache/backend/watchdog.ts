@@ -75,7 +75,7 @@ export class Watchdog {
 
   #failAll(): void {
     this.timeoutsInARow++
-    const message = `the cache's store did not answer within ${this.#timeoutMs} ms (${this.#limit})`
+    const message = `the cache's store did not respond within ${this.#timeoutMs} ms (${this.#limit})`
     const error = new StoreError(message, { outcome: 'unknown' })
     while (this.#calls.size > 0) this.#calls.shift()?.reject(error)
   }

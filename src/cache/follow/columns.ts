@@ -9,18 +9,27 @@ export function checkColumns(columns: Columns): void {
     Array.isArray(list) && list.length > 0 && list.every((name) => typeof name === 'string')
   if (typeof columns === 'object' && columns !== null && isPlainObject(columns) && Object.values(columns).every(isList))
     return
-  throw new InvalidArgumentError('columns', columns, "must have a list of columns for each table: { users: ['id'] }")
+  throw new InvalidArgumentError(
+    'columns',
+    columns,
+    "must have an array of column names for each table, such as { users: ['id'] }",
+  )
 }
 
 /** Returns the sorted column names for each table that `columns` lists. */
 export function columnsByTable(columns: Columns, tables: readonly string[]): ReadonlyMap<string, readonly string[]> {
   const other = Object.keys(columns).find((table) => !tables.includes(table))
-  if (other !== undefined) throw new InvalidArgumentError('columns', columns, `names ${other}, which has no handler`)
+  if (other !== undefined)
+    throw new InvalidArgumentError(
+      'columns',
+      columns,
+      `lists the table ${other}, which has no handler: add a handler, or remove the table`,
+    )
   return new Map(Object.entries(columns).map(([table, list]) => [table, [...new Set(list)].sort()]))
 }
 
 export function checkColumnsExist(table: string, wanted: readonly string[] = [], existing: readonly string[]): void {
   const unknown = wanted.find((column) => !existing.includes(column))
   if (unknown === undefined) return
-  throw new InvalidArgumentError('columns', unknown, `must be among those of ${table}: ${existing.join(', ')}`)
+  throw new InvalidArgumentError('columns', unknown, `must be columns of the table ${table}: ${existing.join(', ')}`)
 }

@@ -28,7 +28,9 @@ export async function follow(
   if (isStream) {
     const stream = new StreamFollower(context, source as AsyncIterable<unknown>, handlers)
     const end = stream.run()
-    end.catch((cause) => reportFailure(context.events, handlers.tables, cause))
+    end.catch((cause) =>
+      reportFailure(context.events, handlers.tables, cause, 'Fix this error, then call follow with a new iterable'),
+    )
     return register(context, stream, stream, end)
   }
   if ((source as ChangeDatabase | undefined)?.kind !== 'change-source') {
@@ -39,7 +41,11 @@ export async function follow(
   context.checkOpen()
   const name = checkpointName([log.id, ...handlers.tables])
   if (context.tasks.has(name)) {
-    throw new InvalidArgumentError('handlers', byTable, 'name tables that this cache follows already: merge the calls')
+    throw new InvalidArgumentError(
+      'handlers',
+      byTable,
+      'are for tables that this cache already follows: merge the two calls of follow',
+    )
   }
   // During a deployment, two versions of the application can run with different handlers. If they shared one log
   // position, the old version could process a change and move the position past it. Keys that only the new version's

@@ -31,7 +31,7 @@ export class Freshness {
       this.#hasReported = true
       const [tables = []] = [...this.#completeAtMs].sort(([, a], [, b]) => a - b)[0] ?? []
       const cause = new Error(`the follower is over ${BEHIND_MAX_MS} ms behind the database, so reads bypass the cache`)
-      reportFailure(this.#context.events, tables, cause)
+      reportFailure(this.#context.events, tables, cause, 'Check for a slow database, pool or handler')
     }
     return true
   }

@@ -8,7 +8,7 @@ import { CACHE_EPOCH, epochName, keyText } from '../names.js'
 import type { Change } from '../write/invalidator.js'
 import { mayBePlaceholder } from './debezium.js'
 import { digest } from './digest.js'
-import { reportLost } from './trouble.js'
+import { reportLost, SetupError } from './trouble.js'
 import type { ChangedRow, ChangeHandlers, FollowOptions, RowChange } from './types.js'
 
 /**
@@ -54,7 +54,7 @@ export class Handlers {
       throw new InvalidArgumentError(
         'newRowOnly',
         newRowOnly,
-        `must be a list of tables that have a handler: ${this.tables.join(', ')}`,
+        `must be an array of tables that have a handler: ${this.tables.join(', ')}`,
       )
     }
     this.#newRowOnly = newRowOnly
@@ -99,7 +99,7 @@ export class Handlers {
           timer = time.clock.setTimer(HUNG_MS, () => {
             if (progress.calls > calls) return watch(progress.calls)
             progress.isGivenUp = true
-            reject(new Error(`the handler of ${progress.table} has not returned within ${HUNG_MS} ms`))
+            reject(new Error(`the handler for ${progress.table} did not return within ${HUNG_MS} ms`))
           })
         }
         callAll().then(resolve, reject)
@@ -152,8 +152,8 @@ export class Handlers {
         if (missing === undefined) throw error
       }
       if (missing === undefined) return
-      const advice = "list it in the option columns, unless the source leaves out the column's type"
-      throw new Error(`the handler of ${table} reads the column ${missing}, which was not copied: ${advice}`)
+      const advice = 'add it to the columns option, or use another column if the source cannot copy its type'
+      throw new SetupError(`the handler for ${table} reads the column ${missing}, which was not copied: ${advice}`)
     }
     if (this.#touched === undefined) return call()
     const changes = await transactions.collect(call)
@@ -168,13 +168,14 @@ export class Handlers {
    */
   async #clearTouched(table: string, advice: string): Promise<void> {
     const { transactions, events } = this.#context
-    const cause = new Error(`a message for ${table} lacks the old row: ${advice}`)
+    const cause = new SetupError(`a message for ${table} is missing the old row: ${advice}`)
     const namespaces = [...(this.#touched?.get(table) ?? [])]
     if (namespaces.length === 0 || namespaces.includes('')) throw cause
     await transactions.submit(
       namespaces.map((namespace) => ({ invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace })),
     )
-    cause.message += '. Until then, a namespace that the handler has not touched in this process can keep stale values'
+    cause.message +=
+      '. Until then, namespaces that the handler has not yet invalidated in this process can keep stale values'
     reportLost(events, [table], cause, namespaces)
   }
 }

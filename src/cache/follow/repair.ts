@@ -33,8 +33,8 @@ export function warnOutdated(clock: Clock, tables: readonly string[], cause: unk
   warn(clock, {
     code: 'HOLDFAST_TRIGGERS_OUTDATED',
     key: tables.join(),
-    summary: `changes of ${tables.join(', ')} are recorded, but by outdated triggers that could not be replaced`,
+    summary: `could not replace the outdated triggers on ${tables.join(', ')}, so changes are recorded but may be missing new columns`,
     cause,
-    nextStep: 'Handlers may lack new columns until then. The follower keeps trying',
+    nextStep: 'The follower retries until you fix this error',
   })
 }

@@ -219,7 +219,7 @@ class SqlLog implements ChangeLog {
       )
     } catch {
       // The parser's message would quote the application's data.
-      return lost('a record of the change log is not JSON, as after a column has changed its type')
+      return lost("a record of the change log is not JSON, probably because a column's type has changed")
     }
   }
 }

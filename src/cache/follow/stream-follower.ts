@@ -87,7 +87,12 @@ export class StreamFollower {
     const stored = (await connection.read([this.#name])).get(this.#name) ?? ''
     const hasLostData = Number(stored) < Number(this.#count)
     await this.#advance(hasLostData ? [CLEAR_ALL] : [], stored)
-    if (hasLostData) reportLost(events, this.#handlers.tables, new Error('the store has lost recent commands'))
+    if (hasLostData)
+      reportLost(
+        events,
+        this.#handlers.tables,
+        new Error('the store has lost recent writes, probably in a restart or a failover'),
+      )
     await this.#send(this.#toRepeat.flat())
     this.#toRepeat = this.#recent
     this.#recent = []

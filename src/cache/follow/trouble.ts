@@ -2,6 +2,9 @@
 import type { Events } from '../../core/events.js'
 import type { CacheEvent } from '../types.js'
 
+/** A cause whose message already says what to change. Its warning adds no further advice. */
+export class SetupError extends Error {}
+
 /** `namespaces` is given if only those were cleared. */
 export function reportLost(
   events: Events<CacheEvent>,
@@ -15,22 +18,30 @@ export function reportLost(
     {
       code: 'HOLDFAST_CHANGES_LOST',
       key: tables.join(),
-      summary: `${cleared} ${(namespaces?.length ?? 1) > 1 ? 'were' : 'was'} cleared, because changes of ${tables.join(', ')} may have been missed`,
+      summary: `${cleared} ${(namespaces?.length ?? 1) > 1 ? 'were' : 'was'} cleared, because changes to ${tables.join(', ')} may have been missed`,
       cause,
-      nextStep: 'After a migration or a restore, nothing is left to do. If this repeats, fix the cause',
+      nextStep:
+        cause instanceof SetupError
+          ? 'Every such change causes another clear'
+          : 'No action is needed after a migration or a restore; otherwise fix this cause',
     },
   )
 }
 
-export function reportFailure(events: Events<CacheEvent>, tables: readonly string[], cause: unknown): void {
+export function reportFailure(
+  events: Events<CacheEvent>,
+  tables: readonly string[],
+  cause: unknown,
+  nextStep = 'The follower retries until you fix this error',
+): void {
   events.report(
     { type: 'follow-failed', cause },
     {
       code: 'HOLDFAST_FOLLOW_FAILING',
       key: tables.join(),
-      summary: `changes of ${tables.join(', ')} do not reach the cache`,
+      summary: `changes to ${tables.join(', ')} are not reaching the cache`,
       cause,
-      nextStep: 'Fix the cause. A follower of a database keeps trying; an iterable needs a new call of follow',
+      nextStep,
     },
   )
 }

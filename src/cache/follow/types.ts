@@ -5,11 +5,11 @@ export interface ChangeSource {
   readonly kind: 'change-source'
 }
 
-/** A row by its column names. Integers that a number cannot hold exactly are strings. */
+/** A row, keyed by column name. Integers that a number cannot hold exactly are strings. */
 // biome-ignore lint/suspicious/noExplicitAny: rows of any table
 export type ChangedRow = Readonly<Record<string, any>>
 
-/** Handlers by table name. A handler gets each changed row. After an update it gets both the old and the new row. */
+/** Handlers by table name. A handler is called for each changed row: after an update, for the old and the new row. */
 export interface ChangeHandlers {
   readonly [table: string]: (row: ChangedRow) => unknown
 }
@@ -18,12 +18,12 @@ export interface ChangeHandlers {
 export interface FollowOptions {
   /**
    * The tables whose handlers need only the new row of an update, because they read only columns that never change. An
-   * update that lacks the old row then clears nothing. Default: none.
+   * update message without the old row then does not clear the cache. Default: none.
    */
   readonly newRowOnly?: readonly string[]
 }
 
-/** `{ table, row }`, a message of Canal or Debezium, or an array of these: as an object, or as JSON text or bytes. */
+/** `{ table, row }`, a Canal or Debezium message, or an array of these: as an object, a JSON string or bytes. */
 export type ChangeMessage = object | string | null
 
 /** A running `cache.follow`. `cache.close()` closes it too. */
@@ -35,7 +35,7 @@ export interface Follower {
   readonly lagMs: number
   /** Resolves when the follower is closed or its iterable has ended. Rejects if the iterable throws. */
   readonly done: Promise<void>
-  /** Finishes the current batch and lets another process take over. Triggers and replication slots stay. */
+  /** Finishes the current batch and lets another process take over. Triggers and replication slots are kept. */
   close(): Promise<void>
   [Symbol.asyncDispose](): Promise<void>
 }

@@ -90,7 +90,7 @@ export class LoadLimit {
     if (this.#max === 0) return failure === undefined ? load() : Promise.reject(failure)
     if (this.isInsideLoad) return load()
     if (failure !== undefined && this.#waiting.size >= WAITING_MAX) {
-      const message = `${WAITING_MAX} loads already wait for their turn (maxFallbackLoads), because ${failure.message}`
+      const message = `${WAITING_MAX} loads are already queued (maxFallbackLoads), because ${failure.message}`
       throw new TooManyWaitersError(name, WAITING_MAX, message)
     }
     this.#admit()

@@ -78,7 +78,10 @@ export class Source<Key extends CacheKey, Value> {
     this.hasFunctions = typeof ttlMs === 'function' || tags !== undefined
     this.longestTtlMs = typeof ttlMs === 'function' ? Number.POSITIVE_INFINITY : ttlMs
     if (ttlMs === 0 && this.staleMs > 0) {
-      this.warn(`"${namespace}" caches nothing, because ttlMs 0 also turns off the stale times`, 'Use ttlMs: 1')
+      this.warn(
+        `"${namespace}" caches nothing, because ttlMs 0 also disables staleWhileRevalidateMs and staleIfErrorMs`,
+        'Use ttlMs: 1',
+      )
     }
     if (options.owners !== undefined && options.hitsInTransactions) {
       this.warn(`hitsInTransactions has no effect on "${namespace}", which has owners`, 'Remove that option')
@@ -99,7 +102,7 @@ export class Source<Key extends CacheKey, Value> {
   loaderForOne(load = this.options.load): Loader<Key, Value> {
     if (load === undefined && this.options.loadMany !== undefined) return this.loaderForMany()
     if (load === undefined) {
-      const advice = `give the namespace "${this.namespace}" load or loadMany, or pass a loader to get`
+      const advice = `set load or loadMany on the namespace "${this.namespace}", or pass a loader to get()`
       throw new InvalidArgumentError('load', load, `is missing: ${advice}`)
     }
     checkFunction('load', load)
@@ -183,7 +186,7 @@ export class Source<Key extends CacheKey, Value> {
     if (bytes > VALUE_BYTES_MAX)
       throw new NotCacheableError(
         '',
-        `it takes ${bytes} bytes, and the limit is 16 MiB; load less, or compress it in a codec`,
+        `its size is ${bytes} bytes, and the limit is 16 MiB; load less, or compress it in a codec`,
       )
     if (bytes > LARGE_BYTES) this.#context.events.emit({ type: 'large-value', namespace: this.namespace, key, bytes })
     return payload
@@ -209,10 +212,10 @@ export class Source<Key extends CacheKey, Value> {
     }
     const missing = unasked === undefined ? undefined : targets.find(({ name }) => !values.has(name))
     if (missing !== undefined) {
-      const returned = `loadMany of "${this.namespace}" returned the key ${keyInMessage(unasked)}, which it was not asked for`
+      const returned = `loadMany of "${this.namespace}" returned the key ${keyInMessage(unasked)}, which was not requested`
       this.warn(
         `${returned}, and ${keyInMessage(missing.key)} counts as not found`,
-        'Return the keys as they were passed',
+        'Return each key exactly as it was passed',
       )
     }
     return targets.map(({ name }) => values.get(name) as Value)

@@ -88,6 +88,6 @@ export class SaveWatcher {
 
 export const notSaved = (subject: string, needs: readonly string[], waitedMs: number): StoreError =>
   new StoreError(
-    `the newest value of ${subject} was written with ${describeNeeds(needs)}, and no process has saved it within loadTimeoutMs (${waitedMs} ms): run the release that wrote it until the journal is empty`,
+    `the newest value of ${subject} was written with ${describeNeeds(needs)}, and no process saved it within loadTimeoutMs (${waitedMs} ms): run the release that wrote it until the journal is empty`,
     { outcome: 'none' },
   )

@@ -1,6 +1,6 @@
 // The operations that write-behind needs from a journal: a durable list of the values that are not saved yet.
 
-/** The journal of a `writeBehind` namespace, made by `postgresJournal`. Only these two members are public. */
+/** The journal of a `writeBehind` namespace, created by `postgresJournal`. Only these two members are public. */
 export interface Journal<Key, Value> {
   readonly kind: 'journal'
   readonly save: (tx: never, entries: readonly (readonly [Key, Value])[]) => unknown

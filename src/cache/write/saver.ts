@@ -322,11 +322,17 @@ export class Saver<Key extends CacheKey, Value> {
         key: subject,
         summary: `write-behind cannot save ${subject}`,
         cause,
-        nextStep: 'Unsaved values stay in the journal and are retried. Fix the cause, or replace or delete the value',
+        nextStep:
+          key === undefined
+            ? 'Unsaved values stay in the journal and are retried until you fix this error'
+            : 'The value stays in the journal and is retried until you fix this error or delete the key',
       },
     )
   }
 }
 
 export const saveTimedOut = (ms: number): StoreError =>
-  new StoreError(`the transaction did not end within saveTimeoutMs (${ms} ms)`, { outcome: 'unknown' })
+  new StoreError(
+    `the transaction did not finish within saveTimeoutMs (${ms} ms): look for slow queries or locked rows, or raise saveTimeoutMs`,
+    { outcome: 'unknown' },
+  )

@@ -18,7 +18,7 @@ export function warnOfStranded(clock: Clock, scope: JournalScope, { foreign, oth
       code: 'HOLDFAST_JOURNAL_FOREIGN',
       key: namespace,
       summary: `values of ${namespace} that were written with ${needs} have been unsaved for ${Math.round(foreign.ageMs / 1_000)} s, and this process cannot save them`,
-      nextStep: `They stay in the journal, and hold back reads and later values of their keys. To save them, run a process with ${needs}`,
+      nextStep: `Run a process with ${needs} to save them. Until then, they block reads and later saves of their keys`,
     })
   }
   // A prefix that changes with each release also changes the default owner. Reads would then miss the unsaved values of
@@ -29,7 +29,7 @@ export function warnOfStranded(clock: Clock, scope: JournalScope, { foreign, oth
     code: 'HOLDFAST_JOURNAL_STRANDED',
     key: namespace,
     summary: `the journal has unsaved values of ${namespace} from the cache ${owner}, which this cache neither reads nor saves`,
-    nextStep: `If this cache replaces that one, give postgresJournal the option owner: ${owner}. Otherwise keep that cache running, and give each cache its current owner explicitly`,
+    nextStep: `If this cache replaces that one, pass owner: ${owner} to postgresJournal. Otherwise keep that cache running, and set owner explicitly in both caches`,
   })
 }
 

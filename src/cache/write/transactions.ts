@@ -167,7 +167,7 @@ export class Transactions {
     const transaction: unknown = this.#context.ambientTransactions?.current()
     if (!transaction) return explicit
     if (Object(transaction) !== transaction || transaction instanceof Promise) {
-      const expected = 'must be the object of the open transaction, or undefined, and not a promise'
+      const expected = 'must be the open transaction object or undefined, not a promise'
       throw new InvalidArgumentError('the result of ambientTransactions.current', transaction, expected)
     }
     const ambient = this.#ambient.get(transaction) ?? this.#join(transaction, explicit)
@@ -228,7 +228,7 @@ export class Transactions {
             code: 'HOLDFAST_INVALIDATION_DELAYED',
             key: 'ambientTransactions',
             summary: 'invalidations are waiting for a transaction',
-            nextStep: 'Unless it is still running, check that ambientTransactions.onEnd calls end on every path',
+            nextStep: 'If the transaction has finished, check that ambientTransactions.onEnd calls end on every path',
             cause,
           },
         )

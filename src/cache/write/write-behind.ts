@@ -105,11 +105,7 @@ export class WriteBehind<Key extends CacheKey, Value> {
   delete(targets: readonly Target<Key>[]): Promise<void> {
     const deleteRows = this.#journal.delete
     if (deleteRows === undefined) {
-      throw new InvalidArgumentError(
-        'delete',
-        undefined,
-        'is missing: give postgresJournal a function that deletes rows',
-      )
+      throw new InvalidArgumentError('delete', undefined, 'is missing: pass delete(tx, keys) to postgresJournal')
     }
     if (targets.length === 0) return Promise.resolve()
     const keys = targets.map(({ key }) => key)
@@ -240,6 +236,9 @@ export class WriteBehind<Key extends CacheKey, Value> {
 }
 
 const closedTooSoon = (): StoreError =>
-  new StoreError(`close() stopped saving after ${CLOSE_MS} ms, and left the rest to the next process`, {
-    outcome: 'unknown',
-  })
+  new StoreError(
+    `close() stopped saving after ${CLOSE_MS} ms: the remaining values stay in the journal until another process with this namespace saves them`,
+    {
+      outcome: 'unknown',
+    },
+  )

@@ -59,7 +59,7 @@ export class WriteLocks {
       if (holds.every(({ sinceMs }) => nowMs - sinceMs <= timeoutMs / 2)) return holds
       await this.release(holds)
     }
-    const message = `the write was not run: locking its keys took more than half of writeTimeoutMs (${timeoutMs} ms)`
+    const message = `the write was not run: locking its keys took more than half of writeTimeoutMs (${timeoutMs} ms). Retry it, lock fewer keys, or raise writeTimeoutMs`
     throw new StoreError(message, { outcome: 'none' })
   }
 
@@ -81,7 +81,7 @@ export class WriteLocks {
         const sinceMs = time.now()
         if (sinceMs > deadlineMs) {
           throw new StoreError(
-            `the write was not run: other writes kept ${nameInMessage(name)} locked for ${waitMs} ms`,
+            `the write was not run: other writes kept ${nameInMessage(name)} locked for ${waitMs} ms. Retry it, and look for slow writes to this key`,
             {
               outcome: 'none',
             },
@@ -102,7 +102,7 @@ export class WriteLocks {
     const { time } = this.#context
     const controller = new AbortController()
     const expiry = time.clock.setTimer(sinceMs + write.timeoutMs - time.now(), () => {
-      const message = `the write took longer than ${write.timeoutMs} ms (writeTimeoutMs)`
+      const message = `the write took longer than ${write.timeoutMs} ms (writeTimeoutMs) and lost its lock: shorten the write, or raise writeTimeoutMs`
       controller.abort(new DOMException(message, 'TimeoutError'))
       leave()
     })

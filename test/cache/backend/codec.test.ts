@@ -41,7 +41,7 @@ it.each([
 it('a member named __proto__ stays a member, and a damaged text cannot reach a prototype', () => {
   const value = throughUtf8({ ['__proto__']: new Date(1) }) as object
   expect(Object.entries(value)).toEqual([['__proto__', new Date(1)]])
-  expect(() => decode('![{},[["undefined","__proto__","added"]]]')).toThrow('no member')
+  expect(() => decode('![{},[["undefined","__proto__","added"]]]')).toThrow('property __proto__ is missing')
 })
 
 it('values from the sandbox of a test runner are accepted', () => {

@@ -405,7 +405,7 @@ describe('following a log', () => {
     await clock.advance(5_500)
     await cache.namespace('users').get(1, () => 1)
     gate.open()
-    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_FOLLOW_FAILING: .*changes of orders do not/)])
+    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_FOLLOW_FAILING: .*changes to orders are not/)])
   })
 
   it('reloads the cached keys of a large batch within 200 ms, and no others', async () => {

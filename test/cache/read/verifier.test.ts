@@ -178,5 +178,5 @@ it('without a listener it prints a warning that has no value in it', async () =>
 it('a rate outside 0 to 1, or without a loader, is refused', () => {
   for (const verifyRate of [-1, 5, Number.NaN, '0.1' as never])
     expect(() => createCache({ verifyRate })).toThrow(/from 0 to 1/)
-  expect(() => createCache().namespace('users', { verifyRate: 0.1 })).toThrow(/own load or loadMany/)
+  expect(() => createCache().namespace('users', { verifyRate: 0.1 })).toThrow(/requires load or loadMany/)
 })

@@ -21,7 +21,8 @@ beforeAll(() =>
 
 function recipes(): Recipes {
   const page = readFileSync(new URL('../../../docs/guides/cache-transactions.md', import.meta.url), 'utf8')
-  const source = Array.from(page.matchAll(/^```ts.*\n([^`]*)^```/gm), ([, block]) => block).join('\n')
+  const blocks = Array.from(page.matchAll(/^```ts.*\n([^`]*)^```/gm), ([, block = '']) => block)
+  const source = blocks.filter((block) => /^export /m.test(block)).join('\n')
   const { code } = transformSync(source.replaceAll(/^import type .*/gm, ''), { loader: 'ts', format: 'cjs' })
   const module = { exports: {} }
   new Function('module', code)(module)

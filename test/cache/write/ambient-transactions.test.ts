@@ -229,7 +229,7 @@ it('if onEnd throws, every call in that transaction fails', async () => {
 
 it.each([true, 'id', Promise.resolve()])('current must return an object, not %s', async (result) => {
   const { rows } = setUp({}, { current: () => result })
-  await expect(rows.get(1)).rejects.toThrow('the result of ambientTransactions.current must be the object')
+  await expect(rows.get(1)).rejects.toThrow('the result of ambientTransactions.current must be the open')
 })
 
 it.each([

@@ -76,7 +76,7 @@ it.each<[string, Release, Release]>([
   await waitUntil('the other key', () => world.load(2))
   await world.pool.query("update holdfast_journal set entry = regexp_replace(entry, ',[0-9]{13},', ',1000,')")
   expect(await waitUntil('the warning', () => printed[0])).toMatch(
-    RegExp(`^HOLDFAST_JOURNAL_FOREIGN: .*run a process with ${needs}`),
+    RegExp(`^HOLDFAST_JOURNAL_FOREIGN: .*Run a process with ${needs}`),
   )
   expect([await world.load(1), other.cache.events]).toEqual([0, []])
   await writer.cache.close()

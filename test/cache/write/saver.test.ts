@@ -290,7 +290,9 @@ it('a delete that hangs rejects after saveTimeoutMs', async () => {
 it('delete names what it needs', async () => {
   const world = await newWorld()
   const writeBehind = postgresJournal(world.pool, { save: upsert })
-  await expect(openCache().namespace('a', { writeBehind }).delete(1)).rejects.toThrow('give postgresJournal a function')
+  await expect(openCache().namespace('a', { writeBehind }).delete(1)).rejects.toThrow(
+    'pass delete(tx, keys) to postgresJournal',
+  )
   await expect(openCache().namespace('a').delete(1)).rejects.toThrow('needs writeBehind')
 })
 

@@ -313,7 +313,7 @@ describe('setup', () => {
     const { cache } = await following(world)
     const changes = postgresChanges(world.pool)
     await expect(cache.follow(changes, { itmes() {} })).rejects.toThrow('existing table')
-    await expect(cache.follow(changes, { items() {} })).rejects.toThrow('follows already')
+    await expect(cache.follow(changes, { items() {} })).rejects.toThrow('already follows')
     await expect(cache.follow(changes, {})).rejects.toThrow('a function for each table')
     await expect(cache.follow(world.pool as never, { items() {} })).rejects.toThrow('async iterable')
     expect(() => postgresChanges(world.pool, { from: 'wal' as never })).toThrow("'replication'")

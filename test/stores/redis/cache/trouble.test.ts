@@ -217,12 +217,28 @@ describe('without a listener', () => {
     },
   )
 
+  it('a closed client is reported with one piece of advice', async () => {
+    const client = connect((await started()).port)
+    const { cache, rows, printed } = withoutListener(client)
+    await rows.get(1)
+    client.disconnect()
+    await rows.invalidate(1)
+    await expect(cache.close()).rejects.toThrow('Call clear()')
+    const cause = ': the Redis client is closed or was never connected. '
+    const advice = 'Keep the client connected until cache.close() has resolved.'
+    expect(printed).toEqual([
+      `HOLDFAST_CACHE_DOWN: the cache's store is down, so reads go to the database${cause}${advice}`,
+      expect.stringContaining(`stale values${cause}${advice}`),
+      expect.stringContaining(`undelivered${cause}Call clear()`),
+    ])
+  })
+
   it('an invalidation on a demoted primary is printed, and close delivers it after a promotion', async () => {
     const [demoted, promoted] = await Promise.all([started(), started()])
     await cli(demoted.port, 'replicaof', '127.0.0.1', String(promoted.port))
     const { cache, rows, printed } = withoutListener(connect(demoted.port))
     await rows.update(1, async () => {})
-    expect(printed.at(-1)).toMatch(/^HOLDFAST_INVALIDATION_DELAYED: .*"rows".*(READONLY|LOADING)/)
+    expect(printed.at(-1)).toMatch(/^HOLDFAST_INVALIDATION_DELAYED: .*"rows".*(READONLY|LOADING).*once this is fixed/)
     await cli(demoted.port, 'replicaof', 'no', 'one')
     await cache.close()
   })
