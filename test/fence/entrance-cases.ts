@@ -188,7 +188,7 @@ export function entranceCases(
     for (const n of [2, 3]) {
       const error = await fence.admit({ query } as never, grant(n)).catch((reason: unknown) => reason)
       expect(error).toBeInstanceOf(InvalidArgumentError)
-      expect((error as Error).message).toContain('pass the tx of the client without it')
+      expect((error as Error).message).toContain('pass a tx of the unwrapped client')
       await fenced(1)
     }
   })

@@ -19,7 +19,7 @@ export interface InClusterOptions {
   readonly host?: string
   /** The API server's port. Default `KUBERNETES_SERVICE_PORT`. */
   readonly port?: number
-  /** The clock that decides when the token file is read again. Default: this machine's. */
+  /** The clock that decides when the token file is read again. Default: the system clock. */
   readonly clock?: Clock
 }
 
@@ -74,7 +74,7 @@ function addressOf(options: InClusterOptions): Address {
     throw new InvalidArgumentError(
       options.host === undefined ? 'KUBERNETES_SERVICE_HOST' : 'host',
       host,
-      'must be set, as it is in every pod: outside of a cluster use @kubernetes/client-node with a kubeconfig',
+      'must be set, as it is in every pod: outside a cluster, use @kubernetes/client-node with a kubeconfig',
     )
   const given = options.port ?? KUBERNETES_SERVICE_PORT
   const port = Number(given)
@@ -133,7 +133,7 @@ class Mount {
       throw new InvalidArgumentError(
         'folder',
         this.#folder,
-        `must hold the file "${name}" of a service account: does this process run in a pod, with automountServiceAccountToken?`,
+        `must contain the service account file "${name}": run in a pod with automountServiceAccountToken enabled`,
       )
     return text
   }
@@ -264,7 +264,7 @@ class InCluster implements InClusterLeases {
               })
         answer.then(resolve, reject)
       })
-      sent.on('timeout', () => sent.destroy(new Error('the API server did not answer')))
+      sent.on('timeout', () => sent.destroy(new Error('the API server did not respond')))
       sent.on('error', (error: Error & { code?: unknown }) =>
         reject(sent.reusedSocket && error.code === 'ECONNRESET' ? new IdleConnectionClosed(error) : error),
       )

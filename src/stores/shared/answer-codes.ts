@@ -26,7 +26,7 @@ export interface AcquireAnswer {
 export function acquireOutcome(answer: AcquireAnswer, key: string, ttlMs: number): Granted | Refused {
   const { code, holder, remainingMs } = answer
   if (code === NO_TOKEN_LEFT) {
-    throw new StoreError(`the next token of "${key}" would be beyond 2^53 - 1: this key can be granted no more`, {
+    throw new StoreError(`the next token of "${key}" would exceed 2^53 - 1: use a different key`, {
       outcome: 'none',
     })
   }
@@ -45,7 +45,10 @@ export const releaseOutcome = (code: number): ReleaseOutcome =>
 /** Refuses a token that a JavaScript number would round. */
 export function exactToken(token: unknown, key: string): number {
   if (Number.isSafeInteger(token)) return token as number
-  throw new StoreError(`the row of "${key}" has a token beyond 2^53 - 1, which no Holdfast wrote: correct it`, {
-    outcome: 'none',
-  })
+  throw new StoreError(
+    `the row of "${key}" has a token above 2^53 - 1, which Holdfast did not write: correct or delete the row`,
+    {
+      outcome: 'none',
+    },
+  )
 }

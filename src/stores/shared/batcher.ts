@@ -136,7 +136,10 @@ export class Batcher<Op, Answer> {
   #rejectIfGivenUp({ giveUpMonoMs, call, reject }: Pending<Op, Answer>, nowMonoMs: number): boolean {
     if (giveUpMonoMs > nowMonoMs && ownSignalOf(call)?.aborted !== true) return false
     reject(
-      new StoreError('not sent: the call timed out or was aborted while others were being sent', { outcome: 'none' }),
+      new StoreError(
+        'not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
+        { outcome: 'none' },
+      ),
     )
     return true
   }

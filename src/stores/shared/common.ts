@@ -6,18 +6,24 @@ export const DAY_MS = 86_400_000
 
 /** The error of every call after `close()`. */
 export const closedError = (storeName: string): StoreError =>
-  new StoreError(`the ${storeName} store is closed`, { outcome: 'none', cause: new ClosedError() })
+  new StoreError(`the ${storeName} store is closed: create a new one, or close it after its last use`, {
+    outcome: 'none',
+    cause: new ClosedError(),
+  })
 
 /** The error of every call to idempotency records after `close()`. */
 export const recordsClosedError = (): StoreError =>
-  new StoreError('these records are closed', { outcome: 'none', cause: new ClosedError('these records are closed') })
+  new StoreError('these records are closed: create new ones, or close them after their last use', {
+    outcome: 'none',
+    cause: new ClosedError('these records are closed'),
+  })
 
 /** The error for a stored value of another application. */
 export const foreignValueError = (key: string, where: string, remedy: string): StoreError =>
-  new StoreError(
-    `"${key}" has a value in ${where} that Holdfast did not write, and leaves alone: ${remedy}, or remove it`,
-    { outcome: 'none', permanent: true },
-  )
+  new StoreError(`"${key}" has a value in ${where} that Holdfast did not write: ${remedy}, or delete the value`, {
+    outcome: 'none',
+    permanent: true,
+  })
 
 /**
  * Renews leases concurrently. If one of several renewals throws, that lease gets the outcome `unknown`, so that the

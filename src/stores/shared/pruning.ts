@@ -103,7 +103,7 @@ export class Pruning<Place> {
         key: this.#name,
         summary: `expired rows of ${this.#name} cannot be deleted, so the table grows`,
         cause,
-        nextStep: 'Remove the cause, and pruning resumes',
+        nextStep: 'Fix the cause, and pruning resumes automatically',
       })
     }
   }

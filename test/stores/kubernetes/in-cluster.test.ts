@@ -65,12 +65,14 @@ describe('where it is found', () => {
     vi.stubEnv('KUBERNETES_SERVICE_HOST', undefined)
     vi.stubEnv('KUBERNETES_SERVICE_PORT', undefined)
     expect(() => inClusterLeases({ folder: pod.folder })).toThrow(
-      /^KUBERNETES_SERVICE_HOST must be set, as it is in every pod: outside of a cluster use @kubernetes\/client-node/,
+      /^KUBERNETES_SERVICE_HOST must be set, as it is in every pod: outside a cluster, use @kubernetes\/client-node/,
     )
     vi.stubEnv('KUBERNETES_SERVICE_HOST', '127.0.0.1')
     expect(() => inClusterLeases({ folder: pod.folder })).toThrow(/^KUBERNETES_SERVICE_PORT must be a port/)
     vi.stubEnv('KUBERNETES_SERVICE_PORT', '443')
-    expect(() => inClusterLeases({ folder: '/nowhere' })).toThrow(/^folder must hold the file "token".*automount/)
+    expect(() => inClusterLeases({ folder: '/nowhere' })).toThrow(
+      /^folder must contain the service account file "token".*automount/,
+    )
     // What was given is named as it was given.
     expect(() => inClusterLeases({ folder: pod.folder, host: '' })).toThrow(/^host must be set/)
     expect(() => inClusterLeases({ folder: pod.folder, host: 'h', port: 0 })).toThrow(/^port must be a port/)
@@ -80,7 +82,7 @@ describe('where it is found', () => {
     const bare = mount(server, jobs)
     rmSync(join(bare.folder, file))
     expect(() => inClusterLeases({ folder: bare.folder, host: '127.0.0.1', port: server.port })).toThrow(
-      `must hold the file "${file}"`,
+      `must contain the service account file "${file}"`,
     )
     bare.remove()
   })
@@ -152,7 +154,10 @@ describe('the server', () => {
     const gone = await KubernetesProxy.start(server)
     const other = mount(gone, jobs)
     await gone.stop()
-    await expect(acquire(other)).rejects.toMatchObject({ outcome: 'none', message: expect.stringMatching(/answered/) })
+    await expect(acquire(other)).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringMatching(/got no response/),
+    })
     const created = { ...openOn(other) }
     await expect(created.withdraw(fresh(), 'claim')).rejects.toMatchObject({ outcome: 'none' })
     other.remove()
@@ -167,7 +172,7 @@ describe('the server', () => {
     })
     expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
     const bare = mount(server, { name: namespace, token: (await server.namespace()).token }) // Its Role is elsewhere.
-    await expect(acquire(bare)).rejects.toThrow(/right to get leases is missing[\s\S]*kind: Role/)
+    await expect(acquire(bare)).rejects.toThrow(/permission to get leases is missing[\s\S]*kind: Role/)
     bare.remove()
   })
 
@@ -176,7 +181,7 @@ describe('the server', () => {
     await acquire(pod, key)
     proxy.fault({ verb: 'get', is: 'hang' })
     const before = proxy.connections
-    await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no answer within \d{1,3} ms/)
+    await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no response within \d{1,3} ms/)
     await waitUntil('it is closed', () => proxy.connections < before || proxy.connections === 0)
   })
 

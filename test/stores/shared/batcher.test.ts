@@ -153,8 +153,8 @@ describe('a statement that fails', () => {
     expect(sent.map(({ timeoutMs }) => timeoutMs)).toEqual([30, 15])
     expect(results.sort()).toEqual([
       'a!',
-      'b: none not sent: the call timed out or was aborted while others were being sent',
-      'c: none not sent: the call timed out or was aborted while others were being sent',
+      'b: none not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
+      'c: none not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
     ])
   })
 })

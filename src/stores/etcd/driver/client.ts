@@ -26,8 +26,8 @@ export interface EtcdConnection {
    */
   readonly endpoints: readonly string[]
   /**
-   * Default: the platform's `fetch`. For client certificates, pass a `fetch` with its own dispatcher or agent. Your
-   * `fetch` must not retry requests, because a retry could run a fenced transaction twice.
+   * Default: the global `fetch`. For client certificates, pass a `fetch` with its own dispatcher or agent. Your `fetch`
+   * must not retry requests, because a retry could run a fenced transaction twice.
    */
   readonly fetch?: EtcdFetch
   readonly user?: string
@@ -45,10 +45,10 @@ export interface Connection {
 /** Throws InvalidArgumentError for invalid options. */
 export function checkConnection({ endpoints, fetch: own, user, password }: EtcdConnection): Connection {
   if (own !== undefined && typeof own !== 'function') {
-    throw new InvalidArgumentError('fetch', own, 'must be a function like the fetch of the platform')
+    throw new InvalidArgumentError('fetch', own, 'must be a function with the signature of fetch')
   }
   if ((user === undefined) !== (password === undefined)) {
-    throw new InvalidArgumentError('user', user, 'and password go together: give both, or none')
+    throw new InvalidArgumentError('user', user, 'and password must be set together')
   }
   if (user !== undefined && (typeof user !== 'string' || user === '')) {
     throw new InvalidArgumentError('user', user, 'must be a non-empty string')
@@ -71,7 +71,7 @@ function urlsOf(endpoints: unknown): readonly string[] {
   }
   return endpoints.map((endpoint: unknown) => {
     if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(endpoint) || !URL.canParse(endpoint)) {
-      throw new InvalidArgumentError('endpoints', endpoint, `${expected}, without a user and without a query`)
+      throw new InvalidArgumentError('endpoints', endpoint, `${expected}, without credentials or a query string`)
     }
     const base = endpoint.replace(/(?<!\/)\/+$/, '')
     return /\/v3(alpha|beta)?$/.test(base) ? base : `${base}/v3`

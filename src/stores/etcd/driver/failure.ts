@@ -16,74 +16,74 @@ interface Advice {
 
 /** The error messages of etcd, each with advice for the user. */
 const ADVICE: readonly Advice[] = [
-  { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has run out' },
+  { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has expired: try again' },
   {
     serverMessage: /database space exceeded/,
     outcome: 'none',
     advice:
-      'etcd is out of space (alarm NOSPACE) and refuses writes: compact, defragment, then disarm the alarm, or raise --quota-backend-bytes',
+      'etcd is out of space (alarm NOSPACE) and rejects writes: compact, defragment, then disarm the alarm, or raise --quota-backend-bytes',
   },
   {
     serverMessage: /too many requests/,
     outcome: 'none',
-    advice: 'etcd has more proposals than it can apply: send fewer requests at once',
+    advice: 'etcd has more proposals than it can apply: send fewer concurrent requests',
   },
   {
     serverMessage: /no leader/,
     outcome: 'none',
-    advice: 'the cluster has no leader: fewer than half of its members are up, or an election is under way',
+    advice: 'the cluster has no leader: check that a majority of its members is running, or wait for the election',
   },
   { serverMessage: /leader changed/, outcome: 'unknown', advice: 'the cluster has elected another leader: try again' },
   {
     serverMessage: /request timed out/,
     outcome: 'unknown',
-    advice: 'the cluster did not agree in time: look at its leader, its disks and its network',
+    advice: 'the cluster did not commit the request in time: check its leader, disks and network',
   },
   {
     serverMessage: /request is too large|larger than max|too many operations/,
     outcome: 'none',
-    advice: 'the request is beyond --max-request-bytes or --max-txn-ops',
+    advice: 'the request exceeds --max-request-bytes or --max-txn-ops: raise that limit, or send less data',
     permanent: true,
   },
   {
     serverMessage: /corrupt/,
     outcome: 'none',
-    advice: 'etcd reports corrupt data (alarm CORRUPT) and refuses: see its documentation on disaster recovery',
+    advice: 'etcd reports corrupt data (alarm CORRUPT): follow its disaster recovery guide',
   },
   {
     serverMessage: /permission denied/,
     outcome: 'none',
-    advice: 'the user lacks rights: its role needs readwrite on the prefix of the store',
+    advice: 'the user is missing privileges: grant its role readwrite on the key prefix',
     permanent: true,
   },
   {
     serverMessage: /CommonName of client/,
     outcome: 'none',
     advice:
-      'with authentication enabled, the JSON gateway refuses client certificates that have a Common Name: use one without, and give `user` and `password`',
+      'with authentication enabled, the JSON gateway rejects client certificates that have a Common Name: use one without, and pass `user` and `password`',
     permanent: true,
   },
   {
     serverMessage: /authentication failed|user name is empty|user name not found/,
     outcome: 'none',
     advice:
-      'user name or password are missing or wrong: give `user` and `password`, also beside a client certificate, which names no user to the JSON gateway',
+      'the user name or password is missing or wrong: pass `user` and `password`, even if you use a client certificate',
     permanent: true,
   },
   {
     serverMessage: /invalid auth token|revision of auth store is old/,
     outcome: 'none',
-    advice: 'the token of the session is no longer valid',
+    advice: 'the auth token is no longer valid: try again',
   },
   {
     serverMessage: /learner/,
     outcome: 'none',
-    advice: 'this member is a learner, which answers no such request: name the voting members as endpoints',
+    advice: 'this member is a learner, which cannot serve this request: list only voting members in `endpoints`',
   },
   {
     serverMessage: /required revision has been compacted/,
     outcome: 'none',
-    advice: 'etcd no longer has that revision',
+    advice: 'that revision has been compacted: try again',
   },
 ]
 
@@ -122,23 +122,27 @@ export function refused(text: string, status: number, what: string, endpoint: st
   const known = ADVICE.find((one) => one.serverMessage.test(serverMessage))
   if (known !== undefined) {
     const { outcome, advice, permanent } = known
-    return new EtcdError(`etcd refused ${what}: ${advice} (${serverMessage})`, serverMessage, outcome, permanent)
+    return new EtcdError(`etcd rejected ${what}: ${advice} (${serverMessage})`, serverMessage, outcome, permanent)
   }
   const isFromEtcd = serverMessage.startsWith('etcdserver')
   const setup = (advice: string, outcome: 'none' | 'unknown' = 'none') =>
     new SetupError(`${endpoint} cannot serve ${what}: ${advice} (HTTP ${status}: ${serverMessage.trim()})`, { outcome })
   if (code === UNAVAILABLE && !isFromEtcd) {
     const advice =
-      'its JSON gateway has no connection to etcd itself; with --client-cert-auth the certificate of the server must also be valid for clients (extendedKeyUsage clientAuth)'
+      'its JSON gateway cannot connect to etcd itself; with --client-cert-auth, the server certificate must also be valid for clients (extendedKeyUsage clientAuth)'
     return setup(advice, NOT_CONNECTED.test(serverMessage) ? 'none' : 'unknown')
   }
   if ([404, 405, 501].includes(status) && !isFromEtcd)
     return setup(
-      'there is no JSON gateway of etcd 3.4 or later; it may be switched off (--enable-grpc-gateway=false), or below a path of a proxy, which `endpoints` must name',
+      'no JSON gateway of etcd 3.4 or later was found: set --enable-grpc-gateway, or, behind a proxy, include the path in `endpoints`',
     )
   if (status === 421) return setup('it does not serve this host name: add it to --host-whitelist, or use TLS')
   const outcome = status === 401 || status === 403 ? 'none' : 'unknown'
-  return new EtcdError(`etcd failed to answer ${what}: ${serverMessage} (HTTP ${status})`, serverMessage, outcome)
+  return new EtcdError(
+    `etcd failed to serve ${what}: ${serverMessage} (HTTP ${status}); check the logs of etcd and of any proxy`,
+    serverMessage,
+    outcome,
+  )
 }
 
 /** The error for a connection that failed. */
@@ -148,13 +152,16 @@ export function connectionError(error: unknown, what: string, endpoint: string):
   const causes = causesOf(error)
   const code: unknown = causes.map((cause) => Object(cause).code).find((one) => typeof one === 'string')
   const text = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
-  const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text})`
+  const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text}); check that etcd is running, and the options endpoints and fetch`
   if (NO_TLS.test(text)) return new SetupError(unsent, { outcome: 'none', cause: error })
   if (wasNeverSent(error)) return new StoreError(unsent, { outcome: 'none', cause: error })
-  return new StoreError(`the connection to etcd at ${endpoint} broke during ${what} (${text})`, {
-    outcome: 'unknown',
-    cause: error,
-  })
+  return new StoreError(
+    `the connection to etcd at ${endpoint} was lost during ${what} (${text}): check etcd and the network`,
+    {
+      outcome: 'unknown',
+      cause: error,
+    },
+  )
 }
 
 export const isLeaseGone = (error: unknown): boolean =>

@@ -157,7 +157,10 @@ export class Gateway {
   /** Switches to the next endpoint and returns the error for a timeout. */
   timedOut(endpoint: string, what: string, cause?: unknown): StoreError {
     this.#failOver(endpoint)
-    return new StoreError(`etcd at ${endpoint} did not answer ${what} in time`, { outcome: 'unknown', cause })
+    return new StoreError(`etcd at ${endpoint} did not respond to ${what} in time: check the cluster and the network`, {
+      outcome: 'unknown',
+      cause,
+    })
   }
 
   /** Yields one JSON value per line, until the stream ends or `signal` aborts. Throws StoreError. */
@@ -327,4 +330,4 @@ const headersFor = (token: string | undefined): Record<string, string> => ({
 })
 
 const abortedError = (what: string) =>
-  new EtcdError(`${what} was not sent: the caller gave up before`, 'given up', 'none')
+  new EtcdError(`${what} was not sent, because the call had timed out or was aborted: try again`, 'given up', 'none')

@@ -28,7 +28,7 @@ export function parsed<Answer>(text: string, what: string): Answer {
     return JSON.parse(text) as Answer
   } catch (cause) {
     throw new StoreError(
-      `the answer to ${what} is no JSON, so it is not etcd's (${text.slice(0, 100)}): is it etcd that the endpoint names, and what is in between?`,
+      `the response to ${what} is not JSON (${text.slice(0, 100)}): check that the endpoint, and any proxy, points to etcd`,
       { outcome: 'unknown', cause },
     )
   }
@@ -42,7 +42,7 @@ export function valueIn<Value extends object>({ key, value }: KeyValue): Value {
   } catch {}
   if (typeof parsedValue === 'object' && parsedValue !== null) return parsedValue as Value
   throw new StoreError(
-    `"${decode(key)}" in etcd has a value that Holdfast did not write, and leaves alone: give the store a prefix of its own, or remove it`,
+    `"${decode(key)}" in etcd has a value that Holdfast did not write: set a different prefix, or delete the key`,
     { outcome: 'none', permanent: true },
   )
 }
@@ -148,5 +148,7 @@ export const after = (revision: string): string => String(BigInt(revision) + 1n)
 export function tokenOf(revision: string | undefined): number {
   const token = Number(revision ?? '0')
   if (Number.isSafeInteger(token)) return token
-  throw new StoreError(`etcd's revision ${revision} is beyond 2^53 - 1: it cannot be a token`, { outcome: 'none' })
+  throw new StoreError(`etcd's revision ${revision} exceeds the largest token, 2^53 - 1: use another cluster`, {
+    outcome: 'none',
+  })
 }

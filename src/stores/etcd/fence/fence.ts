@@ -33,11 +33,11 @@ export interface EtcdFenceOptions extends EtcdConnection {
   readonly prefix?: string
   /** The `prefix` of the lease store, for `whileHeld`. Default `holdfast/`. */
   readonly leases?: string
-  /** The clock for timeouts. Default: this machine's. */
+  /** The clock for timeouts. Default: the system clock. */
   readonly clock?: Clock
 }
 
-/** A transaction as etcd's JSON gateway takes it: keys and values are base64. */
+/** A transaction in the format of etcd's JSON gateway, with keys and values in base64. */
 export interface EtcdTransaction {
   readonly compare?: readonly Readonly<Record<string, string>>[]
   readonly success?: readonly Readonly<Record<string, unknown>>[]
@@ -54,20 +54,20 @@ export interface EtcdTransactionAnswer {
 export interface EtcdFence {
   /**
    * Sets a key. Rejects with StaleTokenError if the fence has already admitted a grant with a higher token, or a grant
-   * with the same token but a different claim (G7).
+   * with the same token but a different claim.
    */
   put(grant: Grant, key: string, value: string, options?: AdmitOptions): Promise<void>
-  /** Deletes a key, if the grant is admitted (G7). Rejects with StaleTokenError as `put` does. */
+  /** Deletes a key if the grant is admitted. Rejects with StaleTokenError as `put` does. */
   delete(grant: Grant, key: string, options?: AdmitOptions): Promise<void>
-  /** Checks the grant and runs your transaction in one step (G7). Rejects with StaleTokenError as `put` does. */
+  /** Checks the grant and runs your transaction atomically. Rejects with StaleTokenError as `put` does. */
   transaction(grant: Grant, txn: EtcdTransaction, options?: AdmitOptions): Promise<EtcdTransactionAnswer>
   /** Builds the request body for `/v3/kv/txn`, if you send the transaction yourself. Pass the response to `verify`. */
   statement(grant: Grant, txn: EtcdTransaction, options?: AdmitOptions): EtcdTransaction
-  /** Reads the response to `statement`. Throws StaleTokenError if the grant was refused (G7). */
+  /** Reads the response to `statement`. Throws StaleTokenError if the token is stale. */
   verify(grant: Grant, answer: unknown, options?: AdmitOptions): EtcdTransactionAnswer
   /**
-   * Returns comparisons that succeed only while the grant holds its key (G1). They work only in the cluster that stores
-   * the lease.
+   * Returns comparisons that succeed only while the grant holds its key. They work only in the cluster that stores the
+   * lease.
    *
    * If you write with these comparisons alone, the fence does not learn your token. The fence would then still admit a
    * `put` from a former holder, and that `put` could overwrite your write. To prevent this, either use the comparisons
@@ -141,11 +141,7 @@ export function etcdFence(options: EtcdFenceOptions): EtcdFence {
         throw new StaleTokenError(resourceOf(grant, admit), grant.token, Number(admitted.slice(0, DIGITS)))
     }
     if (own === undefined)
-      throw new InvalidArgumentError(
-        'answer',
-        answer,
-        'must be what etcd answers to the statement, as JSON: only that shows whether the grant was admitted',
-      )
+      throw new InvalidArgumentError('answer', answer, 'must be the parsed JSON response of etcd to fence.statement')
     return { succeeded: own.succeeded === true, responses: own.responses ?? [] }
   }
 

@@ -97,7 +97,12 @@ export class TxnBatcher {
       for (const [i, { resolve, reject }] of batch.entries()) {
         const answer = responses[i]?.response_txn
         if (answer !== undefined) resolve({ ...answer, header: header ?? {} })
-        else reject(new StoreError(`etcd left out the answer to ${what}`, { outcome: 'unknown' }))
+        else
+          reject(
+            new StoreError(`the response of etcd has no result for ${what}: check any proxy in front of etcd`, {
+              outcome: 'unknown',
+            }),
+          )
       }
     } catch (error) {
       done()

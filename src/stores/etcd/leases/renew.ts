@@ -52,7 +52,9 @@ export async function renew(
   leases: readonly RenewRequest[],
   deadline: Deadline,
 ): Promise<RenewOutcome[]> {
-  const cause = new StoreError(`the key was moved ${TRIES} times meanwhile`, { outcome: 'unknown' })
+  const cause = new StoreError(`the key was changed ${TRIES} times during its renewal: try again`, {
+    outcome: 'unknown',
+  })
   const outcomes: RenewOutcome[] = leases.map(() => ({ is: 'unknown', cause }))
   let pending: Pending[] = leases.map((lease, index) => ({
     lease,

@@ -50,5 +50,7 @@ export async function revoke(
       ]
     }
   }
-  throw new StoreError(`"${key}" changed hands ${TRIES} times meanwhile: nothing was revoked`, { outcome: 'none' })
+  throw new StoreError(`"${key}" changed holders ${TRIES} times during the call, so nothing was revoked: try again`, {
+    outcome: 'none',
+  })
 }

@@ -106,13 +106,23 @@ export function toStoreError(error: unknown, request: ApiRequest, isTemporary = 
   const refusal = refusalOf(error)
   if (refusal === undefined) {
     const detail = messageOf(error)
-    if (!isWrite) return new StoreError(`${operation} was not answered (${detail})`, { outcome: 'none', cause: error })
+    if (!isWrite)
+      return new StoreError(`${operation} got no response (${detail}): check the API server and the network`, {
+        outcome: 'none',
+        cause: error,
+      })
     return wasNeverSent(error) && !BROKEN_CONNECTION.test(detail)
-      ? new StoreError(`${operation}: the API server cannot be reached (${detail})`, { outcome: 'none', cause: error })
-      : new StoreError(`${operation} was not answered; whether it was applied is unknown (${detail})`, {
-          outcome: 'unknown',
-          cause: error,
-        })
+      ? new StoreError(
+          `${operation}: the API server cannot be reached (${detail}); check its address and the network`,
+          { outcome: 'none', cause: error },
+        )
+      : new StoreError(
+          `${operation} got no response; whether it was applied is unknown (${detail}). Check the API server and the network`,
+          {
+            outcome: 'unknown',
+            cause: error,
+          },
+        )
   }
   const { code, reason, message } = refusal
   return new StoreError(`${operation}: ${advice(refusal, request)} (${[code, reason].join(' ').trim()}: ${message})`, {
@@ -124,22 +134,24 @@ export function toStoreError(error: unknown, request: ApiRequest, isTemporary = 
 
 function advice({ code, causes, kind, message }: Refusal, { verb, namespace }: ApiRequest): string {
   if (code < 500 && CLUSTER_RULE.test(message))
-    return 'a quota or an admission rule of the cluster forbids it, no missing right'
+    return 'a quota or an admission rule forbids it: ask the cluster administrator to allow Leases'
   if (code === 401)
-    return 'the API server does not know the credentials: the token is bad, expired, or its account is gone'
+    return 'the API server rejected the credentials: check that the token is valid and that its account exists'
   if (code === 403) {
     if (UNCOUNTED_QUOTA.test(message)) return 'a quota of the namespace has not been counted yet: try again later'
     return causes.includes('NamespaceTerminating')
-      ? `the namespace is being deleted, and takes nothing new: use another`
-      : `the right to ${verb} leases is missing; what is needed is this, bound to the account:\n${kubernetesRole({ namespace })}`
+      ? `the namespace is being deleted: use another`
+      : `the permission to ${verb} leases is missing; bind this Role to the account:\n${kubernetesRole({ namespace })}`
   }
   if (code === 404)
-    return kind === 'namespaces' ? 'the namespace does not exist: create it, or name another' : 'not found'
-  if (code === 409) return 'others write it at the same moment'
-  if (code === 410) return 'the version asked for is too old'
-  if (code === 413) return 'the Lease is too large: use less meta'
-  if (code === 422 || code === 400) return 'the API server finds the Lease invalid'
+    return kind === 'namespaces'
+      ? 'the namespace does not exist: create it, or use another'
+      : 'not found: check the API server address'
+  if (code === 409) return 'another client changed it concurrently: try again'
+  if (code === 410) return 'the requested resourceVersion is too old: try again'
+  if (code === 413) return 'the Lease is too large: pass a smaller meta'
+  if (code === 422 || code === 400) return 'the API server rejected the Lease as invalid: check the field that it names'
   if (code === 429) return 'the API server is busy: try again later'
-  if (code === 504) return 'the API server timed out; a write may be applied yet'
-  return code >= 500 ? 'the API server failed' : 'the API server refused'
+  if (code === 504) return 'the API server timed out, and a write may still be applied: check its load'
+  return code >= 500 ? 'the API server failed: check its log' : 'the API server rejected it: check its log'
 }

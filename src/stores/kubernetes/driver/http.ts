@@ -10,7 +10,7 @@ export class ApiError extends Error {
   readonly headers: Readonly<Record<string, unknown>>
 
   constructor(code: number, body: string, headers: Readonly<Record<string, unknown>>) {
-    super(`the API server answered ${code}`)
+    super(`the API server responded with ${code}`)
     this.name = 'ApiError'
     this.code = code
     this.body = body

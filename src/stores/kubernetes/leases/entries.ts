@@ -52,7 +52,7 @@ export function kubernetesRecords(
     for (;;) {
       try {
         const leftMs = untilMs - clock.monoMs()
-        const timedOut = () => new Error(`no answer within ${Math.round(leftMs)} ms`)
+        const timedOut = () => new Error(`no response within ${Math.round(leftMs)} ms`)
         const answer = await withTimeLimit(clock, { ms: Math.max(0, leftMs), timedOut }, send)
         refusals.record(request)
         return answer

@@ -87,7 +87,7 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
   const spec = lease.spec ?? {}
   if (isDigest(name) && annotations?.[KEY] !== key)
     throw new StoreError(
-      `lease "${name}" belongs to another key ("${annotations?.[KEY]}") with the same digest as "${key}", or its annotation ${KEY} is gone: rename the key`,
+      `lease "${name}" belongs to another key ("${annotations?.[KEY]}") with the same digest as "${key}", or its annotation ${KEY} was removed: rename the key`,
       PERMANENT,
     )
   const annotation = parseAnnotation(name, annotations?.[RECORD])
@@ -102,7 +102,10 @@ export function readLease(key: string, lease: KubernetesLease): LeaseRead {
   const { holder, claim } = parseIdentity(identity)
   const createdUs = fromMicroTime(creationTimestamp)
   if (createdUs === undefined)
-    throw new StoreError(`lease "${name}" has no creationTimestamp: is this an API server?`, PERMANENT)
+    throw new StoreError(
+      `lease "${name}" has no creationTimestamp: check that the client points to a Kubernetes API server`,
+      PERMANENT,
+    )
   return {
     lease,
     transitions,
@@ -161,7 +164,7 @@ function parseAnnotation(name: string, text: string | undefined): Annotation {
   } catch {}
   if (isAnnotation(annotation)) return annotation
   throw new StoreError(
-    `the annotation ${RECORD} of lease "${name}" is not what Holdfast writes: remove it by hand (${text.slice(0, 100)})`,
+    `the annotation ${RECORD} of lease "${name}" was not written by Holdfast: remove the annotation (${text.slice(0, 100)})`,
     PERMANENT,
   )
 }

@@ -16,7 +16,7 @@ const LABEL = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
 
 export function checkNamespace(namespace: unknown): asserts namespace is string {
   if (typeof namespace === 'string' && LABEL.test(namespace)) return
-  const expected = 'must name a namespace: at most 63 small letters, digits and hyphens'
+  const expected = 'must be a namespace name of at most 63 lowercase letters, digits and hyphens'
   throw new InvalidArgumentError('namespace', namespace, expected)
 }
 

@@ -29,7 +29,7 @@ export function kubernetesRole(options: KubernetesRoleOptions): string {
   const { namespace, name = 'holdfast' } = options
   checkNamespace(namespace)
   if (typeof name !== 'string' || !/^[-.:\w]+$/.test(name))
-    throw new InvalidArgumentError('name', name, 'must name a Role')
+    throw new InvalidArgumentError('name', name, 'must be a Role name of letters, digits and the characters - _ . :')
   return `apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -22,9 +22,9 @@ export interface KubernetesStoreOptions {
    * Without a watch, or with `false`, waiters poll and need no permission to watch.
    */
   readonly watch?: KubernetesWatch | false
-  /** The clock that measures the time since a holder's last renewal. Default: this machine's. */
+  /** The clock that measures the time since a holder's last renewal. Default: the system clock. */
   readonly clock?: Clock
-  /** Where jitter comes from. Default: the platform's generator. */
+  /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
 }
 
@@ -53,7 +53,7 @@ const METHODS = [
 /**
  * Creates a store that keeps leases as Leases of coordination.k8s.io/v1, through the `CoordinationV1Api` of
  * `@kubernetes/client-node` 1.4. The API server does not expire Leases. To take over from a dead holder, a waiting
- * process must itself see the Lease go without a renewal for a whole ttl. A ttl is rounded up to whole seconds. The
+ * process must itself see the Lease go without a renewal for a full TTL. TTLs are rounded up to whole seconds. The
  * first grant of a new key takes a second.
  *
  * Throws InvalidArgumentError for an invalid API object or namespace.

@@ -25,8 +25,7 @@ export const memoryRecordsCapabilities: RecordsCapabilities = {
 const RUNS_PER_PRUNE = 1_000
 
 /**
- * Records of `once` in this process's memory: for tests, and for one process. The records are lost when the process
- * ends.
+ * Keeps the records of `once` in memory, for tests and single-process programs. They are lost when the process exits.
  *
  * @example
  * ```ts

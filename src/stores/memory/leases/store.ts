@@ -15,15 +15,9 @@ import { leastToken, tokenBeforeFirst } from './first-token.js'
 export interface MemoryStoreOptions {
   /** The clock whose monotonic time decides expiry. Default: the system clock. */
   clock?: Clock
-  /**
-   * How long a withdrawn claim is remembered, in ms. Default 60,000. If twice the ttl of the key is longer, the store
-   * uses that time instead.
-   */
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is twice the key's TTL. */
   endedRetentionMs?: number
-  /**
-   * After how many ms a free key is forgotten. Default: 24 hours. If a forgotten key is acquired again, it still gets a
-   * higher token than before.
-   */
+  /** How long a free key is kept, in ms. Its tokens keep increasing after it is deleted. Default: 24 hours. */
   retentionMs?: number
   /**
    * Enables local handover, as with Redis: the client passes a lease to the next waiter of its process, and informs the
@@ -40,8 +34,8 @@ export interface MemoryStore extends LeaseStore {
   /** A random id, by which a quorum notices that it was given the same store twice. */
   serverId(): Promise<string>
   /**
-   * Forgets free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
-   * number. If a forgotten key is acquired again, it still gets a higher token than before (G2).
+   * Deletes free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
+   * number. Their tokens keep increasing.
    */
   prune(options?: { olderThanMs?: number }): number
 }

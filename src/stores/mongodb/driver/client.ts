@@ -103,5 +103,9 @@ export function transactionOf(option: string, given: unknown, db: Db | undefined
     throw new InvalidArgumentError(option, given, expected)
   }
   if (session.client === db?.client) return session
-  throw new InvalidArgumentError(option, given, 'must be a session of the client whose database Holdfast was given')
+  throw new InvalidArgumentError(
+    option,
+    given,
+    'must be a session of the same client as the database that you passed to Holdfast',
+  )
 }

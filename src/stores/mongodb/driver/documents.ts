@@ -169,7 +169,7 @@ export class Documents<State> {
     for (const step of steps) {
       if (this.driver.clock.monoMs() + neededMs < step.request.deadlineMs) continue
       steps.delete(step)
-      const message = `${step.request.what} was not applied in time: MongoDB is slow, or many clients write "${key}"`
+      const message = `${step.request.what} was not applied in time: check whether MongoDB is slow, or many clients write "${key}"`
       step.reject(new StoreError(message, { outcome: 'none' }))
     }
   }
@@ -208,13 +208,13 @@ export class Documents<State> {
   }
 
   #foreignError(key: string): StoreError {
-    const remedy = 'name another collection, upgrade Holdfast if a newer version wrote it'
+    const remedy = 'use another collection, upgrade Holdfast if a newer version wrote it'
     return foreignValueError(key, `the collection ${this.driver.name}`, remedy)
   }
 }
 
 const uniqueIndexError = (collection: string, error: unknown): StoreError =>
-  new StoreError(`the collection ${collection} has a unique index: name a collection that only Holdfast uses`, {
+  new StoreError(`the collection ${collection} has a unique index: use a collection that only Holdfast uses`, {
     outcome: 'none',
     permanent: true,
     cause: (error as Error).cause,

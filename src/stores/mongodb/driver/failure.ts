@@ -13,7 +13,7 @@ export const codeOf = (error: unknown): unknown =>
 export const hasLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
 
-const NOT_OURS = 'name a collection that only Holdfast uses, with the option `collection`'
+const NOT_OURS = 'set `collection` to one that only Holdfast uses'
 
 /** The errors that last until a setting is changed, by code or by name. The server has applied nothing. */
 const PERMANENT = new Map<unknown, string>([
@@ -48,7 +48,7 @@ export function timeoutError(db: Db, what: string, writes: boolean): StoreError 
   const cause = servers.find(({ error }) => error)?.error
   const why = servers.some(({ isWritable }) => isWritable)
     ? "check that a majority of the members is running, and that the client's pool has a free connection"
-    : `no primary is reachable${cause === undefined ? '' : ` (${messageOf(cause)})`}`
+    : `no primary is reachable${cause === undefined ? '' : ` (${messageOf(cause)})`}; check the servers and the connection string`
   return new StoreError(`MongoDB did not respond to ${what} in time: ${why}`, { outcome: writes ? 'unknown' : 'none' })
 }
 

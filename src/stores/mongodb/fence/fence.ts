@@ -38,7 +38,7 @@ export interface MongodbFence<ClientSession = MongodbSession> {
    * Opens a transaction, checks the grant or grants against the fence, runs `work` once, and commits. Pass the session
    * to every read and write: a write without it is not fenced. Needs a replica set.
    *
-   * If a later holder has written, the call rejects with StaleTokenError. If `work` fails, also with a write conflict,
+   * If a later holder has written, the call rejects with StaleTokenError. If `work` fails, even with a write conflict,
    * the call rolls back and rejects with that error.
    */
   transaction<Result = undefined>(
@@ -46,14 +46,14 @@ export interface MongodbFence<ClientSession = MongodbSession> {
     work?: (session: ClientSession) => Result | PromiseLike<Result>,
   ): Promise<Result>
   /**
-   * Checks the grant against the fence, in the open transaction of `session`. Call it first, and let its errors leave
-   * `withTransaction`: StaleTokenError rolls back, and the driver retries after a write conflict. Rejects with
-   * InvalidArgumentError outside a transaction.
+   * Checks the grant against the fence, in the open transaction of `session`. Call it first, and let its errors
+   * propagate to `withTransaction`: StaleTokenError rolls back, and the driver retries after a write conflict. Rejects
+   * with InvalidArgumentError outside a transaction.
    */
   admit(session: MongodbSession, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
-   * Updates one document and stores the token in it, unless the document has a higher token: then the call rejects with
-   * StaleTokenError. `not matched` means that another condition of the filter was false. Works without a replica set.
+   * Updates one document and stores the token in it. Rejects with StaleTokenError if the document has a higher token.
+   * `not matched` means that another condition of the filter was false. Works without a replica set.
    */
   updateOne(
     collection: MongodbFenceTarget,
@@ -68,8 +68,8 @@ const AFTER_CONFLICT = { minMs: 5, maxMs: 200, jitter: 1 }
 const NAMESPACE_EXISTS = 48
 
 /**
- * Keeps clients that have lost their lease from writing to the application's collections. `db` must belong to the
- * client that writes them. With Mongoose, it must be the connection of the models.
+ * Creates a fence that rejects a stale holder's writes to your collections. `db` must belong to the client that writes
+ * them. With Mongoose, it must be the connection of the models.
  *
  * @example
  * ```ts

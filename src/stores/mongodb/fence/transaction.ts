@@ -46,9 +46,12 @@ async function commit(session: Session): Promise<void> {
   await session.commitTransaction().catch((cause: unknown) => {
     if (!isTransient(cause)) throw failure(cause, 'the commit of a fenced transaction', true)
     const why = 'a statement in it failed, it exceeded transactionLifetimeLimitSeconds, or the primary changed'
-    throw new StoreError(`MongoDB rolled the fenced transaction back, because ${why}: ${messageOf(cause)}`, {
-      outcome: 'none',
-      cause,
-    })
+    throw new StoreError(
+      `MongoDB rolled the fenced transaction back, because ${why}: ${messageOf(cause)}. Run the transaction again`,
+      {
+        outcome: 'none',
+        cause,
+      },
+    )
   })
 }

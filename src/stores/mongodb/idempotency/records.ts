@@ -16,7 +16,7 @@ import { type Expiry, microsecondsOf, pruningOf } from '../driver/prune.js'
 
 /** The options of `mongodbRecords`. */
 export interface MongodbRecordsOptions {
-  /** The collection of the records, which is created at the first use. Default `holdfast_records`. */
+  /** The collection of the records, which is created on first use. Default `holdfast_records`. */
   readonly collection?: string
   /** For timeouts. Default: the system clock. */
   readonly clock?: Clock
@@ -57,7 +57,7 @@ const EXPIRY: Expiry<State> = {
  * Idempotency records for `once` and `onceInTransaction`, in MongoDB 6.0 or newer. `onceInTransaction` needs a replica
  * set, and a session of the client that `db` belongs to.
  *
- * Throws InvalidArgumentError for invalid options, and unless `db` is a `Db` or a Mongoose connection.
+ * Throws InvalidArgumentError for invalid options, or if `db` is neither a `Db` nor a Mongoose connection.
  *
  * @example
  * ```ts

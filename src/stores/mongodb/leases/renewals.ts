@@ -76,4 +76,6 @@ export class Renewals {
 }
 
 const postponedError = (): StoreError =>
-  new StoreError('a renewal was postponed, because MongoDB is busy with earlier renewals', { outcome: 'none' })
+  new StoreError('a renewal was postponed, because MongoDB is busy with earlier renewals: check its load', {
+    outcome: 'none',
+  })

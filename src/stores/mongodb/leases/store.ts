@@ -19,9 +19,9 @@ import { Renewals } from './renewals.js'
 
 /** The options of `mongodbStore`. */
 export interface MongodbStoreOptions {
-  /** The collection of the leases, which is created at the first use. Default `holdfast_leases`. */
+  /** The collection of the leases, which is created on first use. Default `holdfast_leases`. */
   readonly collection?: string
-  /** How long the document of a free key is kept, in ms. Its tokens keep rising afterwards. Default: 24 hours. */
+  /** How long the document of a free key is kept, in ms. Its tokens keep increasing afterwards. Default: 24 hours. */
   readonly retentionMs?: number
   /** How long a withdrawn claim is remembered, in ms, or for twice the TTL if that is longer. Default: 60,000. */
   readonly endedRetentionMs?: number
@@ -35,7 +35,7 @@ export interface MongodbStoreOptions {
 export interface MongodbStore extends LeaseStore {
   /** Deletes the free keys last used more than `olderThanMs` ago (default: `retentionMs`), and returns their number. */
   prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
-  /** Yields when the key may be free for this claim, found by polling. */
+  /** Polls the key, and yields when it may be free for this claim. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
 }
 
@@ -59,9 +59,10 @@ export const DEFAULT_COLLECTION = 'holdfast_leases'
 const KEYS_PER_PAGE = 200
 
 /**
- * A store of leases in MongoDB 6.0 or newer. It ignores the read preference and the write concern of the client.
+ * Creates a store that keeps leases in MongoDB 6.0 or newer. It ignores the read preference and the write concern of
+ * the client.
  *
- * Throws InvalidArgumentError for invalid options, and unless `db` is a `Db` or a Mongoose connection.
+ * Throws InvalidArgumentError for invalid options, or if `db` is neither a `Db` nor a Mongoose connection.
  *
  * @example
  * ```ts

@@ -25,8 +25,8 @@ export interface MysqlChangesOptions {
 }
 
 /**
- * The changes of tables in the pool's database, for `cache.follow`. It creates its tables and triggers. MySQL runs no
- * triggers for TRUNCATE and for the cascades of foreign keys.
+ * Captures row changes in the pool's database for `cache.follow`, and creates the tables and triggers that it needs.
+ * MySQL does not fire triggers for TRUNCATE or foreign key cascades.
  *
  * @example
  * ```ts

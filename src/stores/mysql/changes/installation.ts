@@ -62,7 +62,7 @@ export class Installation {
     this.#columns = columns
     const schema: Schema = {
       name: 'the tables of the change log',
-      loss: 'Recorded changes are gone, so the caches that follow this log are cleared',
+      loss: 'Recorded changes were lost, so the caches that follow this log are cleared',
       inspect: (executor) => inspectLog(executor, own),
       create: async () => {
         const { missing, wasInstalled } = await inspectLog(this.#catalog, own)

@@ -24,7 +24,7 @@ export interface MysqlTransaction {
   query(statement: MysqlStatement): Promise<[unknown, ...unknown[]]>
 }
 
-const EXPECTED = `must be a connection of mysql2/promise with an open transaction, or the transaction of an ORM, so that the check and your writes are one step. ${ONE_TRANSACTION}`
+const EXPECTED = `must be a connection of mysql2/promise with an open transaction, or the transaction of an ORM, so that the check and your writes commit together. ${ONE_TRANSACTION}`
 
 /** MySQL cannot prepare a SAVEPOINT, and Prisma prepares every statement. */
 const CANNOT_PREPARE = 1295

@@ -59,15 +59,15 @@ export function checkPool(pool: unknown): asserts pool is MysqlPool {
   const refuse = (why: string): never => {
     throw new InvalidArgumentError('pool', pool, `${EXPECTED}; ${why}`)
   }
-  if (hasMethods(pool, 'of', 'add')) refuse('this is a PoolCluster: give one pool, of the primary')
+  if (hasMethods(pool, 'of', 'add')) refuse('this is a PoolCluster: pass a single pool that connects to the primary')
   if (hasMethods(pool, 'idleConnections', 'activeConnections'))
     refuse('this is a pool of the mariadb package: use mysql2')
   const { pool: within } = pool as { pool?: unknown }
   if (typeof within === 'object' && within !== null && hasMethods(within, 'getConnection')) return
   if (hasMethods(pool, 'query') && !hasMethods(pool, 'getConnection')) {
-    refuse('this is one connection: leases would become part of any transaction that the application opens on it')
+    refuse('this is a single connection, on which leases would join your transactions')
   }
-  refuse('this one has no pool of mysql2 within it')
+  refuse('this object does not wrap a mysql2 pool')
 }
 
 /** Numbers the connections of all pools in the order in which they were opened. */

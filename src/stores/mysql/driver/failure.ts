@@ -7,10 +7,10 @@ import type { FailureKind } from '../../shared/sql/driver.js'
 import { driverErrorOf } from '../../shared/sql/orms.js'
 
 const RIGHTS =
-  'the user lacks rights: it needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database of the leases; and, to create tables and procedures, CREATE, INDEX and CREATE ROUTINE, or a user who has them runs the SQL of mysqlSchema() once (migrate: false)'
+  'the user is missing privileges: grant SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database. To create the tables, also grant CREATE, INDEX and CREATE ROUTINE, or run the SQL of mysqlSchema() as an administrator and set migrate: false'
 const MISSING = 'tables or procedures are missing: run the SQL that `holdfast schema mysql` prints'
 const OPEN_TRANSACTION =
-  'the pool gave a connection with an open transaction, which was released without commit or rollback: find that place, or give Holdfast a pool of its own'
+  'a connection was returned to the pool with an open transaction: commit or roll back before you release it, or give Holdfast its own pool'
 const READ_ONLY = 'the server is a replica or read-only: connect to the primary'
 
 /** What to do, by error number. */
@@ -20,14 +20,14 @@ const ADVICE = new Map<number, string>([
   [1143, RIGHTS],
   [1227, RIGHTS],
   [1370, RIGHTS],
-  [1045, 'the server refuses this login: check user and password'],
-  [1698, 'the server refuses this login: check user and password'],
+  [1045, 'the server rejected the login: check the user and password'],
+  [1698, 'the server rejected the login: check the user and password'],
   [1040, 'the server has too many connections: use a smaller pool, or raise max_connections'],
   [1203, 'the user has too many connections: use a smaller pool, or raise max_user_connections'],
-  [1226, 'the user has reached a limit of its account (MAX_QUERIES_PER_HOUR and the like)'],
-  [1046, 'no database is selected: name one in the pool, or in the option database of the store'],
-  [1049, 'the database does not exist, and this user may not create it'],
-  [1054, 'a table of this name exists that is not of Holdfast: give the store another database or table'],
+  [1226, 'the user has reached an account limit such as MAX_QUERIES_PER_HOUR: raise it with ALTER USER'],
+  [1046, 'no database is selected: set `database` on the pool or on the store'],
+  [1049, 'the database does not exist, and this user may not create it: create it, or correct its name'],
+  [1054, 'this table already exists and was not created by Holdfast: set a different `database` or `table`'],
   [1146, MISSING],
   [1305, MISSING],
   [1290, READ_ONLY],
@@ -37,13 +37,13 @@ const ADVICE = new Map<number, string>([
   [1568, OPEN_TRANSACTION],
   [
     1665,
-    'binlog_format is STATEMENT, which MySQL refuses at READ COMMITTED: set it to ROW or MIXED (log_bin_trust_function_creators does not help)',
+    'binlog_format is STATEMENT, which MySQL rejects at READ COMMITTED: set it to ROW or MIXED (log_bin_trust_function_creators does not help)',
   ],
   [1213, 'other transactions kept changing the same rows: try again'],
   [1205, 'another transaction has locked the row of this key: see information_schema.innodb_trx'],
   [1461, 'the server has too many prepared statements: raise max_prepared_stmt_count'],
-  [1114, 'the table is full: the disk, or innodb_data_file_path, has no space left'],
-  [1021, "the server's disk is full"],
+  [1114, 'the table is full: free disk space, or raise the limit in innodb_data_file_path'],
+  [1021, "the server's disk is full: free some space"],
 ])
 
 /**
@@ -144,19 +144,22 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
   }
   if (errno !== undefined && !UNKNOWN_OUTCOME.has(errno)) {
     const reason = advice === undefined ? message : `${advice} (${message})`
-    return new StoreError(`MySQL refused ${label}: ${reason}`, { outcome: 'none', permanent, cause: error })
+    return new StoreError(`MySQL rejected ${label}: ${reason}`, { outcome: 'none', permanent, cause: error })
   }
-  return new StoreError(`MySQL did not answer ${label}; whether it was applied is unknown (${message})`, {
-    outcome: 'unknown',
-    cause: error,
-  })
+  return new StoreError(
+    `MySQL did not respond to ${label}; whether it was applied is unknown (${message}). Check the server and the network`,
+    {
+      outcome: 'unknown',
+      cause: error,
+    },
+  )
 }
 
 export function timedOut(label: string, timeoutMs: number, sent: boolean): StoreError {
   const within = `within ${Math.round(timeoutMs)} ms`
   const message = sent
-    ? `MySQL did not answer ${label} ${within}; whether it was applied is unknown`
-    : `${label} was not sent: the pool had no free connection ${within}: make it bigger, or hold connections for less time`
+    ? `MySQL did not respond to ${label} ${within}; whether it was applied is unknown. Check the server and the network`
+    : `${label} was not sent: the pool had no free connection ${within}: increase its size, or release connections sooner`
   return new StoreError(message, { outcome: sent ? 'unknown' : 'none' })
 }
 
@@ -164,9 +167,9 @@ const POOL_CLOSED = /pool is closed/i
 
 /** Why the pool returned no connection. */
 function adviceOnPool(message: string): string {
-  if (POOL_CLOSED.test(message)) return 'the pool has been closed: close it after the leases'
+  if (POOL_CLOSED.test(message)) return 'the pool has been closed: close Holdfast before the pool'
   if (/no connections available|queue limit/i.test(message)) {
-    return 'the pool had no free connection: make it bigger, or hold connections for less time'
+    return 'the pool had no free connection: increase its size, or release connections sooner'
   }
-  return 'the server cannot be reached: check that it runs, and the address'
+  return 'the server cannot be reached: check that it is running and that the address is correct'
 }

@@ -4,7 +4,7 @@ import { VERSION } from '../../shared/sql/schema-version.js'
 
 /** Where the tables are. */
 export interface MysqlNames {
-  /** The database, which is created if it does not exist. Default: that of the pool. */
+  /** The database, which is created if it does not exist. Default: the pool's database. */
   readonly database?: string
   /** The table of leases. Other tables and procedures are named after it. Default `holdfast_lease`. */
   readonly table?: string
@@ -35,7 +35,7 @@ export function identifier(option: string, name: unknown, lengthMax = NAME_LENGT
     throw new InvalidArgumentError(
       option,
       name,
-      'must be a name that MySQL accepts: non-empty text of characters up to U+FFFF, without NUL, not ending in a space',
+      'must be a valid MySQL name: a non-empty string of characters up to U+FFFF, without NUL, not ending in a space',
     )
   }
   if (name.length > lengthMax) {

@@ -61,7 +61,7 @@ export async function inTransaction<T>(connection: MysqlFencePoolConnection, use
   await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {
     if (errnoOf(cause) !== NO_SUCH_SAVEPOINT) throw cause
     throw new StoreError(
-      'the transaction had ended before its function returned, after an error or by a statement that commits',
+      'the transaction ended before its function returned: let SQL errors propagate, and avoid statements that commit, such as DDL',
       { outcome: 'unknown', cause },
     )
   })

@@ -37,15 +37,15 @@ export interface MysqlFenceConnection {
 
 /** The options of `mysqlFence`. */
 export interface MysqlFenceOptions extends FenceEventOptions {
-  /** The database of the fence's table, which has to exist. Default: that of the connection. */
+  /** The database of the fence's table, which must exist. Default: the connection's database. */
   readonly database?: string
   /** The table with the last admitted token of each resource. Default `holdfast_fence`. */
   readonly table?: string
   /** Where `whileHeld` finds the leases. Pass the same `database` and `table` as to `mysqlStore`. */
   readonly leases?: MysqlNames
   /**
-   * Lets one holder's transactions overlap with `admit`, once the first of them has committed. Default false: they take
-   * turns.
+   * Lets one holder's transactions that call `admit` run concurrently, once the first has committed. Default false:
+   * they run one at a time.
    */
   readonly concurrent?: boolean
 }
@@ -60,17 +60,17 @@ export interface MysqlFenceStatement {
 export interface MysqlFencePredicate {
   /** For SET, with a parameter. */
   readonly set: string
-  /** For WHERE, with a parameter. It compares numbers, also in a column of text. */
+  /** For WHERE, with a parameter. It compares numbers, even in a text column. */
   readonly where: string
   /** The value of both parameters: the token. */
   readonly value: number
   /**
    * Returns the outcome of the UPDATE. Pass the number of affected rows, and a function that reads the row's fence
    * column. That function returns undefined if the row does not exist. Rejects with StaleTokenError if the row has a
-   * bigger token than the grant.
+   * higher token than the grant.
    *
    * If no row was affected, the result depends on the row's fence column:
-   * - `not matched`: the column is NULL or has a smaller token than the grant. So the fence allowed the write, but
+   * - `not matched`: the column is NULL or has a lower token than the grant, so the fence allowed the write, but
    *   another condition of the WHERE was false.
    * - `unchanged`: the column already has the grant's token. The UPDATE may have matched the row and set the same
    *   values again, or it may not have matched. `verify` cannot tell which happened.
@@ -83,7 +83,7 @@ export interface MysqlFencePredicate {
 
 /** A fence in an application's MySQL or MariaDB database. */
 export interface MysqlFence {
-  /** The SQL that creates the fence's table. It can run again. */
+  /** The SQL that creates the fence's table. It is safe to run more than once. */
   readonly schema: string
   /**
    * Creates the fence's table, through a pool or an ORM. Call it outside a transaction, since MySQL commits before it
@@ -98,7 +98,7 @@ export interface MysqlFence {
    * rolls back and rejects with that error.
    *
    * A holder's first transaction locks the fence exclusively. Further transactions of that holder can run concurrently.
-   * The server ends a transaction that sends no statement for 30 seconds.
+   * The server aborts a transaction that is idle for 30 seconds.
    */
   transaction<Connection extends MysqlFencePoolConnection, Result = undefined>(
     pool: MysqlFencePool<Connection> | MysqlCallbackPool<MysqlFencePool<Connection>>,
@@ -107,11 +107,11 @@ export interface MysqlFence {
   ): Promise<Result>
   /**
    * Checks the grant against the fence, in the transaction `tx`, which can belong to an ORM. Rejects with
-   * StaleTokenError if the fence has already admitted a bigger token, or the same token with another claim. Let that
+   * StaleTokenError if the fence has already admitted a higher token, or the same token with another claim. Let that
    * error roll the transaction back. Rejects with InvalidArgumentError if `tx` is a pool or has no open transaction.
    *
-   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. A later holder that waits
-   * for `tx` closes its connection once it has been idle for 30 seconds.
+   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. If `tx` is idle for 30
+   * seconds while a newer holder waits, that holder terminates the connection of `tx`.
    */
   admit(tx: MysqlFenceConnection | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**
@@ -122,15 +122,15 @@ export interface MysqlFence {
     grant: Grant,
     options?: AdmitOptions,
   ): { readonly raise: MysqlFenceStatement; readonly read: MysqlFenceStatement }
-  /** Takes the rows of `read`. Throws StaleTokenError when the grant was refused. */
+  /** Checks the rows of `read`, and throws StaleTokenError if the token is stale. */
   verify(rows: readonly unknown[]): void
   /**
-   * The check for a row of the application's own table that keeps the token in a column. The column holds no claim: if
-   * two claims had the same token, it would admit both.
+   * Returns the check as parts of an UPDATE, for a table of yours that stores the token in a column. The claim is not
+   * stored, so two claims with the same token would both be admitted.
    */
   predicate(grant: Grant, options?: { readonly column?: string }): MysqlFencePredicate
   /**
-   * Returns the SQL of a trigger on `table`. The trigger refuses any UPDATE that lowers the fence column, even from
+   * Returns the SQL of a trigger on `table`. The trigger rejects any UPDATE that lowers the fence column, even from
    * code that does not use `predicate`. If the server has a binary log, creating the trigger requires either the SUPER
    * privilege or `log_bin_trust_function_creators = 1`.
    */
@@ -146,7 +146,7 @@ export interface MysqlFence {
 }
 
 /**
- * Keeps clients that have lost their lease from writing to the application's tables.
+ * Creates a fence that rejects a stale holder's writes to your tables.
  *
  * @example
  * ```ts
@@ -338,7 +338,7 @@ END`
 function advise(error: unknown): never {
   if (!isMissingTable(error)) throw error
   throw new StoreError(
-    'the table of the fence, or of the leases, is missing: run fence.install(pool) once, when the application starts, or the SQL of `holdfast schema mysql --fence`; for whileHeld give mysqlFence the names that mysqlStore has, as the option leases',
+    'the fence table or the lease table is missing: call fence.install(pool) at startup, or run the SQL that `holdfast schema mysql --fence` prints. For whileHeld, set the `leases` option of mysqlFence to the database and table of mysqlStore',
     { outcome: 'none', permanent: true, cause: error },
   )
 }
@@ -353,7 +353,7 @@ const DEADLOCK = 1213
 
 const FENCE = {
   name: "the fence's table",
-  loss: 'The admitted tokens are gone, so an earlier holder can write until a later one has',
+  loss: 'The admitted tokens were lost, so a stale holder can write until a newer holder writes',
 }
 
 const verify = (rows: readonly unknown[]): void =>

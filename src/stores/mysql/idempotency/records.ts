@@ -43,9 +43,7 @@ import {
 
 /** The options of `mysqlRecords`. */
 export interface MysqlRecordsOptions extends MysqlRecordsNames {
-  /**
-   * Whether a missing table is created at the first use. Default true. With false, run the SQL of `mysqlRecordsSchema`.
-   */
+  /** Whether a missing table is created on first use. Default true. With false, run the SQL of `mysqlRecordsSchema`. */
   readonly migrate?: boolean
   /** For timeouts. Default: the system clock. */
   readonly clock?: Clock
@@ -55,7 +53,7 @@ export interface MysqlRecordsOptions extends MysqlRecordsNames {
 
 /** Idempotency records in MySQL or MariaDB. */
 export interface MysqlRecords extends Records, TransactionRecords<MysqlTransaction | OrmObject> {
-  /** Creates the table and its index if they are missing. The first use does so too, unless `migrate` is false. */
+  /** Creates the table and its index if they are missing. This also happens on first use, unless `migrate` is false. */
   install(): Promise<void>
 }
 
@@ -76,7 +74,7 @@ const INSTALL_WAIT_MS = 5_000
  * Idempotency records for `once` and `onceInTransaction`, in MySQL 8.0 or MariaDB 10.6, or newer. For
  * `onceInTransaction` the records have to be on the server that the transaction writes to.
  *
- * Throws InvalidArgumentError for invalid names, and unless the client is a pool of mysql2.
+ * Throws InvalidArgumentError for invalid names, or if `pool` is not a mysql2 pool.
  *
  * @example
  * ```ts
@@ -96,7 +94,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
     command: 'holdfast schema mysql --records',
     api: 'mysqlRecordsSchema()',
     database: options.database,
-    loss: 'The records are gone, so a repeated request runs again',
+    loss: 'The records were lost, so a repeated request runs again',
     inspect: (executor) => inspectMarked(executor, options.database, tableName),
     async create() {
       await driver.define('the creation of the table of records', sql.schema)
@@ -129,7 +127,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
         const timeout = sleep(clock, INSTALL_WAIT_MS, { signal: waiting.signal })
         if (await Promise.race([installing, timeout]).finally(() => waiting.abort())) return query(text, values)
         throw new StoreError(
-          'the table of records is being created: repeat the transaction, or run records.install() at the start',
+          'the table of records is being created: retry the transaction, or call records.install() at startup',
           { outcome: 'none', cause: error },
         )
       })

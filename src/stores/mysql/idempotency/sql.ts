@@ -14,7 +14,7 @@ import { IS_NEW_CALL } from '../driver/proxies.js'
 
 /** Where the records are. */
 export interface MysqlRecordsNames {
-  /** The database, which is created if it does not exist. Default: that of the pool. */
+  /** The database, which is created if it does not exist. Default: the pool's database. */
   readonly database?: string
   /** The table. Default `holdfast_record`. */
   readonly table?: string
@@ -106,9 +106,10 @@ export function recordsSql({ database, table = DEFAULT_TABLE }: MysqlRecordsName
 }
 
 /**
- * The SQL that creates the table of idempotency records, to run by hand with `migrate: false`. It can run again.
+ * The SQL that creates the table of idempotency records, to run by hand with `migrate: false`. It is safe to run more
+ * than once.
  *
- * Throws InvalidArgumentError for names that MySQL refuses.
+ * Throws InvalidArgumentError for names that MySQL rejects.
  *
  * @example
  * ```ts

@@ -151,11 +151,11 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
 const EXECUTE_DENIED = 1370
 
 export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema => ({
-  name: 'the tables and procedures of the leases',
+  name: 'the lease tables and procedures',
   command: 'holdfast schema mysql',
   api: 'mysqlSchema()',
   database: names.database,
-  loss: "Leases and queues are gone: a holder learns that at its next renewal, and tokens rise only by the server's clock",
+  loss: "Leases and queues were lost, which holders notice at their next renewal. Tokens keep increasing unless the server's clock steps back",
   versionSql: versionSql(names),
   mayBeMissing: (error) => classify(error) === 'missing' || errnoOf(error) === EXECUTE_DENIED,
   inspect: (executor) => inspectLeases(executor, names),
@@ -164,9 +164,9 @@ export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema
 
 /**
  * The SQL that creates the store's tables and procedures, to run with the `mysql` or `mariadb` command when the store
- * has `migrate: false`. It can run again.
+ * has `migrate: false`. It is safe to run more than once.
  *
- * Throws InvalidArgumentError for names that MySQL refuses.
+ * Throws InvalidArgumentError for names that MySQL rejects.
  *
  * @example
  * ```ts

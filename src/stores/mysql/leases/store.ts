@@ -47,7 +47,7 @@ import {
 /** The options of `mysqlStore`. */
 export interface MysqlStoreOptions extends MysqlNames, SqlStoreOptions {
   /**
-   * Whether missing tables and procedures are created at the first use. Default true. With false, run the SQL of
+   * Whether missing tables and procedures are created on first use. Default true. With false, run the SQL of
    * `mysqlSchema`.
    */
   readonly migrate?: boolean
@@ -55,16 +55,16 @@ export interface MysqlStoreOptions extends MysqlNames, SqlStoreOptions {
 
 /** A store in MySQL or MariaDB. */
 export interface MysqlStore extends LeaseStore {
-  /** Creates missing tables and procedures. The first use does so too, unless `migrate` is false. */
+  /** Creates missing tables and procedures. This also happens on first use, unless `migrate` is false. */
   install(): Promise<void>
   /**
    * Deletes the rows of free keys that were last used more than `olderThanMs` ago. Default: `retentionMs`. Returns
    * their number.
    */
   prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
-  /** Yields when the key may be free for this claim, found by polling. */
+  /** Polls the key, and yields when it may be free for this claim. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
-  /** Returns the id that the tables got at their creation. A server and its replica have the same id. */
+  /** Returns the id assigned when the tables were created. A server and its replica have the same id. */
   serverId(): Promise<string>
 }
 
@@ -86,9 +86,9 @@ const asItIs = (reply: Reply): Reply => reply
 const META_CHECK_ATTEMPT = 5
 
 /**
- * A store of leases in MySQL 8.0 or MariaDB 10.6, or newer, through the application's own pool.
+ * Creates a store that keeps leases in MySQL 8.0 or MariaDB 10.6, or newer, through the application's own pool.
  *
- * Throws InvalidArgumentError for invalid options, and unless the client is a pool of mysql2.
+ * Throws InvalidArgumentError for invalid options, or if `pool` is not a mysql2 pool.
  *
  * @example
  * ```ts

@@ -25,17 +25,17 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
   const isLimited = (config.max_bytes ?? -1) > 0 || (config.max_msgs ?? -1) > 0
   const maxAgeMs = max_age * MS_PER_NS
   if (mirror !== undefined && mirror !== null)
-    return `bucket "${bucket}" is a mirror, which takes no writes: give the store the bucket that it mirrors`
+    return `bucket "${bucket}" is a mirror, which is read-only: pass the bucket that it mirrors`
   if (maxAgeMs > 0 && maxAgeMs < DAY_MS)
-    return `bucket "${bucket}" forgets entries after ${Math.round(maxAgeMs)} ms (max_age), held leases too: set its ttl to 0, or to a day at least`
+    return `bucket "${bucket}" deletes entries after ${Math.round(maxAgeMs)} ms (max_age), including held leases: set its ttl to 0, or to at least a day`
   if (num_replicas > 1 && !mayReplicate(config.metadata?.['_nats.ver']))
-    return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both succeed in writing over one revision, so that both would hold the lease: update all servers of the cluster to 2.11 or newer, or give the store a bucket with one replica`
+    return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both be granted the same lease: upgrade all servers to 2.11 or newer, or use a bucket with one replica`
   if (storage === 'memory')
     return `bucket "${bucket}" keeps its entries in memory: a restart would lose the held leases and reset the tokens; use file storage`
   if (discard === 'old' && isLimited)
-    return `bucket "${bucket}" throws its oldest entries away when it is full (discard), held leases too: set discard to new, or no limit`
+    return `bucket "${bucket}" discards its oldest entries when it is full, including held leases: set discard to new, or remove the size limit`
   if (max_msg_size > 0 && max_msg_size < RECORD_BYTES)
-    return `bucket "${bucket}" takes values of ${max_msg_size} bytes at most (maxValueSize), and a record may take ${RECORD_BYTES}: raise it`
+    return `bucket "${bucket}" limits values to ${max_msg_size} bytes (maxValueSize), but a record can need ${RECORD_BYTES}: raise it`
   return undefined
 }
 
@@ -68,7 +68,7 @@ export class BucketCheck {
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return
     throw new StoreError(
-      `the bucket forgets entries after ${Math.round(this.#maxAgeMs)} ms (max_age), which must be at least twice the ttl (${ttlMs} ms): set its ttl to 0, or take a shorter lease`,
+      `the bucket deletes entries after ${Math.round(this.#maxAgeMs)} ms (max_age), which must be at least twice the lease TTL (${ttlMs} ms): set the bucket's ttl to 0, or lower ttlMs`,
       { outcome: 'none', permanent: true },
     )
   }

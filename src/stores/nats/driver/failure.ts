@@ -24,15 +24,16 @@ const PERMANENT = new Set(['PermissionViolationError', 'AuthorizationError', 'Cl
 /** The server's codes for "wrong last sequence". */
 const CONFLICTS = new Set([10_071, 10_164])
 
-const NO_RESPONDER = 'JetStream does not answer: is it enabled, and has the stream of the bucket a leader?'
+const NO_RESPONDER =
+  'JetStream is not responding: check that it is enabled and that the stream of the bucket has a leader'
 
 const CLOSE_FIRST = 'close the store before the connection'
 
 const ADVICE: Record<string, string> = {
   NoResponders: NO_RESPONDER,
   JetStreamNotEnabled: NO_RESPONDER,
-  PermissionViolationError: 'the user needs to publish to $JS.API.> and $KV.BUCKET.>, and to subscribe to _INBOX.>',
-  ClosedConnectionError: `if the application closed it: ${CLOSE_FIRST}; else the server was away until the client gave up: connect with maxReconnectAttempts: -1, and it never does`,
+  PermissionViolationError: 'allow the user to publish to $JS.API.> and $KV.BUCKET.>, and to subscribe to _INBOX.>',
+  ClosedConnectionError: `${CLOSE_FIRST}; if the client gave up reconnecting, connect with maxReconnectAttempts: -1`,
   DrainingConnectionError: CLOSE_FIRST,
 }
 
@@ -57,7 +58,7 @@ export function failure(error: unknown, what: string): StoreError {
   const advice =
     full === undefined
       ? (ADVICE[name] ?? ADVICE[inner])
-      : `the bucket is full: call prune() of the store, which removes the names that no client holds, or raise ${limit}`
+      : `the bucket is full: call store.prune() to delete free keys, or raise ${limit}`
   const text = advice === undefined ? message : `${message} (${advice})`
   const permanent = outcome === 'none' && (full !== undefined || PERMANENT.has(name) || PERMANENT.has(inner))
   return new StoreError(`${what} in NATS failed: ${text}`, { outcome, permanent, cause: error })

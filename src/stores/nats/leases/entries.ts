@@ -108,12 +108,13 @@ function readEntry(entry: NatsEntry, key: string): Versioned {
   } catch {
     stored = null
   }
-  if (stored?.holdfast !== FORMAT) throw foreignValueError(key, 'the bucket', 'give the store a bucket of its own')
+  if (stored?.holdfast !== FORMAT) throw foreignValueError(key, 'the bucket', 'use a separate bucket for leases')
   return { ...versioned(stored as Stored, entry.revision), writtenAtMs: entry.created?.getTime() }
 }
 
 function versioned({ holdfast: _, ...record }: Stored, revision: number): Versioned {
   const token = record.token === 0 && record.claim !== '' ? revision : record.token
-  if (!Number.isSafeInteger(token)) throw new StoreError(`the token ${token} is beyond 2^53 - 1`, { outcome: 'none' })
+  if (!Number.isSafeInteger(token))
+    throw new StoreError(`the token ${token} exceeds 2^53 - 1: use a new bucket and new keys`, { outcome: 'none' })
   return { record: { ...record, token }, version: String(revision), beat: `${record.claim} ${record.beats}` }
 }

@@ -17,20 +17,19 @@ import { timeMsOf } from './time.js'
 
 /** Options of `natsStore`. */
 export interface NatsStoreOptions {
-  /** The clock that measures the time since a holder's last renewal. Default: this machine's. */
+  /** The clock that measures the time since a holder's last renewal. Default: the system clock. */
   readonly clock?: Clock
   /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
 }
 
-/** A store in a bucket of NATS. */
+/** A store in a NATS bucket. */
 export interface NatsStore extends LeaseStore {
   /**
-   * Deletes the keys that have no holder, and returns how many it deleted. A key is kept while it still has to remember
-   * a withdrawn claim, in order to refuse a delayed request with that claim. The time for which a claim is remembered
-   * starts when this process first sees the claim.
+   * Deletes the keys that have no holder, and returns how many it deleted. A key that records a withdrawn claim is kept
+   * until that claim's retention has elapsed, counted from when this process first saw the claim.
    *
-   * Tokens keep rising after a key is deleted, because all keys of the bucket draw them from one sequence.
+   * Tokens keep increasing after a key is deleted, because all keys of the bucket draw them from one sequence.
    */
   prune(): Promise<number>
 }
@@ -61,7 +60,7 @@ const METHODS = ['get', 'put', 'delete', 'keys', 'watch', 'status'] as const
 
 /**
  * Creates a store that keeps leases in a dedicated key-value bucket of NATS JetStream (`@nats-io/kv` 3). Waiting
- * clients measure expiry themselves, so a process must run for a whole ttl to take over from a dead holder.
+ * clients measure expiry themselves, so a process must run for a full TTL to take over from a dead holder.
  *
  * Throws InvalidArgumentError if `kv` is not a bucket. The first call rejects with StoreError if the bucket is unsafe:
  * several replicas before nats-server 2.11, max_age below a day, storage in memory, or a mirror.

@@ -27,7 +27,8 @@ export interface PostgresChangesOptions {
 }
 
 /**
- * The changes of tables in Postgres, for `cache.follow`. It creates its tables and triggers, or its replication slot.
+ * Captures row changes in Postgres for `cache.follow`, and creates the tables and triggers, or the replication slot,
+ * that it needs.
  *
  * @example
  * ```ts

@@ -151,7 +151,7 @@ export class Installation {
       code: 'HOLDFAST_CHANGE_LOG_READABLE',
       key: own.name(),
       summary: 'other roles can read the rows in the change log, even if the followed tables hide those rows from them',
-      nextStep: `To close the log, run "${revoke}", but leave out the roles that make backups`,
+      nextStep: `To restrict access, run "${revoke}", omitting any role that makes backups`,
     })
   }
 
@@ -256,7 +256,7 @@ export class Installation {
 
 function obstacleOf(table: string, isPartitioned: boolean, isIncomplete: boolean): string | undefined {
   // A partition that is added later would lack `replica identity full`, so Postgres would not log its old row values.
-  if (isPartitioned) return `cannot follow the partitioned table ${table}: name its partitions`
+  if (isPartitioned) return `cannot follow the partitioned table ${table}: follow its partitions instead`
   return isIncomplete ? `needs ${table} to have no virtual column and no publication with a column list` : undefined
 }
 
@@ -264,5 +264,5 @@ const notATable = (name: string): InvalidArgumentError =>
   new InvalidArgumentError(
     'table',
     name,
-    'must be an existing table, not a view: write users or app.users, in exact case',
+    'must be an existing table, not a view: use a case-sensitive name such as users or app.users',
   )

@@ -108,7 +108,8 @@ export class PgOutput {
 
   #text(length: number): string {
     this.#offset += length
-    if (length < 0 || this.#offset > this.#bytes.length) throw new RangeError('a replication message is cut off')
+    if (length < 0 || this.#offset > this.#bytes.length)
+      throw new RangeError('a replication message is truncated: report this as a Holdfast bug')
     return this.#bytes.toString('utf8', this.#offset - length, this.#offset)
   }
 }

@@ -35,7 +35,7 @@ export async function checkServer(own: CacheTables): Promise<void> {
     from pg_roles where rolname = current_user`,
   )
   if (level !== 'logical')
-    throw refusal(`needs wal_level = logical, and the server has ${level}: change and restart it`)
+    throw refusal(`needs wal_level = logical, but the server has ${level}: change the setting and restart the server`)
   if (mayReplicate !== 'true') throw refusal('needs a role with the attribute REPLICATION: add it with alter role')
 }
 
@@ -104,7 +104,7 @@ insert into ${own.name()} (record) select json_build_array(schemaname || '.' || 
     const [[pid = 'unknown'] = []] = await own.catalog(
       'select pid::text from pg_stat_activity where backend_xid is not null order by age(backend_xid) desc limit 1',
     )
-    const message = `a replication slot cannot be created while an older transaction is open: end that of the backend with pid ${pid}, or try again`
+    const message = `a replication slot cannot be created while an older transaction is open: end the transaction of backend pid ${pid}, or try again later`
     throw new StoreError(message, { outcome: 'none', cause })
   })
 }

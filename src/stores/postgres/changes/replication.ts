@@ -228,7 +228,7 @@ export class Replication implements Feed {
         if (!UNCONVERTIBLE.test(codeOf(cause) ?? '')) throw cause
         this.#omitsRows = true
         throw new StoreError(
-          'a changed value does not fit the current type of its column, so the cache will be cleared',
+          'a changed value does not fit the current type of its column, so the cache will be cleared; no action is needed',
           {
             outcome: 'none',
             cause,
@@ -247,7 +247,10 @@ export class Replication implements Feed {
 
 function parseState(state: string): { endLsn: string; end: bigint; confirmed: bigint; isActive: boolean } {
   const [endLsn = '', confirmedLsn, active] = state.split(' ')
-  if (confirmedLsn === undefined) throw new StoreError('the replication slot is missing or lost', { outcome: 'none' })
+  if (confirmedLsn === undefined)
+    throw new StoreError('the replication slot is missing or lost: if this recurs, check max_slot_wal_keep_size', {
+      outcome: 'none',
+    })
   return { endLsn, end: lsnOf(endLsn), confirmed: lsnOf(confirmedLsn), isActive: active === 'true' }
 }
 

@@ -102,7 +102,9 @@ export class SlotStream {
         const options = `proto_version '1', publication_names '${own.globalName}'`
         this.#client
           .query(`START_REPLICATION SLOT ${slot} LOGICAL 0/0 (${options})`)
-          .then(() => Promise.reject(new Error('the server has ended the replication stream')))
+          .then(() =>
+            Promise.reject(new Error('the server closed the replication stream: if this recurs, check its log')),
+          )
           .catch((error: unknown) => {
             this.#fail(error)
             reject(error)

@@ -22,7 +22,7 @@ export function outsideTransaction(tx: unknown): InvalidArgumentError {
   return new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction, so that the check and your writes are one step: a client of pg after begin (not the pool), the tx of postgres.js's sql.begin, or the transaction of an ORM. ${ONE_TRANSACTION}`,
+    `must be an open transaction, so that the check and your writes commit together: a pg client after begin (not the pool), the tx of postgres.js's sql.begin, or the transaction of an ORM. ${ONE_TRANSACTION}`,
   )
 }
 

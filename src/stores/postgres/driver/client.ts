@@ -28,7 +28,7 @@ function checkClient(client: unknown, option = 'client'): asserts client is Post
       throw new InvalidArgumentError(
         option,
         client,
-        `${EXPECTED}, not a single Client: leases would become part of any transaction that the application opens on it`,
+        `${EXPECTED}, not a single Client, on which leases would join your transactions`,
       )
     }
     return

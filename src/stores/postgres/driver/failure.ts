@@ -11,7 +11,7 @@ import { NO_PRIMARY_KEY } from '../../shared/sql/schema.js'
 const STANDBY = 'the server is a standby or read-only: connect to the primary (target_session_attrs=read-write)'
 
 export const FOREIGN_TABLE =
-  'a table of this name exists that is not of Holdfast: give the store another schema or table'
+  'this table already exists and was not created by Holdfast: set a different `schema` or `table`'
 
 const MISSING = 'tables or functions are missing: run the SQL that `holdfast schema postgres` prints'
 
@@ -19,20 +19,20 @@ const MISSING = 'tables or functions are missing: run the SQL that `holdfast sch
 const ADVICE: readonly (readonly [string, string])[] = [
   [
     '42501',
-    "the role lacks rights: it needs usage on the schema, select, insert, update and delete on the tables, and execute on the functions; or create on the schema (and, if the schema does not exist, on the database) to create them once, as the SQL of postgresSchema() does. A table's owner has all of these rights",
+    'the role is missing privileges: grant usage on the schema, select, insert, update and delete on the tables, and execute on the functions. To create the tables, also grant create on the schema (on the database, for a new schema), or run the SQL of postgresSchema() as an administrator',
   ],
   ['25006', STANDBY],
   ['0A000', STANDBY], // the answer of a standby to `begin read write`
-  ['28', 'the server refuses this login: check user, password and pg_hba.conf'],
-  ['3D000', 'the database does not exist'],
+  ['28', 'the server rejected the login: check the user, the password and pg_hba.conf'],
+  ['3D000', 'the database does not exist: create it, or correct its name'],
   ['53300', 'the server has too many connections: use a smaller pool or PgBouncer, or raise max_connections'],
-  ['53100', "the server's disk is full"],
+  ['53100', "the server's disk is full: free some space"],
   ['57P03', 'the server is starting or stopping: try again'],
-  ['57014', 'the statement was cancelled, by statement_timeout or pg_cancel_backend, and rolled back'],
+  ['57014', 'the statement was cancelled and rolled back: try again, or raise statement_timeout'],
   ['40', 'other transactions kept changing the same rows: try again'],
   ['55P03', 'another transaction has locked the row of this key: see pg_locks'],
-  ['22021', "the database's encoding cannot carry this name: use UTF8"],
-  ['22P05', "the database's encoding cannot carry this name: use UTF8"],
+  ['22021', "the database's encoding cannot represent this name: use UTF8"],
+  ['22P05', "the database's encoding cannot represent this name: use UTF8"],
   ['42883', MISSING],
   ['42P01', MISSING],
   ['42704', MISSING],
@@ -102,8 +102,8 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
   if (!sent || wasNeverSent(error) || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {
     const isPoolEnded = POOL_ENDED.test(message) || POOL_ENDED.test(clientCode)
     const advice = isPoolEnded
-      ? 'the pool has been ended: end it after the leases'
-      : (adviceOn(code) ?? 'the server cannot be reached: check that it runs, and the address')
+      ? 'the pool has been ended: close Holdfast before the pool'
+      : (adviceOn(code) ?? 'the server cannot be reached: check that it is running and that the address is correct')
     return new StoreError(`${label} was not sent: ${advice} (${message})`, {
       outcome: 'none',
       permanent: isPoolEnded || isPermanent(code),
@@ -112,29 +112,32 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
   }
   if (code !== undefined && !UNKNOWN_OUTCOME.test(code)) {
     const advice = adviceOn(code)
-    return new StoreError(`Postgres refused ${label}: ${advice === undefined ? message : `${advice} (${message})`}`, {
+    return new StoreError(`Postgres rejected ${label}: ${advice === undefined ? message : `${advice} (${message})`}`, {
       outcome: 'none',
       permanent: isPermanent(code),
       cause: error,
     })
   }
-  return new StoreError(`Postgres did not answer ${label}; whether it was applied is unknown (${message})`, {
-    outcome: 'unknown',
-    cause: error,
-  })
+  return new StoreError(
+    `Postgres did not respond to ${label}; whether it was applied is unknown (${message}). Check the server and the network`,
+    {
+      outcome: 'unknown',
+      cause: error,
+    },
+  )
 }
 
 export function timedOut(label: string, timeoutMs: number, sent: boolean): StoreError {
   const within = `within ${Math.round(timeoutMs)} ms`
   const message = sent
-    ? `Postgres did not answer ${label} ${within}`
-    : `${label} was not sent: the pool had no free connection ${within}: make it bigger, or hold connections for less time`
+    ? `Postgres did not respond to ${label} ${within}: check the server and the network`
+    : `${label} was not sent: the pool had no free connection ${within}: increase its size, or release connections sooner`
   return new StoreError(message, { outcome: sent ? 'unknown' : 'none' })
 }
 
 export const noWakeUps = (): StoreError =>
   new StoreError(
-    'the connection that listens for wake-ups hears nothing: it goes through a proxy that assigns connections to transactions. Give postgresStore { listen } a pool that connects to the server itself, or listen: false to do without wake-ups',
+    'the LISTEN connection receives no notifications, as happens behind a proxy in transaction mode: set the `listen` option of postgresStore to a pool that bypasses the proxy, or set listen: false to poll',
     { outcome: 'none' },
   )
 

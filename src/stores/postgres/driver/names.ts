@@ -39,7 +39,7 @@ export function identifier(option: string, name: unknown, bytesMax = NAME_BYTES_
   const bytes = encoder.encode(typeof name === 'string' ? name : '')
   // Half of a surrogate pair is encoded as U+FFFD, which would make two different names equal.
   if (typeof name !== 'string' || name === '' || name.includes('\0') || decoder.decode(bytes) !== name) {
-    throw new InvalidArgumentError(option, name, 'must be a name: non-empty, well-formed text without NUL')
+    throw new InvalidArgumentError(option, name, 'must be a non-empty, well-formed string without NUL')
   }
   if (bytes.length > bytesMax) {
     throw new InvalidArgumentError(

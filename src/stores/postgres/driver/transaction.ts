@@ -83,9 +83,12 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
     const result = await use(connection as PostgresTransaction)
     const { command } = (await connection.query('commit')) as { command?: string }
     if (command === 'ROLLBACK') {
-      throw new StoreError('the transaction was rolled back, since one of its statements had failed', {
-        outcome: 'none',
-      })
+      throw new StoreError(
+        'the transaction was rolled back, because one of its statements failed: let SQL errors propagate, or use a savepoint',
+        {
+          outcome: 'none',
+        },
+      )
     }
     return result
   } catch (error) {

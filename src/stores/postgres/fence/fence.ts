@@ -45,31 +45,31 @@ export interface PostgresFenceOptions extends FenceEventOptions {
   /** The schema and table names that you passed to `postgresStore`. `whileHeld` needs them to find the leases. */
   readonly leases?: PostgresNames
   /**
-   * Lets one holder's transactions overlap with `admit`, once the first of them has committed. Default false: they take
-   * turns.
+   * Lets one holder's transactions that call `admit` run concurrently, once the first has committed. Default false:
+   * they run one at a time.
    */
   readonly concurrent?: boolean
 }
 
 /** The fence's check as an SQL statement, for database libraries that `admit` does not support. */
 export interface PostgresFenceStatement {
-  /** With parameters `$1`, `$2`, … */
+  /** The SQL text. Bind `params` to its placeholders `$1`, `$2` and so on. */
   readonly sql: string
   readonly params: readonly (string | number)[]
 }
 
 /** The check as parts of an UPDATE, for a fence that is a column of the application's own table. */
 export interface PostgresFencePredicate {
-  /** For SET: `"fence" = ` and the token. */
+  /** For the SET clause, such as `"fence" = 42`. */
   readonly set: string
-  /** For WHERE: `("fence" is null or "fence" <= ` the token `)`. */
+  /** For the WHERE clause, such as `("fence" is null or "fence" <= 42)`. */
   readonly where: string
   /** The token. */
   readonly value: number
   /**
-   * Tells the outcome of the UPDATE. `changes` is the number of changed rows. `read` must return the row's fence
-   * column, or undefined if the row does not exist. Rejects with StaleTokenError when the row was written under a
-   * bigger token. The result `not matched` means that another condition of your WHERE was false.
+   * Returns the outcome of the UPDATE. `changes` is the number of changed rows. `read` must return the row's fence
+   * column, or undefined if the row does not exist. Rejects with StaleTokenError if the row has a higher token. The
+   * result `not matched` means that another condition of your WHERE was false.
    */
   verify(
     changes: number | bigint | null,
@@ -79,10 +79,11 @@ export interface PostgresFencePredicate {
 
 /** A fence in an application's Postgres database. */
 export interface PostgresFence {
-  /** The SQL that creates the fence's table, and the function for its triggers. It can run again. */
+  /** The SQL that creates the fence's table and trigger function. It is safe to run more than once. */
   readonly schema: string
   /**
-   * Runs `schema` through a pool or an ORM. Call it once, before the first `admit`. `transaction` needs no such call.
+   * Creates the fence's table through a pool or an ORM. Call it at startup if you use `admit`; `transaction` creates
+   * the table itself.
    */
   install(db: PostgresTransaction | OrmObject): Promise<void>
   /**
@@ -91,7 +92,7 @@ export interface PostgresFence {
    * the fence's table if it is missing. `grant` may be a list of grants.
    *
    * A holder's first transaction can block that holder's other transactions until it ends. After that, the holder's
-   * transactions run concurrently. The server ends a transaction that sends no statement for 30 seconds.
+   * transactions run concurrently. The server aborts a transaction that is idle for 30 seconds.
    */
   transaction<Client extends PostgresClient, Result = undefined>(
     client: Client,
@@ -100,24 +101,24 @@ export interface PostgresFence {
   ): Promise<Result>
   /**
    * Checks the grant against the fence in `tx`, an open transaction of a driver or an ORM. Rejects with StaleTokenError
-   * if the fence has admitted a bigger token, or the same token with another claim. Let that error roll the transaction
+   * if the fence has admitted a higher token, or the same token with another claim. Let that error roll the transaction
    * back. Rejects with InvalidArgumentError unless the statements of `tx` share one transaction.
    *
-   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. A later holder that waits
-   * for `tx` closes its connection once it has been idle for 30 seconds.
+   * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. If `tx` is idle for 30
+   * seconds while a newer holder waits, that holder terminates the connection of `tx`.
    */
   admit(tx: PostgresTransaction | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /** The same check as a statement. Run it in the transaction of the writes, and pass its rows to `verify`. */
   statement(grant: Grant, options?: AdmitOptions): PostgresFenceStatement
-  /** Takes the rows of `statement`. Throws StaleTokenError when the grant was refused. */
+  /** Checks the rows of `statement`, and throws StaleTokenError if the token is stale. */
   verify(rows: readonly unknown[]): void
   /**
-   * The check for a row of the application's own table that keeps the token in a column of type bigint. The column
-   * holds no claim: if two claims had the same token, it would admit both.
+   * Returns the check as parts of an UPDATE, for a table of yours that stores the token in a bigint column. The claim
+   * is not stored, so two claims with the same token would both be admitted.
    */
   predicate(grant: Grant, options?: { readonly column?: string }): PostgresFencePredicate
   /**
-   * The SQL of a trigger that refuses any UPDATE of `table` that lowers the fence column. The trigger also applies to
+   * The SQL of a trigger that rejects any UPDATE of `table` that lowers the fence column. The trigger also applies to
    * code that does not use `predicate`.
    */
   trigger(options: { readonly table: string; readonly schema?: string; readonly column?: string }): string
@@ -135,7 +136,7 @@ export interface PostgresFence {
 }
 
 /**
- * Keeps clients that have lost their lease from writing to the application's tables.
+ * Creates a fence that rejects a stale holder's writes to your tables.
  *
  * @example
  * ```ts
@@ -180,13 +181,13 @@ ${denyApiRolesSql([name])};
 `
   const command = schemaCommand(options, '--fence')
   const tablesOn = (create: () => Promise<unknown>): Schema => ({
-    name: 'the table of the fence',
+    name: 'the fence table',
     command,
-    loss: 'The fence admits an old holder until a newer one has written',
+    loss: 'A stale holder can write until a newer holder writes',
     inspect: (executor) => inspectTables(executor, { tables: [name], functions: [marker.name] }),
     create: async () => void (await create()),
   })
-  const noFence = `the table of the fence is missing: run fence.install(pool) once, when the application starts, or the SQL that \`${command}\` prints`
+  const noFence = `the fence table is missing: call fence.install(pool) at startup, or run the SQL that \`${command}\` prints`
 
   const waits = new FenceWaits(options)
   const checks = new FenceChecks(name, waits)
@@ -325,11 +326,11 @@ end`)}`
 }
 
 const NO_LEASES =
-  'the table of the leases is not in this database: whileHeld needs both in one; give postgresFence the names that postgresStore has, as the option leases'
+  'whileHeld cannot find the lease table in this database: keep leases and data in one database, and set the `leases` option of postgresFence to the schema and table of postgresStore'
 
 /** Replaces the error of `on conflict` for a table without its primary key. */
 function refuseKeyless(cause: unknown): void {
-  if (codeOf(cause) === '42P10') throw restoringError({ name: 'the table of the fence' }, NO_PRIMARY_KEY)
+  if (codeOf(cause) === '42P10') throw restoringError({ name: 'the fence table' }, NO_PRIMARY_KEY)
 }
 
 /** Replaces the error for a missing table by one with advice. */

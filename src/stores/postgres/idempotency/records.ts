@@ -52,11 +52,12 @@ import {
 /** The options of `postgresRecords`. */
 export interface PostgresRecordsOptions extends PostgresRecordsNames {
   /**
-   * Whether a missing table is created at the first use. Default true. With false, run the SQL of
-   * `postgresRecordsSchema`.
+   * Whether a missing table is created on first use. Default true. With false, run the SQL of `postgresRecordsSchema`.
    */
   readonly migrate?: boolean
-  /** Whether named prepared statements are used. Default true. Turned off by itself behind a proxy without support. */
+  /**
+   * Whether named prepared statements are used. Default true. They are disabled automatically if a proxy rejects them.
+   */
   readonly prepare?: boolean
   /** For timeouts. Default: the system clock. */
   readonly clock?: Clock
@@ -64,7 +65,7 @@ export interface PostgresRecordsOptions extends PostgresRecordsNames {
 
 /** Idempotency records in Postgres. */
 export interface PostgresRecords extends Records, TransactionRecords<PostgresTransaction | OrmObject> {
-  /** Creates the table if it does not exist. The first use does so too, unless `migrate` is false. */
+  /** Creates the table if it does not exist. This also happens on first use, unless `migrate` is false. */
   install(): Promise<void>
 }
 
@@ -79,7 +80,7 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
  * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).
  * For `onceInTransaction` the records have to be in the database that the transaction writes to.
  *
- * Throws InvalidArgumentError for invalid names, and unless the client is a supported pool.
+ * Throws InvalidArgumentError for invalid names, or if `client` is not a supported pool.
  *
  * @example
  * ```ts
@@ -233,10 +234,10 @@ const within =
     (await tx.query(text, values)).rows
 
 const recordsSchema = (driver: PostgresDriver, sql: RecordsSql, names: PostgresRecordsNames): Schema => ({
-  name: 'the table of the idempotency records',
+  name: 'the table of idempotency records',
   command: schemaCommand(names, '--records'),
   api: 'postgresRecordsSchema()',
-  loss: 'A repeat of an earlier request runs again',
+  loss: 'A repeated request runs again',
   inspect: (executor) => inspectTables(executor, sql.objects),
   async create(tx) {
     if (tx === undefined) return driver.script(sql.schema.join(';\n'), INSTALL_CALL)

@@ -264,7 +264,7 @@ select (select count(*) from gone)::int as gone, (select max(key) from page) as 
  * The SQL that creates the table of idempotency records, to run by hand with `migrate: false`. It is one transaction,
  * and can be run again.
  *
- * Throws InvalidArgumentError for names that Postgres would truncate or cannot carry.
+ * Throws InvalidArgumentError for names that Postgres would truncate or cannot represent.
  *
  * @example
  * ```ts

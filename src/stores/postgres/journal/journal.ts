@@ -53,13 +53,13 @@ export interface PostgresJournalOptions<Key, Value, Transaction> {
   /** A transaction of `save` or `delete` is rolled back after this time. Default 10,000. */
   readonly saveTimeoutMs?: number
   /**
-   * Names the cache whose entries this journal reads and saves. Default: the prefix of the cache's store and the
+   * Identifies the cache whose entries this journal reads and saves. Default: the prefix of the cache's store and the
    * connection's current schema.
    */
   readonly owner?: string
   /** How long a process pauses after it has saved all entries, before it looks for new ones. Default 1,000. */
   readonly everyMs?: number
-  /** The most entries that one transaction saves. Default 500. */
+  /** The maximum number of entries that one transaction saves. Default 500. */
   readonly maxEntries?: number
   /** Saves only the newest value of each key. Default false: `save` gets every value. */
   readonly coalesce?: boolean
@@ -70,7 +70,7 @@ export interface PostgresJournalOptions<Key, Value, Transaction> {
 }
 
 /**
- * A journal in Postgres, for the option `writeBehind` of a cache namespace. It creates its table at its first use.
+ * A journal in Postgres, for the option `writeBehind` of a cache namespace. It creates its table on first use.
  *
  * @example
  * ```ts
@@ -108,7 +108,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
   const table = own.name()
   const marker = markerOf(own.schema, table)
   const tables: Schema = {
-    name: 'the table of the journal',
+    name: 'the journal table',
     loss: 'Values that were not saved yet are missing from the database',
     inspect: (executor) => inspectTables(executor, { tables: [table], functions: [marker.name] }),
     create: () => own.create([table], tableSql(table), [`${marker.sql};`]),

@@ -98,7 +98,7 @@ end $do$;
  * The SQL that creates the store's tables and functions, to run by hand when the store has `migrate: false`. It is one
  * transaction, and can be run again.
  *
- * Throws InvalidArgumentError for names that Postgres would truncate or cannot carry.
+ * Throws InvalidArgumentError for names that Postgres would truncate or cannot represent.
  *
  * @example
  * ```ts
@@ -144,10 +144,10 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
 }
 
 export const leasesSchema = (driver: PostgresDriver, names: Names): VersionedSchema => ({
-  name: 'the tables of the leases',
+  name: 'the lease tables',
   command: schemaCommand(names.given),
   api: 'postgresSchema()',
-  loss: "Holders may have lost their leases, and learn that at their next renewal. Tokens rise only by the server's clock",
+  loss: "Holders may have lost their leases, which they notice at their next renewal. Tokens keep increasing unless the server's clock steps back",
   versionSql: `select version::text from ${names.meta}`,
   mayBeMissing: (error) => classify(error) === 'missing',
   inspect: (executor) => inspectLeases(executor, names),

@@ -38,13 +38,12 @@ import { tablesOf } from './schema.js'
 /** The options of `postgresStore`. */
 export interface PostgresStoreOptions extends PostgresNames, SqlStoreOptions {
   /**
-   * Whether missing tables and functions are created at the first use. Default true. With false, run the SQL of
+   * Whether missing tables and functions are created on first use. Default true. With false, run the SQL of
    * `postgresSchema`.
    */
   readonly migrate?: boolean
   /**
-   * Whether named prepared statements are used. Default true. The store turns them off by itself behind a proxy without
-   * support.
+   * Whether named prepared statements are used. Default true. They are disabled automatically if a proxy rejects them.
    */
   readonly prepare?: boolean
   /**
@@ -57,7 +56,7 @@ export interface PostgresStoreOptions extends PostgresNames, SqlStoreOptions {
 
 /** A store in Postgres. */
 export interface PostgresStore extends LeaseStore {
-  /** Creates missing tables and functions. The first use does so too, unless `migrate` is false. */
+  /** Creates missing tables and functions. This also happens on first use, unless `migrate` is false. */
   install(): Promise<void>
   /**
    * Deletes the rows of free keys that were last used more than `olderThanMs` ago (default: `retentionMs`). Returns the
@@ -74,8 +73,8 @@ const PROBE_CALL = { label: 'a probe', timeoutMs: 2_000 }
 export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
 
 /**
- * A store of leases in Postgres 12 or newer, through the application's own pool. While clients wait, it keeps one more
- * connection open for wake-ups. All stores on the same pool share that connection.
+ * Creates a store that keeps leases in Postgres 12 or newer, through the application's own pool. While clients wait, it
+ * keeps one more connection open for wake-ups. All stores on the same pool share that connection.
  *
  * `client` must be a `Pool` of pg or the `sql` of postgres.js. Any other client, or an invalid option, causes an
  * InvalidArgumentError.

@@ -98,13 +98,13 @@ export class Servers {
     }
     if (!isNew)
       throw new StoreError(
-        `node ${index} leads to the server of node ${other} now, and has no vote: see where its address leads, or take it out`,
+        `node ${index} now points to the same server as node ${other}, so it has no vote: correct its address, or remove it`,
         { outcome: 'none' },
       )
     this.duplicate = new InvalidArgumentError(
       `stores[${Math.max(index, other)}]`,
       id,
-      `must be another server than stores[${Math.min(index, other)}], and no replica of it: a server that is counted twice makes no majority`,
+      `must not be the same server as stores[${Math.min(index, other)}] or a replica of it, which would be counted twice`,
     )
     throw this.duplicate
   }
@@ -159,7 +159,7 @@ export class Node {
       hasTimedOut = true
       this.isSilent = true
       this.#requireIdCheck(idChecks)
-      const text = `${this.label} did not answer ${what} within ${Math.round(waitedMs)} ms`
+      const text = `${this.label} did not respond to ${what} within ${Math.round(waitedMs)} ms (check that server, or raise nodeTimeoutMs)`
       listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
       this.#countReply()
     }
@@ -176,7 +176,7 @@ export class Node {
     }
     const call = { timeoutMs: limit.ms, ...(limit.extension && { lateMs: limit.extension.ms }) }
     const go = (): Promise<T> => {
-      if (hasTimedOut) return Promise.reject(new Error('too late to be sent'))
+      if (hasTimedOut) return Promise.reject(new Error('the request timed out before it was sent'))
       sent = true
       return send(this.store, call)
     }
@@ -246,7 +246,7 @@ export class Node {
     try {
       id = await this.store.serverId?.(call)
     } catch (cause) {
-      throw new StoreError(`${this.label} does not say which server it is: ${messageOf(cause)}`, {
+      throw new StoreError(`${this.label} could not be identified, so check that server: ${messageOf(cause)}`, {
         outcome: 'none',
         permanent: cause instanceof StoreError && cause.permanent,
         cause,
@@ -260,7 +260,7 @@ export class Node {
   /** If a store throws anything other than a HoldfastError, the request may or may not have been applied. */
   #asError(what: string, thrown: unknown): HoldfastError {
     if (thrown instanceof HoldfastError) return thrown
-    const text = `${this.label} failed to answer ${what}: ${messageOf(thrown)}`
+    const text = `${this.label} failed during ${what}: ${messageOf(thrown)}`
     return new StoreError(text, { outcome: 'unknown', cause: thrown })
   }
 }

@@ -252,7 +252,10 @@ export class Attempt {
     const untilMs = this.#startedMs + ttlMs
     if (clock.monoMs() >= untilMs) {
       this.#withdraw()
-      const error = new StoreError('the quorum granted the lease after its ttl was over', { outcome: 'unknown' })
+      const error = new StoreError(
+        'the quorum granted the lease after its TTL had elapsed: raise ttlMs, or check for slow nodes',
+        { outcome: 'unknown' },
+      )
       this.#end(error)
       return
     }

@@ -112,7 +112,7 @@ export function noMajority(
   // The error is permanent if so many nodes have permanent errors that the others cannot form a majority.
   const permanent = errors.filter((error) => error instanceof StoreError && error.permanent).length
   return new StoreError(
-    `no majority (${quorum.majority}) of the ${quorum.nodes.length} nodes of the quorum for ${what}: ${why}`,
+    `no majority for ${what}, which needs ${quorum.majority} of ${quorum.nodes.length} nodes: ${why}`,
     {
       outcome,
       permanent: permanent > quorum.nodes.length - quorum.majority,
@@ -152,6 +152,9 @@ export async function timeSinceRestartMs(
 
 /** The error that stands for the answer of a recently restarted node. */
 export const noVote = (keptForMs: number): StoreError =>
-  new StoreError(`a node has no vote yet: it has kept what was written to it for ${Math.round(keptForMs)} ms only`, {
-    outcome: 'none',
-  })
+  new StoreError(
+    `a node has no vote yet: it restarted ${Math.round(keptForMs)} ms ago, so try again after waitAfterLossMs`,
+    {
+      outcome: 'none',
+    },
+  )

@@ -72,7 +72,10 @@ async function renewOn(quorum: Quorum, store: LeaseStore, leases: readonly Renew
 function voteOf(reply: Reply<RenewOutcome[]>, i: number): RenewVote {
   if (reply.is === 'failed') return { is: 'unknown', cause: reply.error }
   return (
-    reply.answer[i] ?? { is: 'unknown', cause: new StoreError('a node left out a renewal', { outcome: 'unknown' }) }
+    reply.answer[i] ?? {
+      is: 'unknown',
+      cause: new StoreError('a node returned no outcome for a renewal: check its store', { outcome: 'unknown' }),
+    }
   )
 }
 
@@ -121,7 +124,13 @@ function withdrawLost(quorum: Quorum, { request, votes, outcome }: Renewal): voi
 function unknown(quorum: Quorum, { votes }: Renewal): RenewOutcome {
   const errors = votes.flatMap((vote) =>
     vote?.is === 'unknown'
-      ? [vote.cause instanceof StoreError ? vote.cause : new StoreError('a node cannot tell', { outcome: 'unknown' })]
+      ? [
+          vote.cause instanceof StoreError
+            ? vote.cause
+            : new StoreError('a node does not know whether the renewal was applied: check its server', {
+                outcome: 'unknown',
+              }),
+        ]
       : [],
   )
   const renewed = votes.filter((vote) => vote?.is === 'renewed').length

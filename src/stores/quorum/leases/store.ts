@@ -36,15 +36,15 @@ export interface QuorumStoreOptions {
   nodeTimeoutMs?: number
   /**
    * A node that was restarted within this many ms has no vote in grants and renewals, since it may have lost leases.
-   * Set it to the longest ttl on this quorum. Every node must offer `keptForMs`, which costs one more request
-   * for each grant and each batch of renewals. Default 0: restarts are ignored.
+   * Set it to the longest TTL on this quorum. Every node must offer `keptForMs`, which costs one more request for each
+   * grant and each batch of renewals. Default 0: restarts are ignored.
    */
   waitAfterLossMs?: number
   /** Whether `close` closes the nodes' stores as well. Default true. Pass false if other code uses those stores. */
   closeStores?: boolean
-  /** Time and timers. Default: this machine's. */
+  /** The clock for timeouts. Default: the system clock. */
   clock?: Clock
-  /** Jitter. Default: the platform's generator. */
+  /** The source of jitter. Default: the platform's generator. */
   random?: Random
 }
 
@@ -53,11 +53,11 @@ const NODE_TIMEOUT_MS = 500
 const CLOSE_MS = 1_000
 
 /**
- * Combines independent stores into one: a lease is held when a majority of the stores grants it. Tokens rise as long as
- * a majority keeps its data. The stores must honour `tokenFloor`, and be separate servers. A server given twice,
- * or together with its replica, is refused if its store has `serverId`.
+ * Combines independent stores into one: a lease is held when a majority of the stores grants it. Tokens keep increasing
+ * as long as a majority keeps its data. The stores must honour `tokenFloor`, and be separate servers. A server given
+ * twice, or together with its replica, is rejected if its store has `serverId`.
  *
- * Throws InvalidArgumentError for an invalid list or option. When no majority answers, calls reject with StoreError: a
+ * Throws InvalidArgumentError for an invalid list or option. When no majority responds, calls reject with StoreError: a
  * node that is down never makes a key look held.
  *
  * @example
@@ -180,7 +180,7 @@ function checkStores(stores: unknown): asserts stores is readonly LeaseStore[] {
       throw new InvalidArgumentError(
         `stores[${index}]`,
         given.name,
-        `must be another store than stores[${first}]: one that is counted twice makes no majority`,
+        `must not be the same store as stores[${first}], which would be counted twice`,
       )
   }
 }
@@ -191,6 +191,6 @@ function checkKeptFor(stores: readonly LeaseStore[]): void {
     throw new InvalidArgumentError(
       `stores[${index}]`,
       stores[index]?.name,
-      'must be able to tell for how long it has kept everything (keptForMs): leave out waitAfterLossMs, or use another store',
+      'must report its uptime (keptForMs): remove waitAfterLossMs, or use another store',
     )
 }

@@ -13,9 +13,13 @@ const RIGHTS =
 export function cacheFailure(error: unknown): HoldfastError {
   const cause = serverErrorOf(error)
   const code = codeOf(cause)
-  const refused = (advice: string) => `Redis refused ${WHAT}: ${advice} (${messageOf(cause)})`
-  if (code === 'OOM') return new StoreFullError(refused('the server has reached maxmemory'), { outcome: 'none', cause })
+  const refused = (advice: string) => `Redis rejected ${WHAT}: ${advice} (${messageOf(cause)})`
+  if (code === 'OOM')
+    return new StoreFullError(refused('the server has reached maxmemory: raise it, or free memory'), {
+      outcome: 'none',
+      cause,
+    })
   if (code !== 'NOPERM') return failure(error, WHAT)
-  const advice = `the user lacks rights: the ACL needs ${RIGHTS}, and ~prefix* &prefix*`
+  const advice = `the user is missing privileges: the ACL needs ${RIGHTS}, and ~prefix* &prefix*`
   return new StoreError(refused(advice), { outcome: 'none', permanent: true, cause })
 }

@@ -36,15 +36,11 @@ export function driverOf(client: unknown, store = 'redisStore'): Driver {
       return nodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, store)
     }
     if ('totalClients' in client) {
-      throw new InvalidArgumentError(
-        'client',
-        client,
-        `${EXPECTED}, and not a pool: give it the client of createClient`,
-      )
+      throw new InvalidArgumentError('client', client, `${EXPECTED}, not a pool: pass the result of createClient`)
     }
   }
   if (hasMethods(client, 'multi', 'exec') && 'isPipeline' in client) {
-    throw new InvalidArgumentError('client', client, `${EXPECTED}, and not a pipeline`)
+    throw new InvalidArgumentError('client', client, `${EXPECTED}, not a pipeline`)
   }
   throw new InvalidArgumentError('client', client, EXPECTED)
 }

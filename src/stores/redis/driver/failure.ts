@@ -17,15 +17,15 @@ const ADVICE: Record<string, string> = {
   LOADING: 'the server is still loading its data: try again',
   MASTERDOWN: 'this replica has lost its primary: try again, or connect to the primary',
   CLUSTERDOWN: 'the Cluster has no master for some slots: see CLUSTER INFO',
-  MISCONF: 'the server refuses writes, since it cannot save its data: see its log, and its disk',
+  MISCONF: 'the server rejects writes, because it cannot save its data: check its log and its disk',
   OOM: 'the server has reached maxmemory: raise it, or free memory; leases must not be evicted (maxmemory-policy noeviction)',
-  NOAUTH: 'the client has not authenticated: give it a user name and a password',
-  WRONGPASS: 'user name or password are wrong',
+  NOAUTH: 'the client has not authenticated: set its user name and password',
+  WRONGPASS: 'the user name or password is wrong: check the credentials of the client',
   NOPERM:
-    'the user lacks rights: the ACL needs +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +spublish +subscribe +ssubscribe +unsubscribe +sunsubscribe +scan +info +wait, and ~prefix* &prefix*',
-  NOSCRIPT: 'the server lost a script and refused its text: allow EVAL',
+    'the user is missing privileges: the ACL needs +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +spublish +subscribe +ssubscribe +unsubscribe +sunsubscribe +scan +info +wait, and ~prefix* &prefix*',
+  NOSCRIPT: 'the server lost a cached script, and it could not be resent: allow EVAL',
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
-  NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write asks for',
+  NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write requires: check the replicas',
   TRYAGAIN: 'the slot of this key is being moved: try again',
   MOVED:
     'the key is on another node: this client talks to one node of a Cluster; use new Cluster(...) or createCluster(...)',
@@ -42,14 +42,17 @@ const PERMANENT: ReadonlySet<string> = new Set(['NOAUTH', 'WRONGPASS', 'NOPERM',
 const NOT_SENT: readonly (readonly [RegExp, string])[] = [
   [
     /(subscriber|monitoring) mode|in this context/i,
-    'this client is in subscriber or monitoring mode: give the store another one, client.duplicate()',
+    'this client is in subscriber or monitoring mode: pass client.duplicate() instead',
   ],
   [
     /The client is (closed|offline)|ClientClosedError|ClientOfflineError/,
     'the client is not connected: await client.connect() first',
   ],
-  [/enableOfflineQueue/, 'the client is not connected, and keeps no queue: wait until it is ready'],
-  [/The queue is full/, 'the client has too many commands waiting: raise commandsQueueMaxLength, or do less at once'],
+  [/enableOfflineQueue/, 'the client is not connected, and its offline queue is disabled: wait until it is ready'],
+  [
+    /The queue is full/,
+    'the client has too many commands waiting: raise commandsQueueMaxLength, or send fewer concurrent commands',
+  ],
 ]
 
 /** Returns the code at the start of a server's error, or undefined for a client's error. */
@@ -117,7 +120,7 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   const code = codeOf(error)
   if (code === RAN_BEFORE) {
     return new StoreError(
-      `Redis received ${what} again, since its first answer was lost, and did not run it a second time: whether the first run was complete is unknown`,
+      `Redis received ${what} again after its response was lost, and did not run it a second time; whether the first run completed is unknown, so check the data before you retry`,
       { outcome: 'unknown', cause: error },
     )
   }
@@ -127,11 +130,11 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
     // succeed in a retry, so NOPERM is not permanent for a batch.
     const permanent = PERMANENT.has(code as string) && (operations === 1 || code !== 'NOPERM')
-    return new StoreError(`Redis refused ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
+    return new StoreError(`Redis rejected ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }
   const redirected = ADVICE[lastRedirection(message) ?? '']
   if (redirected !== undefined) {
-    return new StoreError(`Redis sent ${what} back and forth: ${redirected} (${message})`, {
+    return new StoreError(`Redis redirected ${what} too many times: ${redirected} (${message})`, {
       outcome: 'unknown',
       cause: error,
     })
@@ -139,9 +142,9 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   const answered = code !== undefined
   const refused = answered && operations === 1
   const how = answered
-    ? `Redis broke off ${what}; whether a part of it was applied is unknown (${message})`
-    : `Redis did not answer ${what}; whether it was applied is unknown (${message})`
-  return new StoreError(refused ? `Redis refused ${what}: ${message}` : how, {
+    ? `Redis aborted ${what}; whether part of it was applied is unknown (${message}). Check the server log`
+    : `Redis did not respond to ${what}; whether it was applied is unknown (${message}). Check the server and the network`
+  return new StoreError(refused ? `Redis rejected ${what}: ${message}` : how, {
     outcome: refused ? 'none' : 'unknown',
     cause: error,
   })

@@ -40,7 +40,7 @@ export async function uptimeMs(server: Server): Promise<number> {
   const seconds = await server.info('server', 'uptime_in_seconds')
   if (seconds.includes(''))
     throw new StoreError(
-      'INFO of this server has no uptime_in_seconds, by which a quorum sees whether the server may have lost data: leave out waitAfterLossMs',
+      'this server reports no uptime_in_seconds in INFO, so the quorum cannot detect its restarts: remove waitAfterLossMs',
       { outcome: 'none', permanent: true },
     )
   return Math.min(...seconds.map(Number)) * 1_000

@@ -101,7 +101,7 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
     throw new InvalidArgumentError(
       'client',
       client,
-      `must have no keyPrefix, which is not applied to every command: give the prefix to ${store} instead`,
+      `must have no keyPrefix, which is not applied to every command: pass the prefix to ${store} instead`,
     )
   }
   return {

@@ -11,8 +11,7 @@ import { failure, isCrossSlot, isNoScript, isUnavailable } from './failure.js'
 /** The oldest version of Redis that Holdfast supports. */
 const OLDEST = [6, 2] as const
 
-const IN_MULTI =
-  'this client is in the middle of a MULTI, so that nothing is answered before EXEC: give the store another one, client.duplicate()'
+const IN_MULTI = 'this client is inside a MULTI, so its commands are only queued: pass client.duplicate() instead'
 
 /** Options of a script call. */
 interface RunOptions {
@@ -28,7 +27,7 @@ interface RunOptions {
  */
 function afterRepeat(error: Error): Error {
   if (!(error instanceof StoreError) || error.outcome === 'unknown') return error
-  return new StoreError(`${error.message}; sent before, over a connection that broke, it may have been carried out`, {
+  return new StoreError(`${error.message}; an earlier attempt on a lost connection may have been applied`, {
     outcome: 'unknown',
     permanent: error.permanent,
     cause: error.cause,
@@ -151,7 +150,7 @@ export class Server {
     if (Number(confirmed) >= replicas) return answer
     const how = confirmed instanceof Error ? confirmed.message : `${String(confirmed)} did`
     throw new StoreError(
-      `${what} was written, but ${replicas} replicas were to confirm it within ${replicasTimeoutMs} ms, and ${how}: check the replicas, or lower the option replicas`,
+      `${what} was written, but ${replicas} replicas had to confirm it within ${replicasTimeoutMs} ms (${how}): check the replicas, or lower the replicas option`,
       { outcome: 'unknown' },
     )
   }
@@ -170,7 +169,7 @@ export class Server {
     const [major = 0, minor = 0] = (/redis_version:(\S+)/.exec(info)?.[1] ?? '').split('.').map(Number)
     if (major > 0 && (major < OLDEST[0] || (major === OLDEST[0] && minor < OLDEST[1]))) {
       throw new StoreError(
-        `this server is Redis ${major}.${minor}, and Holdfast needs ${OLDEST.join('.')} or newer: older ones have no ACL for channels, and what Holdfast promises was never tried on them`,
+        `this server is Redis ${major}.${minor}, but Holdfast needs ${OLDEST.join('.')} or newer: upgrade the server`,
         { outcome: 'none', permanent: true },
       )
     }

@@ -27,7 +27,7 @@ export interface RedisFenceOptions {
   readonly prefix?: string
   /**
    * After Redis has lost its data, a resource has no stored token to compare with. If this option is true, the fence
-   * then refuses a token that was issued before the dataset began. Default true. The check works only for tokens that
+   * then rejects a token that was issued before the dataset began. Default true. The check works only for tokens that
    * are timestamps. The tokens of etcd, NATS and Kubernetes are counters, so after a loss of data the fence admits any
    * of them.
    */
@@ -46,7 +46,7 @@ export interface FencedScript {
 export interface RedisFence {
   /**
    * Records the current time as the beginning of the dataset (the birth mark), unless a mark is already stored. The
-   * fence refuses tokens from before that time, so call `install` before the first lease is acquired, for instance
+   * fence rejects tokens from before that time, so call `install` before the first lease is acquired, for instance
    * whenever the application starts. In a Cluster, `install` sends a command for each of the 16,384 slots.
    */
   install(): Promise<void>
@@ -65,7 +65,7 @@ export interface RedisFence {
    */
   del(grant: Grant, keys: string | readonly string[], options?: AdmitOptions): Promise<number>
   /**
-   * Runs a script of the application if the grant is admitted, in the same atomic step. Returns the script's answer.
+   * Runs a script of the application if the grant is admitted, in the same atomic step. Returns the script's result.
    * Throws StaleTokenError as `set` does.
    */
   run(grant: Grant, script: FencedScript, options?: AdmitOptions): Promise<unknown>
@@ -172,7 +172,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   checkOptions(options, ['prefix', 'birthMark'])
   const { prefix = 'holdfast-fence:', birthMark = true } = options
   checkKey('prefix', prefix, 128)
-  if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must have no braces')
+  if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must not contain braces')
   checkBoolean('birthMark', birthMark)
   const server = new Server({ client, driver: driverOf(client), replicas: 0, replicasTimeoutMs: 0 })
   const scripts = new Map<string, Script>()
@@ -210,8 +210,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     checkGrant(grant)
     const resource = resourceOf(grant, admit)
     const { script, keys = [], args = [] } = fenced ?? {}
-    if (typeof script !== 'string')
-      throw new InvalidArgumentError('script', script, 'must be the text of a script, in Lua')
+    if (typeof script !== 'string') throw new InvalidArgumentError('script', script, 'must be a string of Lua code')
     checkList('keys', keys)
     for (const key of keys) {
       if (typeof key !== 'string' || key === '')
@@ -242,7 +241,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
       .finally(() => endCall(calls, call))
     const [admitted, answer] = reply as [unknown, unknown]
     if (answer instanceof Error) throw failure(answer, 'a fenced write', 2)
-    if (Number(admitted) === FOREIGN) throw foreignValueError(String(answer), 'Redis', 'give redisFence another prefix')
+    if (Number(admitted) === FOREIGN)
+      throw foreignValueError(String(answer), 'Redis', 'pass redisFence a different prefix')
     if (Number(admitted) === OLDER) throw olderThanDataset(resource, token, Number(answer))
     if (Number(admitted) !== 1) throw new StaleTokenError(resource, token, Number(answer))
     return answer ?? null
@@ -302,7 +302,7 @@ function olderThanDataset(resource: string, token: number, born: number): StaleT
   const error = new StaleTokenError(resource, token, born)
   error.message = `token ${token} is older than this dataset in Redis (${born}), and no fence for "${resource}" is stored: the data was lost, or install() was not called before the lease was acquired; acquire the lease again`
   if (token < CLOCK_TOKEN_MIN)
-    error.message = `token ${token} is a counter, and the birth mark that an older version of Holdfast stored in this Redis refuses counters: give redisFence the option birthMark: false`
+    error.message = `token ${token} is a counter, and the birth mark that an older version of Holdfast stored in this Redis rejects counters: pass birthMark: false to redisFence`
   return error
 }
 

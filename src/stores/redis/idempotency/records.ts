@@ -21,7 +21,7 @@ export interface RedisRecordsOptions {
   readonly prefix?: string
   /** How many replicas have to confirm each claim and each result (WAIT). Default 0. */
   readonly replicas?: number
-  /** How long the replicas may take, in ms. Default 1,000. */
+  /** How long to wait for the replicas, in ms. Default 1,000. */
   readonly replicasTimeoutMs?: number
 }
 
@@ -85,7 +85,7 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
     return batcher.run(call, prefix + key, args).then((reply) => {
       if (!isForeign(reply)) return read(reply)
       throw new StoreError(
-        `"${prefix}${key}" has a value in Redis that Holdfast did not write, and leaves alone: give redisRecords another prefix, or remove it`,
+        `"${prefix}${key}" has a value in Redis that Holdfast did not write: pass redisRecords a different prefix, or delete the value`,
         { outcome: 'none' },
       )
     })

@@ -44,7 +44,7 @@ export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome 
   const outcome = readRelease(reply, grant)
   if (outcome.is === 'released' || outcome.reason === 'revoked') return outcome
   throw new StoreError(
-    'the connection to Redis broke during a release, which was sent again: whether the first one released the lease, or it was lost before, is unknown',
+    'the connection to Redis was lost during a release; whether the lease was released or had already been lost is unknown. It is no longer held, so no retry is needed',
     { outcome: 'unknown' },
   )
 }
@@ -95,6 +95,6 @@ export function checkNotForeign(reply: unknown, key: string): void {
 
 const foreign = (key: string, type: unknown) =>
   new StoreError(
-    `"${key}" has a value in Redis that Holdfast did not write (a ${String(type)}), and leaves alone: give redisStore another prefix, or remove it`,
+    `"${key}" has a value in Redis that Holdfast did not write (a ${String(type)}): pass redisStore a different prefix, or delete the value`,
     { outcome: 'none', permanent: true },
   )

@@ -22,17 +22,20 @@ import { watchesOf } from './watch.js'
 
 /** Options of `redisStore`. */
 export interface RedisStoreOptions {
-  /** The prefix of the keys in Redis. Default `holdfast:`. In a Cluster, a part in braces puts all into one slot. */
+  /**
+   * The prefix of the keys in Redis. Default `holdfast:`. In a Cluster, a hash tag such as `{billing}:` puts all keys
+   * in one slot.
+   */
   readonly prefix?: string
-  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 5 minutes. */
+  /** How long a free key is kept, in ms. Its tokens keep increasing afterwards. Default: 5 minutes. */
   readonly retentionMs?: number
-  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is two ttls of the key. */
+  /** How long a withdrawn claim is remembered, in ms. Default 60,000. The minimum is twice the key's TTL. */
   readonly endedRetentionMs?: number
   /** How many replicas have to confirm each grant and each renewal (WAIT). Default 0. */
   readonly replicas?: number
-  /** How long the replicas may take, in ms. Default 1,000. */
+  /** How long to wait for the replicas, in ms. Default 1,000. */
   readonly replicasTimeoutMs?: number
-  /** The clock for the timers of wake-ups. Default: this machine's. */
+  /** The clock for the timers of wake-ups. Default: the system clock. */
   readonly clock?: Clock
   /** The source of jitter and ids. Default: the platform's generator. */
   readonly random?: Random
@@ -44,17 +47,17 @@ export interface RedisStore extends LeaseStore {
   readonly prefix: string
   /**
    * Deletes the records of free keys that were last used more than `olderThanMs` ago, and returns their number.
-   * Default: the retention, after which Redis deletes them by itself.
+   * Default: `retentionMs`, after which they expire anyway.
    */
   prune(options?: { olderThanMs?: number }): Promise<number>
   /**
-   * The replication id, which a primary shares with its replicas. In a Cluster, the id of one primary. If INFO lacks
+   * The replication id, which a primary shares with its replicas. In a Cluster, the id of one primary. If INFO omits
    * it, the fallbacks are the server's run id, then a random id of this store.
    */
   serverId(): Promise<string>
   /** The uptime of the server in ms; in a Cluster, the shortest one. A failover does not reset it. */
   keptForMs(): Promise<number>
-  /** Yields when the key may be free for this claim. The server pushes these wake-ups (G8). */
+  /** Yields when the key may be free for this claim. The server pushes these wake-ups. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
 }
 

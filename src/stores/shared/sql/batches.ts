@@ -97,7 +97,7 @@ async function retryLocked<Reply>(
     const leftMs = endMonoMs - clock.monoMs()
     if (leftMs <= reservedMs) {
       throw new StoreError(
-        `${label} was not done: another transaction has kept the row of this key locked: see ${seeLocks}`,
+        `${label} timed out, because another transaction has kept the row of this key locked: see ${seeLocks}`,
         { outcome: 'none' },
       )
     }

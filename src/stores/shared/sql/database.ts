@@ -215,4 +215,4 @@ const NOT_INSTALLED = new Error('the tables were never installed')
 
 /** The error is transient: the tables exist, so the next call succeeds. */
 const installedTooLate = ({ label }: Call, cause: unknown): StoreError =>
-  new StoreError(`${label} was not done in time: its tables had to be created first`, { outcome: 'none', cause })
+  new StoreError(`${label} timed out while its tables were being created: try again`, { outcome: 'none', cause })

@@ -6,13 +6,13 @@ import type { StoreCapabilities } from '../../../protocol/contract.js'
 
 export interface SqlStoreOptions {
   /**
-   * How long the row of a free key is kept, in ms. The key's tokens keep rising after the row is deleted. Default: 24
-   * hours.
+   * How long the row of a free key is kept, in ms. The key's tokens keep increasing after the row is deleted. Default:
+   * 24 hours.
    */
   readonly retentionMs?: number
   /**
-   * How long a withdrawn claim is remembered, in ms, to refuse an acquire that arrives late. If twice the ttl is
-   * longer, the store uses that time instead. Default: 60,000.
+   * How long a withdrawn claim is remembered, in ms, so that an acquire that arrives late is refused. The minimum is
+   * twice the key's TTL. Default: 60,000.
    */
   readonly endedRetentionMs?: number
   /** For timeouts and background work. Default: the system clock. */

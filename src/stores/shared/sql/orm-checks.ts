@@ -5,7 +5,7 @@ import { type Engine, type Orm, ormOf } from './orms.js'
 
 /** The advice for an object that looks like a transaction, but runs each statement in a different one. */
 export const ONE_TRANSACTION =
-  'If a wrapper or an extension opens a transaction for each statement, as for row-level security, pass the tx of the client without it, and set the tenant in that transaction'
+  'If a wrapper or an extension opens a transaction for each statement, as for row-level security, pass a tx of the unwrapped client, and set the tenant in that transaction'
 
 /** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
 export function outsideOrmTransaction(orm: Orm, tx: unknown): InvalidArgumentError {
@@ -35,7 +35,8 @@ export function refuseOrmAsPool(option: string, value: unknown, engine: Engine):
   const orm = ormOf(value)
   if (orm === undefined) return
   const shared = engine === 'sqlite' ? undefined : orm.pool?.[engine]
-  const expected = engine === 'sqlite' ? 'must name a file for Holdfast' : 'must be a pool of the driver'
+  const expected =
+    engine === 'sqlite' ? 'must be the path of a separate file for Holdfast' : 'must be a pool of the driver'
   const line = shared === undefined ? NEW_CLIENT[engine] : `${shared}, or ${NEW_CLIENT[engine]}`
   throw new InvalidArgumentError(option, value, `${expected}, not ${orm.name}: pass ${line}`)
 }

@@ -43,8 +43,10 @@ export const NO_PRIMARY_KEY =
   'a table has no primary key, as during the restore of a backup. If no restore is running, run `holdfast doctor`'
 
 /** The error is transient: the call succeeds after the restore. */
-export const restoringError = ({ name }: Pick<Schema, 'name'>, reason = 'a backup is being restored'): StoreError =>
-  new StoreError(`cannot use ${name} yet: ${reason}`, { outcome: 'none' })
+export const restoringError = (
+  { name }: Pick<Schema, 'name'>,
+  reason = 'a backup is being restored; try again when the restore has finished',
+): StoreError => new StoreError(`cannot use ${name} yet: ${reason}`, { outcome: 'none' })
 
 export const repairTrouble = ({ name, loss }: Pick<Schema, 'name' | 'loss'>, missing: readonly string[]): Trouble => ({
   code: 'HOLDFAST_TABLES_REPAIRED',
@@ -67,7 +69,7 @@ export function missingTablesError(
   cause?: unknown,
 ): StoreError {
   const advice = `run the SQL that \`${command}\` prints${api === undefined ? '' : `, or that of ${api}`}`
-  return new StoreError(`cannot use ${name}: something is missing or was emptied: ${advice}`, {
+  return new StoreError(`cannot use ${name}: a table or routine is missing, or a table was emptied; ${advice}`, {
     outcome: 'none',
     permanent: true,
     // As in every StoreError, the cause is the error of the client library.

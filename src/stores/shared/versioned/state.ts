@@ -7,7 +7,15 @@ import type { Heartbeats } from './heartbeats.js'
 /** A record keeps at most this many withdrawn claims, so that it stays small. */
 const ENDED_MAX = 64
 
-/** The state of a key as this process sees it. */
+/**
+ * Returns the state of a key as this process sees it.
+ *
+ * `beat` is an opaque value that changes with every grant and renewal. The lease expires one TTL after this process
+ * first saw the current value.
+ *
+ * `keptUntilMs` is set only by a final renewal, which keeps the key locked for the rest of `minHoldMs`. It is the
+ * wall-clock time at which the key becomes free, so a new process need not wait a full TTL.
+ */
 export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbeats, at: Instants): KeyState {
   if (read === null) return unknownKey()
   const { record, beat } = read
@@ -35,10 +43,9 @@ export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbe
 }
 
 /**
- * Returns the record to store for a state. Waiters restart their countdown of the record's ttl at each grant or
- * renewal. So a grant or renewal stores the lease's remaining time as the ttl. For example, a lease with 20 s left is
- * renewed with a ttl of 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored
- * ttl.
+ * Returns the record to store for a state. Waiters restart their countdown of the record's TTL at each grant or
+ * renewal, so those writes store the lease's remaining time as the TTL. For example, a lease with 20 s left is renewed
+ * with a TTL of 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored TTL.
  */
 export function recordOf(
   state: KeyState,

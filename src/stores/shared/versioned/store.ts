@@ -146,7 +146,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       // aborts this call. The holder then finishes early, and shortens its lease to end with `minHoldMs`. A late write
       // from this call could extend the lease again.
       if (!isCached && call?.signal?.aborted === true)
-        return failed(new StoreError(`"${key}" was not written: the caller has stopped waiting`, { outcome: 'none' }))
+        return failed(new StoreError(`"${key}" was not written: the call was aborted`, { outcome: 'none' }))
       const kind = kindOf(answer, before, state)
       const next = recordOf(state, read?.record, kind, at)
       let written: Read | NotYet<Read> | undefined
@@ -161,7 +161,8 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       }
       if (written instanceof NotYet) {
         const now = stateNow(key, remember(key, written.read))
-        if (tooEarly === undefined) throw new StoreError(`"${key}" cannot be written yet`, { outcome: 'none' })
+        if (tooEarly === undefined)
+          throw new StoreError(`"${key}" cannot be written yet: try again in a second`, { outcome: 'none' })
         return { answer: tooEarly(written.leftMs, now), token: now.token }
       }
       if (written !== undefined) {
@@ -171,7 +172,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       cache.delete(key)
       if (attempt >= TRIES || isOver())
         return failed(
-          new StoreError(`${attempt} times others wrote "${key}" at the same moment: try again later`, {
+          new StoreError(`"${key}" was changed concurrently by other clients ${attempt} times: try again later`, {
             outcome: 'none',
           }),
         )

@@ -52,7 +52,7 @@ export async function* wakeUps<Read>(parts: WatchParts<Read>): AsyncGenerator<vo
 
   async function listen(): Promise<never> {
     for await (const record of records(ending.signal)) onRecord(record === undefined ? await read() : record)
-    throw new Error('the watch has ended by itself')
+    throw new Error('the watch was closed unexpectedly: if this recurs, check the server and any proxy')
   }
 
   listen().catch((error) => watcher.fail(error)) // A watcher that has ended ignores the error.

@@ -14,11 +14,7 @@ export type SqliteTransactionDatabase = Omit<SqliteDatabase, 'close'>
 /** Quotes an SQL identifier. */
 export function identifier(option: string, name: unknown): string {
   if (typeof name !== 'string' || name === '' || name.includes('\0') || /^sqlite_/i.test(name)) {
-    throw new InvalidArgumentError(
-      option,
-      name,
-      'must be a name that SQLite accepts: not empty, not starting with sqlite_',
-    )
+    throw new InvalidArgumentError(option, name, 'must be a valid SQLite name: not empty, not starting with sqlite_')
   }
   return `"${name.replaceAll('"', '""')}"`
 }
@@ -40,7 +36,7 @@ function inTransaction(db: SqliteTransactionDatabase): boolean {
 /** Throws InvalidArgumentError outside a transaction. `what` names the operation in the error message. */
 export function checkInTransaction(db: SqliteTransactionDatabase, what: string): void {
   if (!inTransaction(db)) {
-    const expected = `must be inside a transaction, so that ${what} and your writes are one step (and a body without await: the transaction of a synchronous driver ends at the first)`
+    const expected = `must be inside a transaction, so that ${what} and your writes commit together (a synchronous driver ends its transaction at the first await)`
     throw new InvalidArgumentError('db', db, expected)
   }
   warnOfLostWrites(db)

@@ -65,7 +65,7 @@ function builtInDriver(): unknown {
   throw new InvalidArgumentError(
     'Database',
     undefined,
-    'is needed, since this version of Node has no SQLite of its own (22.13 has): install @photostructure/sqlite, and give its DatabaseSync',
+    'is required, because Node has no built-in SQLite before 22.13: install @photostructure/sqlite, and pass its DatabaseSync',
   )
 }
 

@@ -67,18 +67,18 @@ export const isOutOfRange = (error: unknown): boolean =>
   error instanceof RangeError && (error as { code?: unknown }).code === 'ERR_OUT_OF_RANGE'
 
 const ADVICE: Record<Code, (path: string) => string> = {
-  BUSY: (path) => `another process has the lock of ${path}: try again`,
-  LOCKED: (path) => `another process has the lock of ${path}: try again`,
+  BUSY: (path) => `another process has locked ${path}: try again`,
+  LOCKED: (path) => `another process has locked ${path}: try again`,
   READONLY: (path) =>
     `${path} cannot be written: let this user write the file and its directory (SQLite keeps ${path}-wal and ${path}-shm beside it)`,
   IOERR: (path) => `reading or writing ${path} failed: check the disk, and that the file is on a local file system`,
   CORRUPT: (path) =>
-    `${path} is damaged: stop all its processes, move it away with its -wal and -shm files, and start again; tokens go on rising`,
-  FULL: (path) => `no space is left for ${path}: free some; nothing was written`,
+    `${path} is damaged: stop all processes that use it, move it away with its -wal and -shm files, and restart them; tokens will keep increasing`,
+  FULL: (path) => `no space is left for ${path}, so nothing was written: free some disk space`,
   CANTOPEN: (path) =>
     `${path} cannot be opened: check that its directory exists and that this user may read and write the file and its directory`,
-  NOTADB: (path) => `${path} is not an SQLite database: give the leases a file of their own`,
-  OTHER: (path) => `SQLite refused a command on ${path}`,
+  NOTADB: (path) => `${path} is not an SQLite database: use a separate file for Holdfast`,
+  OTHER: (path) => `SQLite rejected a command on ${path}: check the file with \`holdfast doctor\``,
 }
 
 /** Wraps an error of the driver. A HoldfastError is returned unchanged. */

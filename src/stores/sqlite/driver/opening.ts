@@ -44,7 +44,7 @@ function checkPath(path: unknown): string {
     throw new InvalidArgumentError(
       'path',
       path,
-      'must be the path of a file: for leases in memory use memoryStore of holdfast/memory',
+      'must be the path of a file: for leases in memory, use memoryStore from holdfast/memory',
     )
   }
   const absolute = resolve(path)
@@ -53,7 +53,7 @@ function checkPath(path: unknown): string {
     throw new InvalidArgumentError(
       'path',
       path,
-      'must lie in a directory that exists: make it first, with mkdirSync(dirname(path), { recursive: true })',
+      'must be in a directory that exists: create it with mkdirSync(dirname(path), { recursive: true })',
     )
   }
   return absolute

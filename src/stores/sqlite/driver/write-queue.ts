@@ -365,15 +365,18 @@ export class WriteQueue {
 const EMPTY: readonly Job[] = []
 
 const closed = (path: string) =>
-  new StoreError(`the store of ${path} is closed`, { outcome: 'none', cause: new ClosedError('this store is closed') })
+  new StoreError(`the store of ${path} is closed: create a new one, or close it after its last use`, {
+    outcome: 'none',
+    cause: new ClosedError('this store is closed'),
+  })
 
 const aborted = (signal: AbortSignal | undefined) =>
-  new StoreError('given up by its caller before it was sent', { outcome: 'none', cause: signal?.reason })
+  new StoreError('the call was aborted before it was sent', { outcome: 'none', cause: signal?.reason })
 
 function timedOut(path: string, waitedMs: number, busy: unknown): StoreError {
   const why =
     busy === undefined
-      ? 'this process was busy with other work'
+      ? 'this process was busy with other work: look for code that blocks the event loop'
       : 'another process holds its write lock: look for a transaction that stays open'
   return new StoreError(`${path} could not be written for ${Math.round(waitedMs)} ms: ${why}`, {
     outcome: 'none',

@@ -20,7 +20,7 @@ import { checkOrmTransaction, lacksTable, runSteps, type Steps, type Synchronous
 /** The application's connection, of any supported driver. */
 export type SqliteFenceDatabase = SqliteTransactionDatabase
 
-const NO_FENCE = 'the table of the fence is missing: run fence.install(db) once, when the application starts'
+const NO_FENCE = 'the fence table is missing: call fence.install(db) at startup'
 
 /** The options of `sqliteFence`. */
 export interface SqliteFenceOptions {
@@ -46,8 +46,8 @@ export interface SqliteFencePredicate {
   readonly value: number
   /**
    * Interprets the result of the UPDATE. `changes` is its number of changed rows. `read` returns the row's fence
-   * column, or undefined if the row is missing. Throws StaleTokenError if the row has a higher token (G7). The result
-   * `not matched` means that another condition of the WHERE clause was false.
+   * column, or undefined if the row is missing. Throws StaleTokenError if the row has a higher token. The result `not
+   * matched` means that another condition of the WHERE clause was false.
    */
   verify(
     changes: number | bigint,
@@ -67,8 +67,8 @@ export interface SqliteFence {
   /**
    * Begins a transaction, admits the grant, runs `work` and commits. If a later holder has written, rolls back and
    * throws StaleTokenError. If `work` throws, rolls back and rethrows. `work` must not return a promise, because the
-   * transaction would end before the promise settles. Creates the fence's table if it is missing. Give several grants
-   * as a list.
+   * transaction would end before the promise settles. Creates the fence's table if it is missing. Pass a list to check
+   * several grants.
    */
   transaction<Database extends SqliteFenceDatabase, Result = undefined>(
     db: Database,
@@ -77,8 +77,8 @@ export interface SqliteFence {
   ): Result
   /**
    * Admits the grant's writes for the rest of this transaction. Throws StaleTokenError if the fence has admitted a
-   * higher token, or the same token of another claim (G7). The caller must then roll back. Throws InvalidArgumentError
-   * outside a transaction, and for an invalid grant. Give several grants as a list.
+   * higher token, or the same token with another claim. The caller must then roll back. Throws InvalidArgumentError
+   * outside a transaction, and for an invalid grant. Pass a list to check several grants.
    */
   admit(db: SqliteFenceDatabase, grant: Grant | readonly Grant[], options?: AdmitOptions): void
   /**
@@ -86,14 +86,14 @@ export interface SqliteFence {
    * `verify`.
    */
   statement(grant: Grant, options?: AdmitOptions): SqliteFenceStatement
-  /** Checks the rows of `statement`, and throws StaleTokenError if the grant was refused (G7). */
+  /** Checks the rows of `statement`, and throws StaleTokenError if the token is stale. */
   verify(rows: readonly unknown[]): void
   /**
    * Returns the check as parts of an UPDATE of your own row. The row stores the token in a column, but does not store
-   * the claim. So if two different claims have the same token, this check admits both.
+   * the claim, so two claims with the same token would both be admitted.
    */
   predicate(grant: Grant, options?: { readonly column?: string }): SqliteFencePredicate
-  /** The SQL of a trigger that refuses every UPDATE of `table` that lowers its fence column. */
+  /** The SQL of a trigger that rejects every UPDATE of `table` that lowers its fence column. */
   trigger(options: { readonly table: string; readonly column?: string }): string
 }
 
@@ -104,7 +104,7 @@ export interface SqliteOrmFence extends SqliteFence {
   /** Creates the fence's table through an asynchronous ORM. */
   install(db: OrmObject): Promise<void>
   /**
-   * Admits the grant's writes for the rest of this transaction, or throws StaleTokenError (G7). If `db` is a driver's
+   * Admits the grant's writes for the rest of this transaction, or throws StaleTokenError. If `db` is a driver's
    * connection, `admit` creates the fence's table when it is missing. If you use Drizzle, call `install` at startup.
    */
   admit(db: SqliteFenceDatabase | SynchronousDrizzle, grant: Grant | readonly Grant[], options?: AdmitOptions): void
@@ -113,7 +113,7 @@ export interface SqliteOrmFence extends SqliteFence {
 }
 
 /**
- * A fence for the database that the application writes.
+ * Creates a fence that rejects a stale holder's writes to your SQLite database.
  *
  * @example
  * ```ts
@@ -218,7 +218,11 @@ RETURNING resource, token AS admitted, ? AS asked, token = ? AND claim = ? AS ok
         for (const one of grants) admit(db, one)
         const result = work?.(db) as Result
         if (typeof (result as PromiseLike<unknown> | undefined)?.then === 'function') {
-          throw new InvalidArgumentError('work', work, 'must not return a promise: the transaction would end before it')
+          throw new InvalidArgumentError(
+            'work',
+            work,
+            'must not return a promise: the transaction would end before the promise settles',
+          )
         }
         db.exec('COMMIT')
         return result

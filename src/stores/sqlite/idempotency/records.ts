@@ -33,7 +33,7 @@ export interface SqliteRecordsOptions {
    * machine crashes.
    */
   synchronous?: 'normal' | 'full'
-  /** The clocks and timers. Default: this machine's. */
+  /** The clock for expiry and timeouts. Default: the system clock. */
   clock?: Clock
 }
 

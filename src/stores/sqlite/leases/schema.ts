@@ -71,7 +71,7 @@ const HAS_RECORDS = "FROM holdfast_meta WHERE name = 'has_records'"
 /** The consequence of losing each table. */
 const LOSSES: Readonly<Record<string, string>> = {
   holdfast_lease: 'Holders lose their leases at their next renewal',
-  holdfast_file: "Tokens of deleted keys rise only by this machine's clock",
+  holdfast_file: 'Tokens of deleted keys keep increasing unless the system clock steps back',
   holdfast_record: 'A repeated `once` runs its function again',
 }
 
@@ -107,7 +107,7 @@ export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'norm
   db.exec('PRAGMA journal_mode = WAL')
   if (pragma(db, 'journal_mode') !== 'wal') {
     throw new StoreError(
-      `${path} cannot have a write-ahead log: put it on a local file system that supports shared memory`,
+      `${path} cannot use a write-ahead log: put it on a local file system that supports shared memory`,
       { outcome: 'none' },
     )
   }
@@ -140,12 +140,12 @@ function checkIdentity({ applicationId, version, tables }: Identity, path: strin
     throw new InvalidArgumentError(
       'path',
       path,
-      'must be a file of its own: this one is the database of another application, whose transactions would block the leases',
+      'must be a separate file, not an application database, whose transactions would block the leases',
     )
   }
   if (typeof version === 'number' && version <= FORMAT_VERSION) return
   throw new StoreError(
-    `${path} has format ${version}, newer than the ${FORMAT_VERSION} of this Holdfast: update Holdfast here, or use another file`,
+    `${path} has format ${version}, but this version of Holdfast supports only ${FORMAT_VERSION}: upgrade Holdfast, or use another file`,
     { outcome: 'none' },
   )
 }

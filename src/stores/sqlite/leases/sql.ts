@@ -137,18 +137,15 @@ const EMPTY: readonly never[] = []
 
 /** The error for a row with a number beyond 2^53 - 1, which JavaScript would round. */
 export const unsafeInteger = (cause?: unknown): StoreError =>
-  new StoreError(
-    'the row of this key has a number beyond 2^53 - 1, which would be rounded: this key can be granted no more',
-    { outcome: 'none', cause },
-  )
+  new StoreError('the row of this key has a number above 2^53 - 1: use a different key', { outcome: 'none', cause })
 
 function parse<Value>(text: string): Value {
   try {
     return JSON.parse(text) as Value
   } catch (cause) {
-    throw new StoreError(
-      'the row of this key does not hold JSON where it must: delete the row from the table holdfast_lease',
-      { outcome: 'none', cause },
-    )
+    throw new StoreError('the row of this key contains invalid JSON: delete the row from the table holdfast_lease', {
+      outcome: 'none',
+      cause,
+    })
   }
 }

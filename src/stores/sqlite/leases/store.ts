@@ -36,11 +36,14 @@ import { watchesOf } from './watch.js'
 
 /** The options of `sqliteStore`. */
 export interface SqliteStoreOptions {
-  /** The file, which is created if it is missing. Its directory must exist. It cannot be the application's database. */
+  /**
+   * The path of the lease file, which must be separate from your application's database. The file is created if it is
+   * missing, but its directory must exist.
+   */
   path: string
   /**
-   * The class of a driver: `DatabaseSync` of node:sqlite or @photostructure/sqlite, the default export of
-   * better-sqlite3 or libsql. Default: that of node:sqlite, which Node 22.13 and newer have.
+   * The class of a driver: `DatabaseSync` of node:sqlite or @photostructure/sqlite, or the default export of
+   * better-sqlite3 or libsql. Default: node:sqlite (Node 22.13 or newer).
    */
   Database?: SqliteDatabaseClass | undefined
   /**
@@ -48,13 +51,13 @@ export interface SqliteStoreOptions {
    * same machine, so the crash stops them too. With `full`, each write is synced to disk before the call returns.
    */
   synchronous?: 'normal' | 'full'
-  /** The clocks and timers. Default: this machine's. */
+  /** The clock for expiry and timeouts. Default: the system clock. */
   clock?: Clock
-  /** After how many ms a free key is forgotten. Its tokens keep rising. Default: 24 hours. */
+  /** How long a free key is kept, in ms. Its tokens keep increasing afterwards. Default: 24 hours. */
   retentionMs?: number
   /**
    * How long a withdrawn claim is remembered, in ms. Default 60,000. A claim is always remembered for at least twice
-   * the key's ttl.
+   * the key's TTL.
    */
   endedRetentionMs?: number
 }
@@ -64,8 +67,8 @@ export interface SqliteStore extends LeaseStore {
   /** The file, as an absolute path. */
   readonly path: string
   /**
-   * Forgets free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
-   * number. Their tokens keep rising (G2).
+   * Deletes free keys that were last used more than `olderThanMs` ago (default: `retentionMs`), and returns their
+   * number. Their tokens keep increasing.
    */
   prune(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
   /** Identifies the file by its inode, so that a quorum notices two paths to the same file. */

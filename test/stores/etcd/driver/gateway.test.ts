@@ -88,12 +88,8 @@ describe('the JSON gateway of etcd', () => {
   })
 
   it.concurrent.each<[string, () => Partial<EtcdStoreOptions>, RegExp]>([
-    ['is switched off', () => ({ endpoints: [withoutGateway.url] }), /switched off \(--enable-grpc-gateway=false\)/],
-    [
-      'is below another path',
-      () => ({ endpoints: [proxy.url] }),
-      /below a path of a proxy, which `endpoints` must name/,
-    ],
+    ['is switched off', () => ({ endpoints: [withoutGateway.url] }), /set --enable-grpc-gateway/],
+    ['is below another path', () => ({ endpoints: [proxy.url] }), /behind a proxy, include the path in `endpoints`/],
     [
       'cannot connect to etcd',
       () => ({ endpoints: [broken.url], fetch }),

@@ -39,9 +39,9 @@ describe('etcd with authentication', () => {
   })
 
   const troubles: readonly (readonly [string, () => Partial<EtcdStoreOptions>, RegExp])[] = [
-    ['no user', () => ({}), /user name or password are missing/],
-    ['a wrong password', () => ({ user: 'app', password: 'wrong' }), /user name or password are missing or wrong/],
-    ['no right', () => ({ user: 'app', password: 'p', prefix: 'other/' }), /readwrite on the prefix/],
+    ['no user', () => ({}), /user name or password is missing/],
+    ['a wrong password', () => ({ user: 'app', password: 'wrong' }), /user name or password is missing or wrong/],
+    ['no right', () => ({ user: 'app', password: 'p', prefix: 'other/' }), /readwrite on the key prefix/],
   ]
 
   it.each(troubles)('%s ends a wait and a watch at once with a permanent error', async (_, more, advice) => {

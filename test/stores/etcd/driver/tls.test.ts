@@ -75,9 +75,9 @@ describe('etcd with client certificates', () => {
     await client.close()
 
     for (const [options, advice] of [
-      [{ fetch, ...user }, /refuses client certificates that have a Common Name: use one without/],
-      [{ fetch }, /refuses client certificates that have a Common Name.*give `user` and `password`/],
-      [{ fetch: nameless }, /give `user` and `password`, also beside a client certificate/],
+      [{ fetch, ...user }, /rejects client certificates that have a Common Name: use one without/],
+      [{ fetch }, /rejects client certificates that have a Common Name.*pass `user` and `password`/],
+      [{ fetch: nameless }, /pass `user` and `password`, even if you use a client certificate/],
     ] as const) {
       const refused = open(options)
       await expect(refused.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({

@@ -75,7 +75,7 @@ describe('etcdFence', () => {
       await expect(fence.transaction(grant(1), none as never)).rejects.toMatchObject({ option: 'txn' })
     }
     for (const none of [undefined, null, {}, { succeeded: true }, { error: 'etcdserver: no leader', code: 14 }])
-      expect(() => fence.verify(grant(1), none)).toThrow(/^answer must be what etcd answers/)
+      expect(() => fence.verify(grant(1), none)).toThrow(/^answer must be the parsed JSON response/)
     // A transaction without writes is valid, and is admitted.
     const answer = await post(server.url, '/v3/kv/txn', fence.statement(grant(1), {}, { resource: 'empty' }))
     expect(fence.verify(grant(1), answer, { resource: 'empty' })).toEqual({ succeeded: true, responses: [] })

@@ -208,7 +208,7 @@ describe('etcd behind a proxy', () => {
     const key = fresh()
     await store.acquire(request(key, 'a', { shares: true }))
     isPage = true
-    const reported = { code: 'STORE_ERROR', outcome: 'unknown', message: expect.stringMatching(/no JSON.*Log in/) }
+    const reported = { code: 'STORE_ERROR', outcome: 'unknown', message: expect.stringMatching(/not JSON.*Log in/) }
     const others = [fresh(), fresh()]
     const together = others.map((one) => failed(store.acquire(request(one, 'a', { shares: true }))))
     for (const error of await Promise.all(together)) expect(error).toMatchObject(reported)

@@ -121,7 +121,7 @@ describe('an acquire', () => {
     const { store, on } = open()
     const shortened = spoilt((answer) => ({ ...answer, TTL: '1' }))
     on('/lease/grant', shortened)
-    const message = expect.stringContaining('etcd granted no lease of')
+    const message = expect.stringContaining('etcd did not grant a lease of')
     await expect(store.acquire(fresh())).rejects.toMatchObject({ outcome: 'none', message })
   })
 
@@ -145,7 +145,7 @@ describe('an acquire', () => {
     const emptied = spoilt(({ header }) => ({ header }))
     on('/kv/txn', emptied)
     const results = await Promise.allSettled([1, 2].map(() => store.acquire(fresh({ shares: true }))))
-    const reason = { outcome: 'unknown', message: 'etcd left out the answer to an acquire' }
+    const reason = { outcome: 'unknown', message: expect.stringContaining('has no result for an acquire') }
     expect(results).toMatchObject([{ reason }, { reason }])
   })
 
@@ -166,7 +166,7 @@ describe('an acquire', () => {
 describe('a renewal', () => {
   it.each([
     ['an error', '{"error":{"message":"etcdserver: no leader"}}', 'no leader'],
-    ['nothing', '', 'leaves out the answers to keep-alives'],
+    ['nothing', '', 'did not respond to every keep-alive'],
   ])('fails if its keep-alives are answered with %s', async (_, text, message) => {
     const { store, on } = open()
     const lease = fresh()
@@ -272,7 +272,7 @@ it('a watch that is refused for a missing permission fails with that reason', as
   on('/watch', async () => Response.json({ error: 'etcdserver: permission denied', code: 7 }, { status: 403 }))
   const watch = store.watch(lease.key, { claim: 'b', signal: new AbortController().signal })
   await expect(watch[Symbol.asyncIterator]().next()).rejects.toThrow(
-    /refused a watch.*\(etcdserver: permission denied\)/,
+    /rejected a watch.*\(etcdserver: permission denied\)/,
   )
 })
 
@@ -280,5 +280,5 @@ it('G2: a revision beyond 2^53 - 1 is not rounded to a token', async () => {
   const { store, on } = open()
   const huge = spoilt((answer) => ({ ...answer, header: { ...answer.header, revision: '9007199254740993' } }))
   on('/kv/txn', huge)
-  await expect(store.acquire(fresh())).rejects.toThrow('it cannot be a token')
+  await expect(store.acquire(fresh())).rejects.toThrow('exceeds the largest token')
 })

@@ -19,8 +19,16 @@ it.each([
 })
 
 it.each([
-  [409, '{"reason":"Conflict","message":"modified"}', 'others write it at the same moment (409 Conflict: modified)'],
-  [502, 'Bad Gateway'.padEnd(600, '.'), `the API server failed (502: ${'Bad Gateway'.padEnd(500, '.')})`],
+  [
+    409,
+    '{"reason":"Conflict","message":"modified"}',
+    'another client changed it concurrently: try again (409 Conflict: modified)',
+  ],
+  [
+    502,
+    'Bad Gateway'.padEnd(600, '.'),
+    `the API server failed: check its log (502: ${'Bad Gateway'.padEnd(500, '.')})`,
+  ],
 ])(
   'the error for status %i gives the reason, and at most 500 characters of a body that is not JSON',
   (code, body, text) => {

@@ -49,7 +49,7 @@ it.each(['get', 'create', 'update'] as const)(
     const refused = {
       code: 'STORE_ERROR',
       permanent: true,
-      message: expect.stringContaining(`right to ${verb} leases`),
+      message: expect.stringContaining(`permission to ${verb} leases`),
     }
     const first = client.acquire('k', { waitMs: Number.POSITIVE_INFINITY }).catch((error) => error)
     expect(await clock.advanceUntil(first, 20_000)).toMatchObject(refused)
@@ -65,6 +65,6 @@ it('a single attempt reports the refusal at once', async () => {
     .acquire('k', { waitMs: 0 })
     .catch((error) => error)
   expect(await clock.advanceUntil(asking, 100)).toMatchObject({
-    message: expect.stringContaining('right to get leases'),
+    message: expect.stringContaining('permission to get leases'),
   })
 })

@@ -260,7 +260,7 @@ it.concurrent(
 // 401 and 403 may pass, and end a wait later: refusals.test.ts
 const PERMANENT: readonly [code: number, reason: string, says: RegExp][] = [
   [413, 'RequestEntityTooLarge', /the Lease is too large/],
-  [422, 'Invalid', /finds the Lease invalid/],
+  [422, 'Invalid', /rejected the Lease as invalid/],
 ]
 it.concurrent.each(PERMANENT)(
   '%i ends a wait at once, with what is wrong; the naive one stands by in silence',
@@ -319,7 +319,7 @@ it.concurrent(
     await account.allow(['get'])
     const failed = await waitUntil('the report', () => events.find(({ type }) => type === 'renewal-failed'))
     expect(failed).toMatchObject({
-      cause: { message: expect.stringContaining('the right to update leases is missing') },
+      cause: { message: expect.stringContaining('the permission to update leases is missing') },
     })
     await account.allow(ROLE_VERBS)
     const from = events.length

@@ -70,10 +70,10 @@ describe('types', () => {
 
   it('an invalid API object or namespace is refused', () => {
     expect(() => kubernetesStore({} as never, { namespace: 'a' })).toThrow(/^api must be a CoordinationV1Api/)
-    expect(() => kubernetesStore(client.api, { namespace: 'A_b' })).toThrow(/^namespace must name/)
+    expect(() => kubernetesStore(client.api, { namespace: 'A_b' })).toThrow(/^namespace must be a namespace name/)
     for (const namespace of [undefined, '', 'A_b', 'a\nb'])
-      expect(() => kubernetesRole({ namespace } as never)).toThrow(/^namespace must name/)
-    expect(() => kubernetesRole({ namespace: 'a', name: 'b\nc' })).toThrow(/^name must name a Role/)
+      expect(() => kubernetesRole({ namespace } as never)).toThrow(/^namespace must be a namespace name/)
+    expect(() => kubernetesRole({ namespace: 'a', name: 'b\nc' })).toThrow(/^name must be a Role name/)
   })
 })
 
@@ -231,7 +231,7 @@ describe.concurrent('the object', () => {
     async (record) => {
       const [key, store] = [name(), open()]
       await jobs.createLease({ metadata: { name: key, annotations: { 'holdfast/record': record } } })
-      await expectPermanentError(store, key, /remove it by hand/)
+      await expectPermanentError(store, key, /remove the annotation/)
     },
   )
 
@@ -353,10 +353,10 @@ describe('answers of the API server', () => {
     const store = kubernetesStore(clientOf(server, reader.token).api, { namespace })
     const error = await store.acquire(ask(name())).catch((thrown) => thrown)
     expect(error).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
-    expect(error.message).toContain('the right to create leases is missing')
+    expect(error.message).toContain('the permission to create leases is missing')
     expect(error.message).toContain(kubernetesRole({ namespace }))
     await expect(kubernetesStore(clientOf(server, 'bad').api, { namespace }).inspect('a')).rejects.toThrow(
-      /does not know the credentials/,
+      /rejected the credentials/,
     )
     await expect(
       kubernetesStore(clientOf(server, server.adminToken).api, { namespace: 'nowhere' }).acquire(ask('a')),
@@ -512,7 +512,7 @@ describe('the watch', () => {
     await store.acquire(holder)
     const waiting = leases.acquire(holder.key, { waitMs: 30_000 })
     await waitUntil('the report', () => reported.length > 0)
-    expect(reported[0]).toContain('the right to watch leases is missing')
+    expect(reported[0]).toContain('the permission to watch leases is missing')
     expect(reported[0]).toContain('kind: Role')
     await store.release({ ...holder, token: 0 })
     await (await waiting).release()

@@ -15,5 +15,8 @@ it('closed records refuse a run, and say that it was not applied', async () => {
   const records = memoryRecords()
   await records.close()
   const run = once(records, { key: 'k', fingerprint: 'f' }, () => expect.unreachable())
-  await expect(run).rejects.toMatchObject({ message: 'these records are closed', outcome: 'none' })
+  await expect(run).rejects.toMatchObject({
+    message: expect.stringContaining('these records are closed'),
+    outcome: 'none',
+  })
 })

@@ -177,7 +177,9 @@ export function fenceCases(h: Harness): void {
       await expect(fence.admit(session, grant)).rejects.toThrow('with an open transaction')
     })
     await expect(fence.admit(h.db as never, grant)).rejects.toMatchObject({ option: 'session' })
-    await expect(inOwn((session) => mongodbFence(h.connect()).admit(session, grant))).rejects.toThrow('of the client')
+    await expect(inOwn((session) => mongodbFence(h.connect()).admit(session, grant))).rejects.toThrow(
+      'of the same client',
+    )
   })
 
   it('admit stores the token under `resource`', async () => {

@@ -83,7 +83,7 @@ describe('the MySQL driver', () => {
     await pool.query('CREATE TABLE abandoned (n INT)')
     await pool.query('START TRANSACTION')
     await pool.query('INSERT INTO abandoned VALUES (1)')
-    await expect(records.inspect('order')).rejects.toThrow(/released without commit or rollback/)
+    await expect(records.inspect('order')).rejects.toThrow(/returned to the pool with an open transaction/)
     expect(await once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')).toBe('paid')
     expect((await bench.shared.query<RowDataPacket[]>('SELECT * FROM abandoned'))[0]).toEqual([])
   })

@@ -62,7 +62,7 @@ it('a Prisma extension that opens a transaction for each statement is rejected, 
   await fence.install(bench.shared)
   for (const call of [fence.admit, fence.whileHeld]) {
     const calling = orm.transaction((tx) => call(tx, grantOf('tenant', 'a')))
-    await expect(calling).rejects.toThrow('pass the tx of the client without it')
+    await expect(calling).rejects.toThrow('pass a tx of the unwrapped client')
   }
 })
 

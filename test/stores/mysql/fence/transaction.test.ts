@@ -54,7 +54,7 @@ it('a write after a deadlock that the function caught is rolled back, because th
     await mysqlFence().transaction(bench.shared, grantOf(key, 'b', 2))
     await tx.query("INSERT INTO register VALUES (?, 'late')", [name])
   })
-  await expect(outcome).rejects.toThrow('had ended before its function returned')
+  await expect(outcome).rejects.toThrow('ended before its function returned')
   expect((await pool.query('SELECT value FROM register WHERE name = ?', [name]))[0]).toEqual([])
   expect((await pool.query('SELECT @@SESSION.autocommit AS autocommit'))[0]).toEqual([{ autocommit: 1 }])
 })

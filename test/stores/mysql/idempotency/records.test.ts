@@ -178,7 +178,7 @@ describe('mysql records', () => {
     const records = mysqlRecords(pool, { table: 'closed' })
     await records.close()
     const calls = [records.begin(asks()), records.finish(asks(), { is: 'returned', text: '1' }, 1), records.prune()]
-    const reason = { outcome: 'none', message: 'these records are closed' }
+    const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
 

@@ -54,7 +54,7 @@ describe('other users of the database', () => {
     expect(await reasonOf(bench.store({ table: 'orders' }).acquire(request('order:1', 'a')))).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
-      message: expect.stringMatching(/is not of Holdfast/),
+      message: expect.stringMatching(/was not created by Holdfast/),
     })
     expect((await bench.shared.query('SELECT * FROM orders'))[0]).toEqual([{ lease_key: 'order:1', value: 'mine' }])
   })

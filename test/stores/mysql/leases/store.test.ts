@@ -26,13 +26,13 @@ describe('arguments', () => {
     const callbackConnection = createConnection(at)
     const cluster = (await import('mysql2/promise')).createPoolCluster()
     const cases: [unknown, RegExp][] = [
-      [callbackConnection, /one connection/],
+      [callbackConnection, /a single connection/],
       [(await import('mysql2')).createPoolCluster(), /PoolCluster/],
-      [connection, /one connection/],
+      [connection, /a single connection/],
       [cluster, /PoolCluster/],
       [{ idleConnections() {}, activeConnections() {} }, /pool of the mariadb package: use mysql2/],
       [undefined, /must be a pool of mysql2:/],
-      [{}, /no pool of mysql2 within it/],
+      [{}, /does not wrap a mysql2 pool/],
       ['mysql://db', /must be a pool/],
     ]
     for (const [pool, message] of cases) {
@@ -52,9 +52,9 @@ describe('arguments', () => {
   it('invalid options are refused', () => {
     const pool = bench.pool()
     const wrong: [object, RegExp][] = [
-      [{ table: '' }, /table must be a name/],
-      [{ table: 'a\0b' }, /table must be a name/],
-      [{ table: '\u{1F600}' }, /table must be a name/],
+      [{ table: '' }, /table must be a valid MySQL name/],
+      [{ table: 'a\0b' }, /table must be a valid MySQL name/],
+      [{ table: '\u{1F600}' }, /table must be a valid MySQL name/],
       [{ table: 'x'.repeat(47) }, /at most 46/],
       [{ database: 'x '.repeat(10) }, /not ending in a space/],
       [{ retentionMs: -1 }, /retentionMs must be/],
@@ -166,7 +166,7 @@ describe('sessions', () => {
     const error = await reasonOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))
     expect(error).toMatchObject({
       outcome: 'none',
-      message: expect.stringMatching(/released without commit or rollback/),
+      message: expect.stringMatching(/returned to the pool with an open transaction/),
     })
     await pool.query('COMMIT')
     expect((await pool.query<RowDataPacket[]>('SELECT * FROM mine'))[0]).toHaveLength(1)
@@ -194,7 +194,11 @@ describe('tables and rights', () => {
   it('when creating the tables takes too long, the call rejects with a temporary error and the next one works', async () => {
     const store = bench.store({ table: fresh('late'), clock: lateClock() })
     const error = await reasonOf(store.acquire(request('k', 'a')))
-    expect(error).toMatchObject({ outcome: 'none', permanent: false, message: expect.stringMatching(/created first/) })
+    expect(error).toMatchObject({
+      outcome: 'none',
+      permanent: false,
+      message: expect.stringMatching(/were being created/),
+    })
     await granted(store, 'k', 'a')
   })
 

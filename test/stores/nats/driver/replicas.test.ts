@@ -10,7 +10,7 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { raceOverRevisions } from '../leases/revision-race.js'
 
 it.each([
-  [undefined, /has 3 replicas.*update all servers of the cluster to 2\.11/],
+  [undefined, /has 3 replicas.*upgrade all servers to 2\.11/],
   ['2.10.27', /has 3 replicas/],
   ['2.11.0', undefined],
   ['2.15.1', undefined],

@@ -147,7 +147,7 @@ it('a server that has lost its JetStream for a while is reported as such, never 
     expect((asked.reads + asked.writes - before) / waits.length).toBeLessThan(40)
     await expect(store.acquire({ key: 'not seen', claim: 'c', holder: 'h', ttlMs: TTL_MS })).rejects.toMatchObject({
       outcome: 'none',
-      message: expect.stringMatching(/JetStream does not answer/),
+      message: expect.stringMatching(/JetStream is not responding/),
     })
     const answers: boolean[] = []
     for (let turn = 0; turn < 50; turn++) answers.push(await naive.turn()) // as often as it is called, without backoff
@@ -180,7 +180,7 @@ it('a right that is missing ends a wait at once, with what is missing; the naive
       code: 'STORE_ERROR',
       outcome: 'none',
       permanent: true,
-      message: expect.stringMatching(/needs to publish/),
+      message: expect.stringMatching(/allow the user to publish/),
     })
     const naive = naiveElector(bucket, 'naive', TTL_MS)
     for (let turn = 0; turn < 5; turn++) expect(await naive.turn()).toBe(false) // It fails silently for ever.

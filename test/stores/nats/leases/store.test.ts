@@ -21,7 +21,7 @@ describe('on a server', () => {
   afterAll(() => bench?.stop())
 
   it.each([
-    ['age', { ttl: 60_000 }, /forgets entries after 60000 ms/],
+    ['age', { ttl: 60_000 }, /deletes entries after 60000 ms/],
     ['memory', { storage: 'memory' }, /in memory/],
     ['small', { maxValueSize: 512 }, /512 bytes/],
   ])('a bucket that would break a promise is refused at the first call: %s', async (name, options, message) => {
@@ -75,7 +75,7 @@ describe('on a server', () => {
     await store.acquire(ask('k'))
     const stored = JSON.parse(new TextDecoder().decode((await kv.get('k'))?.value))
     await kv.put('k', new TextEncoder().encode(JSON.stringify({ ...stored, token: 2 ** 53 })))
-    await expect(store.inspect('k')).rejects.toThrow('beyond 2^53 - 1')
+    await expect(store.inspect('k')).rejects.toThrow('exceeds 2^53 - 1')
   })
 
   it('a value that Holdfast did not write is left alone and reported', async () => {
@@ -190,8 +190,8 @@ describe('on a server', () => {
 })
 
 it.each([
-  [{ discard: 'old', max_bytes: 1_000_000 }, /throws its oldest entries away/],
-  [{ discard: 'old', max_msgs: 1_000 }, /throws its oldest entries away/],
+  [{ discard: 'old', max_bytes: 1_000_000 }, /discards its oldest entries/],
+  [{ discard: 'old', max_msgs: 1_000 }, /discards its oldest entries/],
   [{ discard: 'new', max_bytes: 1_000_000 }, undefined],
   [{ discard: 'old', max_bytes: -1, max_msgs: -1 }, undefined],
 ])('a bucket that forgets when it is full is refused: %j', (given, why) => {
@@ -250,7 +250,7 @@ it('a user who may not watch learns the needed permissions, and acquires by poll
     expect(reported[0]).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
-      message: expect.stringMatching(/^a watch in NATS failed: .*needs to publish/),
+      message: expect.stringMatching(/^a watch in NATS failed: .*allow the user to publish/),
     })
     await store.release({ ...held, token: 1 })
     await (await waiting).release()
@@ -278,7 +278,7 @@ it('a user who may not write learns the needed permissions, with the outcome non
       code: 'STORE_ERROR',
       outcome: 'none',
       permanent: true,
-      message: expect.stringMatching(/needs to publish/),
+      message: expect.stringMatching(/allow the user to publish/),
     })
   } finally {
     await all.close()

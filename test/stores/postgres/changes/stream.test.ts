@@ -19,7 +19,7 @@ describe('without wal_level = logical', () => {
   const bench = Bench.here()
 
   it('replication is refused, and the error names the setting', async () => {
-    await expect(install(bench)).rejects.toThrow('needs wal_level = logical, and the server has replica')
+    await expect(install(bench)).rejects.toThrow('needs wal_level = logical, but the server has replica')
   })
 })
 

@@ -165,7 +165,7 @@ describe('the connection that listens', () => {
     const left = new AbortController()
     const watch = store.watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next()
-    await expect(watch?.next()).rejects.toThrow(/hears nothing/)
+    await expect(watch?.next()).rejects.toThrow(/receives no notifications/)
     await store.close()
     await waitUntil('its connections are back', () => elsewhere.idleCount === elsewhere.totalCount)
   })

@@ -253,8 +253,8 @@ describe('a fence column in the application’s own table', () => {
     const session = await bench.session()
     for (const tx of [session, queryOnly(session)]) {
       for (const [step, advice] of [
-        [() => absent.admit(tx, grantOf('k', 'a')), /run fence\.install\(pool\)/],
-        [() => absent.whileHeld(tx, grantOf('k', 'a')), /as the option leases/],
+        [() => absent.admit(tx, grantOf('k', 'a')), /call fence\.install\(pool\)/],
+        [() => absent.whileHeld(tx, grantOf('k', 'a')), /set the `leases` option/],
       ] as const) {
         await session.query('begin')
         expect(await errorOf(step())).toMatchObject({ outcome: 'none', message: expect.stringMatching(advice) })
@@ -263,7 +263,7 @@ describe('a fence column in the application’s own table', () => {
     }
     await bench.server.sql('create table not_guarded (fence bigint)')
     const trigger = errorOf(bench.server.sql(absent.trigger({ table: 'not_guarded' })))
-    expect(await trigger).toMatchObject({ message: expect.stringMatching(/run fence\.install\(\)/) })
+    expect(await trigger).toMatchObject({ message: expect.stringMatching(/call fence\.install\(\)/) })
   })
 
   it('schema, table and column may have any name, and SQL in them is not executed', async () => {

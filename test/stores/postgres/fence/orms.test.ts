@@ -41,7 +41,7 @@ it('a Prisma extension that opens a transaction for each statement is rejected, 
     (tx: never) => onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, async () => 1),
   ]) {
     await expect(orm.transaction<unknown>((tx) => call(tx as never))).rejects.toThrow(
-      'pass the tx of the client without it',
+      'pass a tx of the unwrapped client',
     )
   }
 })

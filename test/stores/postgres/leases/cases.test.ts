@@ -70,7 +70,7 @@ describe('keys', () => {
     expect(await errorOf(bench.store({ table: 'orders' }).acquire(request('order:1', 'a')))).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
-      message: expect.stringMatching(/is not of Holdfast/),
+      message: expect.stringMatching(/was not created by Holdfast/),
     })
     expect(await bench.server.sql('select * from orders')).toEqual([{ key: 'order:1', value: 'mine' }])
   })

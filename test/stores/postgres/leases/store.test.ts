@@ -240,7 +240,11 @@ describe('tables and rights', () => {
   it('when creating the tables takes too long, the call rejects with a temporary error and the next one works', async () => {
     const store = bench.store({ table: fresh('late'), clock: lateClock() })
     const error = await errorOf(store.acquire(request('k', 'a')))
-    expect(error).toMatchObject({ outcome: 'none', permanent: false, message: expect.stringMatching(/created first/) })
+    expect(error).toMatchObject({
+      outcome: 'none',
+      permanent: false,
+      message: expect.stringMatching(/were being created/),
+    })
     await granted(store, 'k', 'a')
   })
 

@@ -189,7 +189,7 @@ describe('PgBouncer in transaction mode', () => {
     await granted(other, key, 'a')
     const lease = client.acquire(key, { waitMs: 60_000 })
     await waitUntil('the event', () => heard.length > 0)
-    expect(heard[0]).toMatchObject({ outcome: 'none', message: expect.stringMatching(/hears nothing/) })
+    expect(heard[0]).toMatchObject({ outcome: 'none', message: expect.stringMatching(/receives no notifications/) })
     await other.release(grantOf(key, 'a'))
     await (await lease).release()
     await client.close()

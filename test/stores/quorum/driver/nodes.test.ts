@@ -112,7 +112,7 @@ describe('the server id', () => {
     nodes[1]?.hang('acquire')
     const refused = await acquire('k3')
     expect(refused).toMatchObject({ code: 'STORE_ERROR' })
-    expect(String(refused)).toContain('node 2 leads to the server of node 0 now')
+    expect(String(refused)).toContain('node 2 now points to the same server as node 0')
     nodes[1]?.heal()
     expect(await acquire('k4')).toMatchObject({ is: 'granted' })
     expect(nodes[2]?.callsOf('acquire')).toHaveLength(2)

@@ -105,7 +105,7 @@ describe('a node that throws', () => {
     one.to[2]?.next('acquire', { fail: new Error('broken') })
     const answer = await one.acquire('b')
     expectStoreError(answer, 'unknown')
-    expect(String(answer)).toContain('node 1 (server 1) failed to answer an acquire: broken')
+    expect(String(answer)).toContain('node 1 (server 1) failed during an acquire: broken')
   })
 
   it.each([0, 1, 2])('a held key is reported as held although node %i fails at once', async (down) => {

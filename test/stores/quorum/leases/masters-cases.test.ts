@@ -30,7 +30,7 @@ describe('nodes that are one server', () => {
       return answer instanceof InvalidArgumentError ? answer : undefined
     })
     expect(error).toMatchObject({ option: `stores[${second}]` })
-    expect(String(error)).toContain(`another server than stores[${first}]`)
+    expect(String(error)).toContain(`not be the same server as stores[${first}]`)
   }
 
   it('one server under two names and two prefixes is refused', async () => {

@@ -154,7 +154,7 @@ it('a grant that waits for replicas is written although the Cluster has forgotte
   const key = fresh()
   await store.inspect(key)
   await cli(server.port, 'script', 'flush')
-  await expect(granted(store, key, 'a')).rejects.toThrow('1 replicas were to confirm it')
+  await expect(granted(store, key, 'a')).rejects.toThrow('1 replicas had to confirm it')
   expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   await store.close()
 })

@@ -96,7 +96,7 @@ describe.each(clientKinds)('$name', (kind) => {
     rmSync(server.folder, { recursive: true })
     await cli(server.port, 'bgsave')
     await waitUntil('the failure', async () => (await cli(server.port, 'info', 'persistence')).includes('status:err'))
-    await expectRefused(store, 'since it cannot save its data')
+    await expectRefused(store, 'because it cannot save its data')
   })
 
   it('NOREPLICAS: fewer replicas are connected than min-replicas-to-write', async () => {

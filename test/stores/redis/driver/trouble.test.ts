@@ -118,7 +118,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', '-evalsha')
     const { client, close } = await kind.standalone(bench.port, { username: user, password: 'pw' })
     const leases = createLeases({ store: redisStore(client) })
-    const refused = { permanent: true, message: expect.stringContaining('the user lacks rights') }
+    const refused = { permanent: true, message: expect.stringContaining('the user is missing privileges') }
     await expect(leases.acquire(fresh(), endless)).rejects.toMatchObject(refused)
     await leases.close()
     await close()

@@ -59,7 +59,7 @@ describe.each(clientKinds)('$name', (kind) => {
     for (const script of ["return redis.call('NO SUCH')", 'error("mine")', "return redis.error_reply('MINE no')"]) {
       await expect(fence.run(grant, { script }), script).rejects.toMatchObject({
         outcome: 'unknown',
-        message: expect.stringContaining('broke off a fenced write'),
+        message: expect.stringContaining('aborted a fenced write'),
       })
     }
     await expect(fence.run(grant, { script: 'return (' })).rejects.toMatchObject({ code: 'STORE_ERROR' })
@@ -194,7 +194,7 @@ describe('bad input', () => {
       await expect(call(), option).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
     expect(await on('exists', `holdfast-fence:of:${grant.key}`)).toBe('0')
     expect(() => redisFence(client, { birthMark: 'no' as never })).toThrow('birthMark must be true or false')
-    expect(() => redisFence(client, { prefix: '{app}:' })).toThrow('prefix must have no braces')
+    expect(() => redisFence(client, { prefix: '{app}:' })).toThrow('prefix must not contain braces')
   })
 })
 

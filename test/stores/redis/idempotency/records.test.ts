@@ -187,7 +187,10 @@ describe('redis records', () => {
   it('refuse calls after close', async () => {
     const records = redisRecords(connected.client)
     await records.close()
-    await expect(records.begin(asks())).rejects.toMatchObject({ outcome: 'none', message: 'these records are closed' })
+    await expect(records.begin(asks())).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('these records are closed'),
+    })
   })
 
   it('refuse options that are invalid', () => {

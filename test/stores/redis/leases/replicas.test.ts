@@ -41,7 +41,7 @@ const topologies: readonly Topology[] = [
   },
 ]
 
-const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 replicas were to confirm it') }
+const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 replicas had to confirm it') }
 
 /** The id of the connection that is blocked in WAIT, as soon as there is one. */
 const blockedInWait = (port: number) =>
@@ -158,7 +158,7 @@ describe('one server with a replica', () => {
       await replica.freeze()
       await expect(hurried.acquire(request(fresh(), 'b'))).rejects.toMatchObject({
         outcome: 'unknown',
-        message: expect.stringContaining('1 replicas were to confirm it'),
+        message: expect.stringContaining('1 replicas had to confirm it'),
       })
       const renewal = hurried.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
       await expect(renewal).rejects.toMatchObject({ outcome: 'unknown' })
@@ -186,7 +186,7 @@ describe('Sentinel with a replica', () => {
       const needsTwo = redisStore(client, { replicas: 2, replicasTimeoutMs: 30_000 })
       const refused = expect(needsTwo.acquire(request(fresh(), 'a')), kind.name).rejects.toMatchObject({
         outcome: 'unknown',
-        message: expect.stringContaining('2 replicas were to confirm it within 30000 ms, and 1 did'),
+        message: expect.stringContaining('2 replicas had to confirm it within 30000 ms (1 did)'),
       })
       await blockedInWait(primary.port)
       const written = await offsetOf(/master_repl_offset:(\d+)/)
@@ -218,7 +218,7 @@ describe('a Cluster with replicas', () => {
     const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 100 })
     await expect(hurried.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
       outcome: 'unknown',
-      message: expect.stringContaining('1 replicas were to confirm it'),
+      message: expect.stringContaining('1 replicas had to confirm it'),
     })
     for (const replica of cluster.replicas) replica.thaw()
     await close()

@@ -201,8 +201,8 @@ describe('bad input', () => {
     ['nothing', undefined],
     ['a URL', 'redis://127.0.0.1'],
     ['an object of another kind', { get: () => {} }],
-    ['a pipeline', new Redis({ lazyConnect: true }).pipeline(), /and not a pipeline/],
-    ['a pool', createClientPool(), /and not a pool: give it the client of createClient/],
+    ['a pipeline', new Redis({ lazyConnect: true }).pipeline(), /not a pipeline/],
+    ['a pool', createClientPool(), /not a pool: pass the result of createClient/],
   ])('%s is refused as a client', (_name, client, more: RegExp = /./) => {
     expect(() => redisStore(client as unknown as RedisClient)).toThrow(more)
     expect(() => redisStore(client as unknown as RedisClient)).toThrow(InvalidArgumentError)
@@ -242,7 +242,7 @@ describe('bad input', () => {
     await expect(redisStore(client).acquire(request(fresh(), 'a'))).rejects.toMatchObject({
       outcome: 'none',
       permanent: true,
-      message: expect.stringContaining('this server is Redis 6.0, and Holdfast needs 6.2 or newer'),
+      message: expect.stringContaining('this server is Redis 6.0, but Holdfast needs 6.2 or newer'),
     })
     expect(sent).toEqual(['info'])
     client.disconnect()

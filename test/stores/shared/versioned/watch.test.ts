@@ -17,5 +17,5 @@ it('a watch whose signal has aborted ends without asking the backend', async () 
 
 it("a watch fails if the backend's watch ends, so that the waiter watches again", async () => {
   const watch = wakeUps({ ...parts, signal: new AbortController().signal, records: () => [] })
-  await expect(watch.next()).rejects.toThrow('ended by itself')
+  await expect(watch.next()).rejects.toThrow('closed unexpectedly')
 })

@@ -40,9 +40,9 @@ function withFaults(run: (open: () => SqliteStore, faults: Faults) => Promise<vo
 }
 
 it.each([
-  ['is damaged: stop all its processes', driverError('malformed', 'SQLITE_CORRUPT', 11)],
-  ['another process has the lock', driverError('table is locked', 'SQLITE_LOCKED', 6)],
-  ['SQLite refused a command', 'not an Error'],
+  ['is damaged: stop all processes', driverError('malformed', 'SQLITE_CORRUPT', 11)],
+  ['another process has locked', driverError('table is locked', 'SQLITE_LOCKED', 6)],
+  ['SQLite rejected a command', 'not an Error'],
 ])('a read that keeps failing says "%s"', (advice, error) =>
   withFaults(async (open, faults) => {
     const store = open()
@@ -64,7 +64,7 @@ it('a read that is aborted while the file is busy is not repeated', () =>
     void faults.once('SELECT', BUSY)
     const read = store.inspect('k', { signal: leaving.signal })
     leaving.abort()
-    await expect(read).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('given up') })
+    await expect(read).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('was aborted') })
   }))
 
 it('a write that cannot begin has the outcome none, and the next one works', () =>

@@ -46,7 +46,7 @@ export const openingCases: Case[] = [
       }
       assert.throws(
         () => sqliteStore({ path: join(folder, 'no/leases.db'), Database }),
-        /directory that exists: make it first, with mkdirSync/,
+        /directory that exists: create it with mkdirSync/,
       )
       assert.throws(
         () => sqliteStore({ path, Database, synchronous: 'off' as never }),
@@ -66,21 +66,21 @@ export const openingCases: Case[] = [
       writeFileSync(junk, 'this is a text of some length, and no database at all. '.repeat(40))
       assert.throws(
         () => open({ path: junk }),
-        notApplied(/junk\.db is not an SQLite database: give the leases a file of their own/),
+        notApplied(/junk\.db is not an SQLite database: use a separate file for Holdfast/),
       )
 
       const others = join(folder, 'shop.db')
       raw(others).exec('CREATE TABLE invoice (id INTEGER)')
       assert.throws(
         () => open({ path: others }),
-        (error) => error instanceof InvalidArgumentError && /must be a file of its own/.test(error.message),
+        (error) => error instanceof InvalidArgumentError && /must be a separate file/.test(error.message),
       )
 
       open({ path: join(folder, 'newer.db') })
       raw(join(folder, 'newer.db')).exec('PRAGMA user_version = 2')
       assert.throws(
         () => open({ path: join(folder, 'newer.db') }),
-        notApplied(/has format 2, newer than the 1 of this Holdfast: update Holdfast/),
+        notApplied(/has format 2, but this version of Holdfast supports only 1: upgrade Holdfast/),
       )
 
       mkdirSync(join(folder, 'folder.db'))
@@ -174,7 +174,7 @@ export const openingCases: Case[] = [
         store.acquire(request('k', 'a'), { timeoutMs: 30 }),
         notApplied(/another process holds its write lock/),
       )
-      await assert.rejects(store.inspect('k', { timeoutMs: 30 }), notApplied(/another process has the lock/))
+      await assert.rejects(store.inspect('k', { timeoutMs: 30 }), notApplied(/another process has locked/))
       assert.equal(answered, false)
       db.exec('ROLLBACK')
       assert.equal((await asked).is, 'granted')

@@ -25,7 +25,7 @@ it('a newer Node needs no driver, and Node 20 says which one to install', () => 
     })
   expect(run(newerNode).stdout).toBe('granted\n')
   if (process.version.startsWith('v20.')) {
-    expect(run(process.execPath).stderr).toMatch(/no SQLite of its own .* install @photostructure\/sqlite/)
+    expect(run(process.execPath).stderr).toMatch(/no built-in SQLite .* install @photostructure\/sqlite/)
   }
   rmSync(folder, { recursive: true, force: true })
 })

@@ -303,9 +303,9 @@ const setting: Case[] = [
       assert.throws(() => inTransaction(db, () => fence.admit(db, grantOf('k', 'a', 7))), stale(8))
       db.prepare('SELECT * FROM invoice').all()
       for (const table of ['', 'sqlite_fence', 'a\0b', 7 as never])
-        assert.throws(() => sqliteFence({ table }), /table must be a name/)
+        assert.throws(() => sqliteFence({ table }), /table must be a valid SQLite name/)
       for (const column of ['', 7 as never])
-        assert.throws(() => fence.predicate(grantOf('k', 'a'), { column }), /column must be a name/)
+        assert.throws(() => fence.predicate(grantOf('k', 'a'), { column }), /column must be a valid SQLite name/)
     },
   },
   {

@@ -67,11 +67,11 @@ const waiting: Case[] = [
       abort.abort(new Error('cancelled'))
       await assert.rejects(
         aborted,
-        (error: StoreError) => notApplied(/given up/)(error) && error.cause === abort.signal.reason,
+        (error: StoreError) => notApplied(/was aborted/)(error) && error.cause === abort.signal.reason,
       )
       await assert.rejects(
         store.acquire(request('c', 'c'), { signal: AbortSignal.abort(), timeoutMs: 600_000 }),
-        notApplied(/given up/),
+        notApplied(/was aborted/),
       )
       const renewed = await store
         .renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }], { timeoutMs: 20 })
