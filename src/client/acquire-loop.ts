@@ -95,7 +95,8 @@ export class AcquireLoop {
     if (this.#isAwaitingAnswer || claim.pendingAcquires > 0 || claim.isStored) this.#withdraw(claim)
     if (this.#previous === undefined) return
     this.#withdraw(this.#previous.claim)
-    const cause = new StoreError('the handover was given up before the store answered', { outcome: 'unknown' })
+    const message = 'the store has not confirmed the handover; Holdfast releases the key in the background'
+    const cause = new StoreError(message, { outcome: 'unknown' })
     this.#previous.finishRelease({ is: 'unknown', cause })
   }
 
@@ -214,7 +215,9 @@ export class AcquireLoop {
     if (!isLate && Number.isSafeInteger(token))
       return { is: 'granted', claim: this.#claim, holder, token, sentMs, receivedMs, ttlMs }
     this.#abandonClaim()
-    const what = isLate ? 'the lease too late to be of use' : `${token}, which is no token`
+    const what = isLate
+      ? 'the lease too late to use it; retry, or raise ttlMs'
+      : `the invalid token ${token}; report this as a bug in the store`
     return { is: 'failed', error: new StoreError(`the ${store.name} store granted ${what}`, { outcome: 'unknown' }) }
   }
 

@@ -13,7 +13,11 @@ export async function adopt(context: Context, grant: Grant, settings: LeaseSetti
   checkGrant(grant, prefix)
   const limit = checkLimit('grant.limit', grant.limit, store)
   if (settings.limit > 1 && settings.limit !== limit)
-    throw new InvalidArgumentError('limit', settings.limit, `cannot be changed by adopt: the grant has ${limit}`)
+    throw new InvalidArgumentError(
+      'limit',
+      settings.limit,
+      `must match the grant's limit (${limit}): adopt cannot change it`,
+    )
   if (context.closing) throw new ClosedError()
   settings.signal?.throwIfAborted()
   const key = grant.key.slice(prefix.length)
@@ -29,7 +33,7 @@ export async function adopt(context: Context, grant: Grant, settings: LeaseSetti
   if (context.closing) throw new ClosedError()
   if (outcome?.is === 'lost') throw new LeaseLostError(key, token, outcome.reason)
   if (outcome?.is !== 'renewed') {
-    const message = 'the store does not know whether the lease was renewed'
+    const message = 'the store could not confirm the renewal of the lease; call adopt again'
     throw new StoreError(message, { outcome: 'unknown', cause: outcome?.cause })
   }
   const ttlMs = Math.min(settings.ttlMs, outcome.ttlMs)
@@ -46,7 +50,7 @@ function checkGrant(grant: unknown, prefix: string): asserts grant is Grant {
   checkKey('grant.key', key)
   if (!key.startsWith(prefix))
     throw new InvalidArgumentError('grant.key', key, `must start with this client's prefix ${JSON.stringify(prefix)}`)
-  if (key === prefix) throw new InvalidArgumentError('grant.key', key, 'must name more than the prefix of this client')
+  if (key === prefix) throw new InvalidArgumentError('grant.key', key, "must contain a key after this client's prefix")
   if (!Number.isSafeInteger(token)) throw new InvalidArgumentError('grant.token', token, 'must be a safe integer')
   if (typeof claim !== 'string' || claim === '')
     throw new InvalidArgumentError('grant.claim', claim, 'must be a non-empty string')

@@ -14,13 +14,13 @@ export type TryHeld<T> =
   | { readonly held: false; readonly by: string; readonly remainingMs: number }
 
 /**
- * A client that holds leases in one store. `createLeases` makes it. Users implement this interface in their test
+ * A client that holds leases in one store. `createLeases` creates it. Users implement this interface in their test
  * doubles, so adding a method here would break their tests. Add new methods to `LeaseClient` instead.
  */
 export interface Leases {
   /**
    * Makes one attempt to take the key. Returns null if any process holds it, even this one. Rejects with `StoreError`
-   * if the store did not answer, and with `ClosedError` after `close`.
+   * if the store did not respond, and with `ClosedError` after `close`.
    */
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
   /**
@@ -40,19 +40,19 @@ export interface Leases {
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
   /**
    * Like `hold`, but this client's waiting callers share one run of `work`. A caller that arrives during a run waits
-   * for the next run. A caller's `waitMs`, `retry` and `signal` end only its own wait.
+   * for the next run. A caller's `waitMs`, `retry` and `signal` apply only to its own wait.
    */
   coalesce<T>(key: string, work: Work<T>): Promise<T>
   coalesce<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
   /**
-   * Takes over a lease, given the grant from `lease.detach()` in any process. Renews the lease at once, and rejects
+   * Takes over a lease, given the grant from `lease.detach()` in any process. Renews the lease immediately, and rejects
    * with `LeaseLostError` if it has ended.
    */
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
    * Aborts the signals of all leases, waits until the leases are released, and closes the store. Renewals continue
    * during the wait. If work is still running after `drainMs`, `close` rejects with `DrainTimeoutError`. The remaining
-   * leases count as lost, and expire after their ttl.
+   * leases count as lost, and expire after their TTL.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */

@@ -144,7 +144,7 @@ export class Client implements LockClient {
     const settings = this.#settings(options)
     this.#checkKey(key)
     if (settings.limit > 1)
-      throw new InvalidArgumentError('limit', options?.limit, 'must be 1 for coalesce, which makes one run at a time')
+      throw new InvalidArgumentError('limit', options?.limit, 'must be 1 for coalesce, which runs one call at a time')
     if (this.#context.closing) throw new ClosedError()
     const wait: Wait = (signal, onGrant, reject) => {
       const resolve = (result: LeaseHandle | Taken) =>

@@ -20,7 +20,7 @@ export interface LeaseInfo {
   readonly stopping: boolean
   /** The last and the next run, if the key is the name of a schedule. */
   readonly schedule?: ScheduleInfo
-  /** The pattern, the past runs, and a pause or a request, if the key is the name of a schedule. */
+  /** The pattern, the past runs, and any pause or `runNow` request, if the key is the name of a schedule. */
   readonly scheduleDetails?: ScheduleDetails
 }
 
@@ -30,19 +30,19 @@ export interface ScheduleInfo {
   readonly lastRun: LastRun | undefined
   /**
    * The first scheduled time after `lastRun`. This time can be in the past: either no process started the run, or
-   * `lastRun` was still going when the run came due.
+   * `lastRun` was still in progress when the run came due.
    */
   readonly nextRun: Date | undefined
 }
 
-/** How a schedule is doing. */
+/** The configuration, recent runs and state of a schedule. */
 export interface ScheduleDetails {
   /** The cron pattern, or an interval such as `every 5 min`. */
   readonly pattern: string | undefined
   readonly timezone: string | undefined
   /** The last ten runs, newest first. */
   readonly runs: readonly RecordedRun[]
-  /** When the last successful run ended. */
+  /** When the last successful run finished. */
   readonly lastSuccess: Date | undefined
   /** The runs that have failed since then. A run that a shutdown interrupted is not counted. */
   readonly failuresInARow: number
@@ -52,18 +52,18 @@ export interface ScheduleDetails {
   readonly requestedAt: Date | undefined
 }
 
-/** How a scheduled run ended. */
+/** How a scheduled run finished. */
 export type RunOutcome = 'ok' | 'failed' | 'interrupted' | 'given-up'
 
 /** The latest start of a scheduled job. */
 export interface LastRun {
   readonly scheduledFor: Date
   readonly startedAt: Date
-  /** Undefined while the run is going, and if its process died. */
+  /** Undefined while the run is in progress, and if its process died. */
   readonly durationMs: number | undefined
   /** The name of the process. */
   readonly holder: string
-  /** Undefined while the run is going. */
+  /** Undefined while the run is in progress. */
   readonly outcome: RunOutcome | undefined
 }
 
@@ -91,13 +91,13 @@ export interface Holder {
 
 /** Options of `leases.list`. */
 export interface ListLeasesOptions {
-  /** Lists only the keys that start with this text. Leave out the client's own prefix. */
+  /** Lists only the keys that start with this string. Omit the client's own prefix. */
   prefix?: string | undefined
 }
 
 /** Options of `leases.revoke`. */
 export interface RevokeOptions {
-  /** Frees the key at once, although its holders may still be working. Default false. */
+  /** Frees the key immediately, although its holders may still be working. Default false. */
   force?: boolean | undefined
 }
 

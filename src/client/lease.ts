@@ -10,7 +10,10 @@ declare global {
   }
 }
 
-/** The outcome of a release. It is never thrown, because an error would hide the result of the work (G10). */
+/**
+ * The outcome of a release. It is never thrown, because an error would hide the result of the work (the guarantee "no
+ * lost results").
+ */
 export type Released =
   | { readonly is: 'released' }
   | { readonly is: 'lost'; readonly reason: LostReason }
@@ -47,15 +50,15 @@ export interface Lease {
   /** Throws `LeaseLostError` if the lease has ended. No I/O. */
   assertHeld(): void
   /**
-   * Renews at once. Rejects with `LeaseLostError` if the lease has ended or was revoked, and with `StoreError` if the
-   * store did not confirm the renewal.
+   * Renews immediately. Rejects with `LeaseLostError` if the lease has ended or was revoked, and with `StoreError` if
+   * the store did not confirm the renewal.
    */
   renew(): Promise<void>
   /** Releases the lease. It has a timeout, never rejects, and may be called more than once. */
   release(): Promise<Released>
   /**
-   * Returns the grant for `adopt`, and ends this `Lease` object. The key stays locked, but is not renewed until a
-   * process adopts the lease. Throws `LeaseLostError` if the lease has ended.
+   * Returns the grant for `adopt`, and invalidates this `Lease` object. The key stays locked, but is not renewed until
+   * a process adopts the lease. Throws `LeaseLostError` if the lease has ended.
    *
    * @example
    * ```ts
@@ -69,7 +72,7 @@ export interface Lease {
   [Symbol.asyncDispose](): Promise<void>
 }
 
-/** Several leases that are held together. `acquire`, `hold` and their `try` forms make one for a list of keys. */
+/** Several leases that are held together. `acquire`, `hold` and their `try` forms return one for a list of keys. */
 export interface LeaseSet {
   /** The keys, sorted and without duplicates. */
   readonly keys: readonly string[]

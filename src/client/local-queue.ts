@@ -124,7 +124,10 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   }
 
   close(): void {
-    const refusal: Refusal = { is: 'failed', error: new ClosedError('these leases are closing: the wait was ended') }
+    const refusal: Refusal = {
+      is: 'failed',
+      error: new ClosedError('the client was closed while this call was waiting; await your calls before close()'),
+    }
     this.#waiting?.refuseAll(refusal)
     if (this.#loop !== undefined) this.cancel(this.#loop.waiter, refusal)
   }
@@ -231,7 +234,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   bestRefusal(): Refusal {
     const known = this.knownRefusal() ?? this.#lastRefusal ?? this.#heldHere()
     if (known !== undefined) return known
-    const message = `the store has not answered for "${this.#key}" yet`
+    const message = `the store has not yet responded to the request for "${this.#key}"; retry, or raise waitMs`
     return { is: 'failed', error: new StoreError(message, { outcome: 'none' }) }
   }
 }

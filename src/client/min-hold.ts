@@ -33,7 +33,7 @@ export async function keepTaken(context: Context, lease: ReleasedLease, untilMs:
   const { alarms, caller, events, random, releases, renewals, store, timeline, withdrawals } = context
   const { key, token, grant, settings } = lease
   const timeoutMs = settings.callTimeoutMs + lateMsIfSlow(caller, settings)
-  const message = `the store has not confirmed within ${Math.round(timeoutMs)} ms that "${key}" stays taken`
+  const message = `the store has not confirmed within ${Math.round(timeoutMs)} ms that "${key}" stays locked for minHoldMs; Holdfast keeps trying`
   let cause: unknown = new StoreError(message, { outcome: 'unknown' })
   let timeout: Alarm | undefined
   let isReported = false

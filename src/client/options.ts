@@ -18,27 +18,27 @@ export interface LeaseOptions {
   ttlMs?: number | undefined
   /**
    * A safety margin: the holder treats its lease as lost this much earlier than the store does. Default: a tenth of the
-   * ttl, at least 20.
+   * TTL, at least 20.
    */
   marginMs?: number | undefined
-  /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the ttl. */
+  /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the TTL. */
   renewEveryMs?: number | undefined
   /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
    * How long to wait for the store before a request is repeated. By default, the first request stays open meanwhile,
-   * for up to half of the ttl (at most 15 s). If you set this option, the first request is abandoned. Default: an
-   * eighth of the ttl, at most 2,000.
+   * for up to half of the TTL (at most 15 s). If you set this option, the first request is abandoned. Default: an
+   * eighth of the TTL, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** How long a lease may be held. After that it is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
   /**
-   * Keeps the key locked for at least this long, even if the work ends sooner and the process exits. If the process
-   * crashes during the work, the lease expires after its ttl. Default none.
+   * Keeps the key locked for at least this long, even if the work finishes sooner and the process exits. If the process
+   * crashes during the work, the lease expires after its TTL. Default none.
    */
   minHoldMs?: number | undefined
-  /** Small JSON that `inspect` shows, at most 4 KiB. */
+  /** Up to 4 KiB of JSON that `inspect` shows. */
   meta?: Json | undefined
 }
 
@@ -46,14 +46,14 @@ export interface LeaseOptions {
 export interface WaitOptions {
   /**
    * How long to wait for the key. 0 means one attempt, and `Infinity` means no limit. On NATS and Kubernetes, one
-   * attempt can last a whole ttl if the holder has crashed. Default 10,000.
+   * attempt can last a whole TTL if the holder has crashed. Default 10,000.
    */
   waitMs?: number | undefined
   /** Cancels the wait. If the lease is already held when this signal aborts, `lease.signal` aborts too. */
   signal?: AbortSignal | undefined
   // The longer interval applies only while wake-ups work: see `watchedRetry`.
   /**
-   * When a waiting caller asks the store again. Default: after each wake-up, and about once a second (NATS and
+   * When a waiting caller retries. Default: after each wake-up, and about once a second (NATS and
    * Kubernetes: every 2 to 4 s).
    */
   retry?: RetryPolicy | undefined
@@ -62,7 +62,7 @@ export interface WaitOptions {
 /** The option that turns a lock into a semaphore, or into a read/write lock. */
 export interface Limit {
   /**
-   * The most holders that the key may have at once, counted across all processes. At most 1,000; `Infinity` stands for
+   * The maximum number of concurrent holders, across all processes. At most 1,000; `Infinity` stands for
    * 1,000. Default 1.
    */
   limit?: number | undefined
@@ -79,9 +79,9 @@ export interface TryOptions extends LeaseOptions, Limit {
 
 /** Options of `createLeases`. */
 export interface ClientOptions extends LeaseOptions {
-  /** Where the leases are kept. Closed with the client, unless `closeStore` is false. */
+  /** Where the leases are stored. */
   store: LeaseStore
-  /** Text that is put before every key. Default none. */
+  /** A prefix for every key. Default none. */
   prefix?: string | undefined
   /** The name of this process, for display only. Default `host:pid`. */
   holder?: string | undefined
@@ -93,13 +93,13 @@ export interface ClientOptions extends LeaseOptions {
   onEvent?: EventListener | undefined
   /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
   keepWarnings?: boolean | undefined
-  /** Whether tasks store the class and the first line of their errors, for the page and the command. Default true. */
+  /** Whether tasks store each error's class and first line, for the web page and CLI. Default true. */
   recordErrors?: boolean | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
-  /** How many local handovers of a key may happen in a row before other processes get a turn. Default 16. */
+  /** The maximum number of consecutive local handovers before other processes get a turn. Default 16. */
   maxHandovers?: number | undefined
-  /** How long `close` waits for work to end. Default 10,000. */
+  /** How long `close` waits for work to finish. Default 10,000. */
   drainMs?: number | undefined
   /** Whether `close` also closes the store. Set false if clients share it. Default true. */
   closeStore?: boolean | undefined
@@ -194,7 +194,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   const renew = checkBoolean('renew', orDefault(pick('renew'), true))
   if (marginMs >= ttlMs && pick('marginMs') === undefined)
     refuse('ttlMs', ttlMs, `must be above the default of marginMs (${marginMs})`)
-  if (marginMs >= ttlMs) refuse('marginMs', marginMs, `must be below ttlMs (${ttlMs}): nothing would be left to hold`)
+  if (marginMs >= ttlMs) refuse('marginMs', marginMs, `must be below ttlMs (${ttlMs})`)
   if (renewEveryMs <= 0) refuse('renewEveryMs', renewEveryMs, 'must be above 0')
   if (callTimeoutMs <= 0) refuse('callTimeoutMs', callTimeoutMs, 'must be above 0')
   if (renew && renewEveryMs + callTimeoutMs >= ttlMs - marginMs) {
@@ -202,7 +202,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
       'ttlMs',
       ttlMs,
       `is too short: renewEveryMs (${renewEveryMs}) + callTimeoutMs (${callTimeoutMs}) ` +
-        `must be below ttlMs - marginMs (${ttlMs - marginMs}); raise ttlMs, or give renew: false`,
+        `must be below ttlMs - marginMs (${ttlMs - marginMs}); raise ttlMs, or set renew: false`,
     )
   }
   const maxHoldMs = ms('maxHoldMs', Number.POSITIVE_INFINITY, true)
@@ -212,7 +212,7 @@ export function settingsOf(given: AcquireOptions, base: AcquireOptions | undefin
   if (minHoldMs > maxHoldMs) refuse('minHoldMs', minHoldMs, `must not be above maxHoldMs (${maxHoldMs})`)
   const retry = pick('retry')
   if (retry !== undefined && typeof retry !== 'function')
-    refuse('retry', retry, 'must be a function of the situation, such as exponential({ minMs, maxMs })')
+    refuse('retry', retry, 'must be a retry policy, such as exponential({ minMs, maxMs })')
   return {
     ttlMs,
     marginMs,
@@ -255,8 +255,8 @@ export function checkLimit(option: string, given: number | undefined, store: Lea
   refuse(
     option,
     given,
-    `must be 1 on the ${store.name} store. Several holders need Postgres, MySQL, MariaDB, Redis, SQLite or ` +
-      'the memory store. Here, use one key for each place (export/1 to export/5) and choose one at random',
+    `must be 1 on the ${store.name} store. A higher limit needs Postgres, MySQL, MariaDB, Redis, SQLite or ` +
+      'the memory store. Otherwise, use one key per permit (export/1 to export/5) and choose one at random',
   )
 }
 
@@ -274,7 +274,7 @@ function checkMeta(meta: Json | undefined): Json | undefined {
   } catch {
     text = undefined
   }
-  if (text === undefined) refuse('meta', meta, 'must be a value that JSON can carry')
+  if (text === undefined) refuse('meta', meta, 'must be serializable as JSON')
   const bytes = utf8Bytes(text)
   if (bytes > META_BYTES_MAX) refuse('meta', meta, `must be at most ${META_BYTES_MAX} bytes as JSON (it is ${bytes})`)
   return JSON.parse(text) as Json

@@ -201,6 +201,9 @@ export function retryDueMs(settings: LeaseSettings, nowMs: number, failures: num
 /** The error for a renewal that the store neither confirmed nor refused. */
 export function unknownOutcomeError(storeName: string, outcome: { cause: unknown } | undefined): StoreError {
   if (outcome?.cause instanceof StoreError) return outcome.cause
-  const what = outcome === undefined ? 'left out the outcome of' : 'cannot tell what became of'
-  return new StoreError(`the ${storeName} store ${what} a renewal`, { outcome: 'unknown', cause: outcome?.cause })
+  const what = outcome === undefined ? 'returned no result for' : 'could not confirm'
+  return new StoreError(`the ${storeName} store ${what} a renewal; check the store with \`holdfast doctor\``, {
+    outcome: 'unknown',
+    cause: outcome?.cause,
+  })
 }

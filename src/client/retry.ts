@@ -24,10 +24,10 @@ export interface Situation {
   readonly random: number
 }
 
-/** Returns the delay in ms before the next attempt, or null to stop with the last answer. */
+/** Returns the delay in ms before the next attempt, or null to stop retrying. */
 export type RetryPolicy = (situation: Situation) => number | null
 
-/** Asks once. */
+/** Makes a single attempt. */
 export const noRetry: RetryPolicy = () => null
 
 /** The option that `fixed` and `exponential` share. */
@@ -40,7 +40,7 @@ export interface AttemptLimit {
 }
 
 /**
- * Asks again at a steady pace.
+ * Retries with a constant delay.
  *
  * @example
  * ```ts
@@ -57,7 +57,7 @@ export function fixed(options: { readonly delayMs: number } & AttemptLimit): Ret
 
 /**
  * Starts with a delay of `minMs` and doubles it after each attempt, up to `maxMs`. Each delay is shortened by a random
- * fraction of at most `jitter` (default 0.5), so that waiting clients do not all ask at the same moment.
+ * fraction of at most `jitter` (default 0.5), so that waiting clients do not all retry at the same moment.
  *
  * @example
  * ```ts

@@ -1,16 +1,16 @@
 // The warnings that a client prints if no listener receives its events: a lost lease, and a store that keeps failing.
-import type { LeaseLostError, LostReason } from '../core/errors.js'
+import { describeLoss, type LeaseLostError, type LostReason } from '../core/errors.js'
 import type { Events } from '../core/events.js'
 import type { CallObserver } from '../core/store-call.js'
 import type { Timeline } from '../core/timeline.js'
 import type { Trouble } from '../core/warnings.js'
 
-const LATE_RENEWAL = 'Check the store and its connections, and look for a blocked event loop; or raise ttlMs'
+const LATE_RENEWAL = 'Check the connection to the store, look for a blocked event loop, or raise ttlMs'
 
 const NEXT_STEPS: Partial<Record<LostReason, string>> = {
   deadline: LATE_RENEWAL,
-  revoked: 'If nothing should have revoked it, look for `holdfast revoke` or leases.revoke',
-  closing: 'Let the work end when its signal aborts, and release the lease; or raise drainMs',
+  revoked: 'If this is unexpected, look for calls of `holdfast revoke` or leases.revoke',
+  closing: 'Stop the work and release the lease when its signal aborts, or raise drainMs',
   maxHold: 'Find out where the work hangs, or raise maxHoldMs',
 }
 
@@ -19,11 +19,11 @@ export function lostLease(error: LeaseLostError, renewalError: unknown): Trouble
   return {
     code: 'HOLDFAST_LEASE_LOST',
     key: error.key,
-    summary: error.message,
+    summary: describeLoss(error.key, error.token, error.reason),
     cause: renewalError,
     nextStep:
       NEXT_STEPS[error.reason] ??
-      'Check whether the store lost data, in a restart or a failover: run `holdfast doctor`',
+      'Run `holdfast doctor` to check whether the store can lose data in a restart or failover',
   }
 }
 
@@ -78,7 +78,7 @@ export class StoreHealth implements CallObserver {
         code: 'HOLDFAST_STORE_FAILING',
         // The store's name serves as the key, so that an outage gives one warning, however many keys it affects.
         key: this.#storeName,
-        summary: `the ${this.#storeName} store has failed for ${seconds} s, last for ${JSON.stringify(key)}`,
+        summary: `the ${this.#storeName} store has been failing for ${seconds} s, most recently for ${JSON.stringify(key)}`,
         cause,
         nextStep: 'Holdfast keeps trying. Check the server and the credentials with `holdfast doctor`',
       },

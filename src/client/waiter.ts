@@ -101,7 +101,7 @@ export class Waiter {
     })
     if (delayMs === null) return null
     if (typeof delayMs !== 'number' || !(delayMs >= 0))
-      throw new InvalidArgumentError('retry', delayMs, 'must give a number of ms, 0 or more, or null to stop')
+      throw new InvalidArgumentError('retry', delayMs, 'must return a number of ms (0 or more), or null to stop')
     this.#nextAttemptMs = nowMs + delayMs
     return delayMs
   }

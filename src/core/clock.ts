@@ -14,7 +14,7 @@ export interface Timer {
 export interface Clock {
   /** The time since an arbitrary start. It never jumps, but may stand still while the machine sleeps. */
   monoMs(): number
-  /** The time since 1970. It goes on while the machine sleeps, but may be set forward and back. */
+  /** The time since 1970. It keeps advancing while the machine sleeps, but may be set forward and back. */
   wallMs(): number
   /** Calls `fn` once, not before `delayMs` have passed. */
   setTimer(delayMs: number, fn: () => void): Timer

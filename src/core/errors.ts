@@ -67,7 +67,7 @@ const CODES = new Map<unknown, ErrorCode>()
 export class InvalidArgumentError extends HoldfastError {
   readonly option: string
   /**
-   * The refused value. If it is a string, passwords in it are masked. If it is an object, this property is not
+   * The rejected value. If it is a string, passwords in it are masked. If it is an object, this property is not
    * enumerable, so that loggers skip it.
    */
   declare readonly value: unknown
@@ -85,8 +85,10 @@ export class InvalidArgumentError extends HoldfastError {
 
 const OBSERVED_EXPIRY_ADVICE = ', as far as this process has seen'
 
+const RETRY_ADVICE = '. Try again later, or wait longer with waitMs'
+
 const NESTED_HOLD_ADVICE =
-  '. This client holds the key itself: a hold that is nested in a hold of the same key waits for its own caller'
+  '. This client holds the key itself: check for a hold nested in a hold of the same key, which cannot succeed'
 
 /** What is known of the holder of a key. */
 interface Holding {
@@ -115,15 +117,18 @@ export class LeaseHeldError extends HoldfastError {
 
   /**
    * `observed` is true for a store that has no clock. On such a store, a lease counts as expired once this process has
-   * seen its record stay unchanged for a whole ttl. `remainingMs` is the rest of that time.
+   * seen its record stay unchanged for a whole TTL. `remainingMs` is the rest of that time.
    */
   constructor(key: string, held: Holding, waitedMs: number, observed = false) {
     const waited = waitedMs > 0 ? ` after ${Math.round(waitedMs)} ms of waiting` : ''
     const by = held.holder === '' ? 'another caller' : held.holder
     const since = held.heldMs === undefined ? '' : `; that holder has had it for ${describeDuration(held.heldMs)}`
-    const free = `it is free in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`
-    const nested = held.isOwn === true ? NESTED_HOLD_ADVICE : ''
-    const full = held.permits === undefined ? nested : `. It is a full semaphore: all ${held.permits} permits are taken`
+    const free = `the lease expires in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`
+    const nested = held.isOwn === true ? NESTED_HOLD_ADVICE : RETRY_ADVICE
+    const full =
+      held.permits === undefined
+        ? nested
+        : `. The semaphore is full: all ${held.permits} permits are taken${RETRY_ADVICE}`
     const why = held.task === undefined ? full : `. This key belongs to ${held.task}: give your lock a name without #`
     super('LEASE_HELD', `"${key}" is held by ${by}${waited}${since}; ${free}${why}`)
     this.key = key
@@ -147,10 +152,14 @@ const REASON_TEXTS: Record<LostReason, string> = {
   taken: 'another caller has acquired it, or its record was deleted',
   revoked: 'an operator revoked it',
   deadline: 'it could not be renewed before its deadline',
-  maxHold: 'it was held for maxHoldMs',
+  maxHold: 'it reached maxHoldMs',
   closing: 'the client is closing',
   released: 'it was released',
 }
+
+/** The part of the message that the error and the warning about a lost lease have in common. */
+export const describeLoss = (key: string, token: number, reason: LostReason): string =>
+  `the lease on "${key}" (token ${token}) ended: ${REASON_TEXTS[reason]}`
 
 /**
  * The lease ended before its holder released it. When `hold` rejects with this error, `outcome` has the value or the
@@ -166,19 +175,19 @@ export class LeaseLostError extends HoldfastError {
   outcome: Outcome | undefined
 
   constructor(key: string, token: number, reason: LostReason, options?: { cause?: unknown }) {
-    super('LEASE_LOST', `the lease on "${key}" (token ${token}) ended: ${REASON_TEXTS[reason]}`, options)
+    super('LEASE_LOST', `${describeLoss(key, token, reason)}; stop the work that depends on it`, options)
     this.key = key
     this.token = token
     this.reason = reason
   }
 }
 
-/** The store could not be reached, refused a command, or did not answer in time. */
+/** The store could not be reached, rejected a command, or did not respond in time. */
 export class StoreError extends HoldfastError {
   /** `none`: the command was certainly not applied. `unknown`: it may have been applied. */
   readonly outcome: 'none' | 'unknown'
   /**
-   * Retrying cannot help until a permission, name or setting is fixed. Waiting callers get such an error at once.
+   * Retrying cannot help until a permission, name or setting is fixed. Waiting callers get such an error immediately.
    * Renewals are still retried until the deadline.
    */
   readonly permanent: boolean
@@ -197,7 +206,7 @@ export class StoreError extends HoldfastError {
 }
 
 /**
- * A fence refused a write. Either the fence has already admitted a higher token for this resource, or it has admitted
+ * A fence rejected a write. Either the fence has already admitted a higher token for this resource, or it has admitted
  * the same token from a different claim.
  */
 export class StaleTokenError extends HoldfastError {
@@ -207,7 +216,7 @@ export class StaleTokenError extends HoldfastError {
   readonly admitted: number | undefined
 
   constructor(resource: string, token: number, admitted?: number) {
-    const seen = admitted === undefined ? 'a bigger token' : `token ${admitted}`
+    const seen = admitted === undefined ? 'a higher token' : `token ${admitted}`
     super('STALE_TOKEN', `token ${token} is stale for "${resource}": its fence has admitted ${seen}; stop this work`)
     this.resource = resource
     this.token = token
@@ -217,14 +226,15 @@ export class StaleTokenError extends HoldfastError {
   }
 }
 
-/** More than `maxLocalWaiters` callers of this process already wait for the key. */
+/** More than `maxLocalWaiters` callers in this process are already waiting for the key. */
 export class TooManyWaitersError extends HoldfastError {
   readonly key: string
 
   constructor(key: string, limit: number, message?: string) {
     super(
       'TOO_MANY_WAITERS',
-      message ?? `${limit} callers of this process already wait for "${key}": shed load, or raise maxLocalWaiters`,
+      message ??
+        `${limit} callers in this process are already waiting for "${key}": shed load, or raise maxLocalWaiters`,
     )
     this.key = key
   }
@@ -232,7 +242,7 @@ export class TooManyWaitersError extends HoldfastError {
 
 /** The client was closed: it rejects new calls and the calls that were waiting. */
 export class ClosedError extends HoldfastError {
-  constructor(message = 'these leases are closed') {
+  constructor(message = 'the client is closed; create a new one with createLeases') {
     super('CLOSED', message)
   }
 }
@@ -250,7 +260,7 @@ export class DrainTimeoutError extends HoldfastError {
   constructor(keys: readonly string[], drainMs: number) {
     super(
       'DRAIN_TIMEOUT',
-      `after ${drainMs} ms work still ran under ${keys.map((key) => `"${key}"`).join(', ')}: not released`,
+      `work under ${keys.map((key) => `"${key}"`).join(', ')} was still running after ${drainMs} ms, so the lease was not released; stop the work when its signal aborts, or raise drainMs`,
     )
     this.keys = keys
   }

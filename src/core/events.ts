@@ -73,7 +73,7 @@ export type LeaseEvent =
   /** In a partition, calls of `run` with the same `id` take turns. One call has waited `blockedMs` for its turn. */
   | { readonly type: 'call-blocked'; readonly key: string; readonly id: string; readonly blockedMs: number }
 
-/** Why a scheduled run was cut off. */
+/** Why a scheduled run was interrupted. */
 export type InterruptReason = 'shutdown' | 'lease-ended' | 'crash'
 
 /** Why a scheduled time passed without a run. */

@@ -14,7 +14,7 @@ export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX)
   if (key === '') throw new InvalidArgumentError(option, key, 'must not be empty')
   if (key.includes('\0')) throw new InvalidArgumentError(option, key, 'must not contain a NUL character')
   if (!isWellFormed(key))
-    throw new InvalidArgumentError(option, key, 'must be well-formed text (it has half of a surrogate pair)')
+    throw new InvalidArgumentError(option, key, 'must be well-formed Unicode (it has a lone surrogate)')
   if (exceedsBytes(key, bytesMax)) {
     throw new InvalidArgumentError(
       option,
@@ -31,7 +31,7 @@ export function checkHolder(holder: unknown): asserts holder is string {
   if (holder.length > HOLDER_LENGTH_MAX)
     throw new InvalidArgumentError('holder', holder, `must be at most ${HOLDER_LENGTH_MAX} characters`)
   if (holder.includes('\0') || !isWellFormed(holder))
-    throw new InvalidArgumentError('holder', holder, 'must be well-formed text without NUL')
+    throw new InvalidArgumentError('holder', holder, 'must be well-formed Unicode without NUL')
 }
 
 const encoder = new TextEncoder()

@@ -11,11 +11,11 @@ export interface CallOptions {
   /** The timeout of this call in ms. */
   readonly timeoutMs?: number
   /**
-   * How long after the timeout the caller still accepts an answer. The store should let the request run for this extra
+   * How long after the timeout the caller still accepts a response. The store should let the request run for this extra
    * time, even though the caller may already have sent a second copy. Default 0.
    */
   readonly lateMs?: number
-  /** Aborts when the caller has no more use for the answer. */
+  /** Aborts when the caller no longer needs the response. */
   readonly signal?: AbortSignal
 }
 
@@ -169,7 +169,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
 
   /** The timeout has passed. */
   fire(): void {
-    const message = `the store did not answer ${this.#what} within ${Math.round(this.#waitMs)} ms`
+    const message = `the store did not respond to ${this.#what} within ${Math.round(this.#waitMs)} ms; check that it is reachable and not overloaded`
     const cause = this.#options.key === undefined ? undefined : this.#shared.lateError
     this.#timeout = new StoreError(message, { outcome: 'unknown', ...(cause && { cause }) })
     const runsOn = this.lateMs > 0 && this.#options.awaitsLate !== true
@@ -240,5 +240,5 @@ export const mayHaveBeenApplied = (error: unknown): boolean => error instanceof 
 function asHoldfastError(what: string, thrown: unknown): HoldfastError {
   if (thrown instanceof HoldfastError) return thrown
   const text = thrown instanceof Error ? thrown.message : String(thrown)
-  return new StoreError(`the store failed to answer ${what}: ${text}`, { outcome: 'unknown', cause: thrown })
+  return new StoreError(`the store failed during ${what}: ${text}`, { outcome: 'unknown', cause: thrown })
 }

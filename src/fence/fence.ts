@@ -52,7 +52,7 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
     throw new InvalidArgumentError(
       'grant.limit',
       limit,
-      'must be absent: the holders of a key with a limit have different tokens, so a fence would admit only the newest. Write under a lease without limit',
+      'must not be set: the holders of a key with a limit have different tokens, so a fence would admit only the newest. Write under a lease without a limit',
     )
   }
 }
@@ -71,7 +71,8 @@ export function resourceOf(grant: Grant, options: AdmitOptions = {}): string {
  */
 export function inKeyOrder(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
   const list = listOf(grants)
-  if (list.length === 0) throw new InvalidArgumentError('grant', grants, 'must be a grant, or a list of at least one')
+  if (list.length === 0)
+    throw new InvalidArgumentError('grant', grants, 'must be a grant, or a non-empty array of grants')
   if (list.length > 1 && options?.resource !== undefined) {
     throw new InvalidArgumentError(
       'resource',

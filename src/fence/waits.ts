@@ -15,7 +15,7 @@ export type FenceEvent =
       readonly key: string
       readonly blockedMs: number
       readonly because: BlockReason
-      /** The server's ids of the connections that block the call, or that may do so. */
+      /** The server's ids of the connections that block the call, or that may be blocking it. */
       readonly connections: readonly number[]
       readonly advice: string
     }
@@ -68,10 +68,11 @@ const NAMED_MAX = 5
 const ADVICE: Readonly<Record<BlockReason, string>> = {
   'earlier-holder': 'An earlier holder has a transaction open. Holdfast ends it once it has been idle for 30 seconds',
   'own-transaction':
-    "The holder waits for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction first",
+    "The holder is waiting for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction first",
   'not-permitted':
-    'This database user may not end that transaction. End it by hand, or let all holders connect as the same user',
-  'other-transaction': 'Holdfast does not end that transaction. If its process is frozen, close its connection by hand',
+    'This database user is not permitted to end that transaction. End it manually, or connect all holders as the same user',
+  'other-transaction':
+    'Holdfast does not end that transaction. If its process is frozen, close its connection manually',
 }
 
 /** What a waiter last learned about its blockers. */

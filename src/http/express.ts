@@ -81,7 +81,7 @@ async function bodyOf(req: ExpressRequest, bytesMax: number): Promise<unknown> {
   const isEmpty = body === undefined || (typeof body === 'object' && body !== null && Object.keys(body).length === 0)
   if (isEmpty && isUnread(req)) return await peek(req, bytesMax)
   if (body === undefined && hasBody(req) && filesOf(req).length === 0) {
-    const expected = 'must contain the body that was read: put this middleware before the one that reads it'
+    const expected = 'is missing, but the request was already read: put this middleware before the one that reads it'
     throw new InvalidArgumentError('req.body', body, expected)
   }
   return limitSize(body, bytesMax)

@@ -135,7 +135,10 @@ function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: ()
   reply.send = function (this: FastifyReply, payload?: unknown): unknown {
     if (answered()) {
       const { log } = request as { log?: { error(about: unknown, message: string): void } }
-      log?.error({ err: payload }, 'the request was answered before: this is not sent')
+      log?.error(
+        { err: payload },
+        'a response was already sent for this request, so this one is dropped; send only one response',
+      )
       return this
     }
     if (payload instanceof Error) failed = !hasStatus(payload)

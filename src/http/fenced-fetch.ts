@@ -24,13 +24,13 @@ const REDIRECTS = new Set([301, 302, 303, 307, 308])
 
 /**
  * Returns a `fetch` that sends the grant of the lease in a header of every request. If the lease is not held, it
- * rejects with LeaseLostError and sends nothing. The lease's signal aborts requests in flight (G5).
+ * rejects with LeaseLostError and sends nothing. The lease's signal aborts requests in flight.
  *
  * A redirect within the origin is followed with the grant, unless the request's `redirect` option forbids it. A
  * redirect to another origin is returned to the caller, so that the grant does not leak. Browsers hide the target of a
  * redirect, so in a browser no redirect is followed.
  *
- * The server must check the grant twice: with `fenced` when the request arrives, and with a fence when it writes (G7).
+ * The server must check the grant twice: with `fenced` when the request arrives, and with a fence when it writes.
  *
  * @example
  * ```ts
@@ -102,5 +102,5 @@ function parseUrl(location: string, from: URL): URL | null {
 /** Throws InvalidArgumentError unless the value is a valid header name. */
 export function checkHeaderName(header: unknown): asserts header is string {
   if (typeof header === 'string' && /^[\w!#$%&'*+.^`|~-]+$/.test(header)) return
-  throw new InvalidArgumentError('header', header, 'must be the name of a header')
+  throw new InvalidArgumentError('header', header, 'must be a valid header name')
 }

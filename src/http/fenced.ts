@@ -14,12 +14,12 @@ import { type Problem, problemAnswer, responseOf } from './problem.js'
 export interface FencedOptions {
   /**
    * Returns the key of the lease that protects the requested resource. If the holder's client has a key prefix, include
-   * that prefix. A grant for another key is refused with 403.
+   * that prefix. A grant for another key is rejected with 403.
    */
   key(request: Request): string | Promise<string>
   /**
-   * Checks the grant against a fence, and rejects with StaleTokenError if the fence refuses it. The grant's claim is a
-   * digest, unless the client sends it in full.
+   * Checks the grant against a fence, and rejects with StaleTokenError if the fence does not admit it. The grant's
+   * claim is a digest, unless the client sends it in full.
    */
   admit(grant: Grant, request: Request): unknown
   /** The name of the header. Default `Fencing-Grant`. */
@@ -33,7 +33,7 @@ export type FencedHandler = (request: Request, grant: Grant | undefined) => Resp
 
 /**
  * Wraps a web-standard handler in a guard. The guard responds with a problem document (RFC 9457): 412 if the fence has
- * admitted a higher token (G7), 400 for a malformed header, 428 for a missing one, 403 for a grant of another key. A
+ * admitted a higher token, 400 for a malformed header, 428 for a missing one, 403 for a grant of another key. A
  * StaleTokenError from the handler becomes a 412 too. Other errors are rethrown.
  *
  * @example
@@ -67,7 +67,7 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
         status: missing,
         code: 'GRANT_MISSING',
         title: 'A grant is required',
-        detail: `This resource is written under a lease only: send its grant in ${header}.`,
+        detail: `Writing to this resource requires a lease: send its grant in ${header}.`,
       })
     }
     let grant: Grant
@@ -78,7 +78,7 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
         status: 400,
         code: 'GRANT_MALFORMED',
         title: 'The grant cannot be read',
-        detail: `${header} must be as in token="7", key="invoice%3A42", claim="sha256-...".`,
+        detail: `${header} must have the form token="7", key="invoice%3A42", claim="sha256-...".`,
       })
     }
     if (grant.key !== (await options.key(request))) {
@@ -86,7 +86,7 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
         status: 403,
         code: 'GRANT_OF_ANOTHER_KEY',
         title: 'The grant is for another key',
-        detail: 'This resource is written under another lease.',
+        detail: 'This resource is protected by another key: acquire that key, and send its grant.',
       })
     }
     try {
@@ -98,7 +98,7 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
         status: 412,
         code: 'STALE_TOKEN',
         title: 'The token is stale',
-        detail: 'A later holder of the lease has been admitted: stop this work.',
+        detail: 'A newer holder of the lease has been admitted: stop this work.',
       })
     }
   }

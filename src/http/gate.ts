@@ -33,11 +33,11 @@ export interface IdempotentOptions<Incoming> {
    */
   scope(request: Incoming): string | Promise<string>
   /**
-   * Whether a request without the header is refused with 400. Default true. With false, such a request is handled
+   * Whether a request without the header is rejected with 400. Default true. With false, such a request is handled
    * without a record.
    */
   required?: boolean | undefined
-  /** The methods that are handled; all others pass. Default POST and PATCH. */
+  /** The methods that are handled; all others skip the middleware. Default POST and PATCH. */
   methods?: readonly string[] | undefined
   /** The name of the header. Default `Idempotency-Key`. */
   header?: string | undefined
@@ -63,7 +63,7 @@ export interface IdempotentOptions<Incoming> {
   responseBytesMax?: number | undefined
   /** How long the response is kept, in ms. Default 24 hours. */
   retentionMs?: number | undefined
-  /** How long a repeat waits while the first request is still running. Default 0: 409 at once. */
+  /** How long a retry waits while the first request is still running. Default 0: responds with 409 immediately. */
   waitMs?: number | undefined
   /** How long a running request holds its idempotency key without a renewal, in ms. See `ttlMs` of `once`. */
   ttlMs?: number | undefined
@@ -190,7 +190,7 @@ export class Gate<Request> {
         status: 400,
         code: 'KEY_MISSING',
         title: `${this.#header} is missing`,
-        detail: `This operation needs the header ${this.#header}, with a key of the client's choice that no other request uses.`,
+        detail: `Send the header ${this.#header} with a unique value, such as a UUID, and reuse that value for retries.`,
       })
     }
     const sent = parseKey(value)
@@ -199,7 +199,7 @@ export class Gate<Request> {
         status: 400,
         code: 'KEY_MALFORMED',
         title: `${this.#header} is malformed`,
-        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon needs the double quotes.`,
+        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon must be in double quotes.`,
       })
     }
     const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)
@@ -208,7 +208,7 @@ export class Gate<Request> {
         status: 413,
         code: 'BODY_TOO_LARGE',
         title: 'The body is too large',
-        detail: `Requests with ${this.#header} may have at most ${this.#options.bodyBytesMax ?? MIB} bytes.`,
+        detail: `Requests with ${this.#header} may have at most ${this.#options.bodyBytesMax ?? MIB} bytes: send a smaller body.`,
       })
     }
     const key = recordKeyOf(await incoming.scope(), sent)
@@ -264,7 +264,12 @@ export class Gate<Request> {
     const noResponse = new Promise<never>((_, reject) => {
       incoming.onDisconnect(() => {
         if (answered) return
-        const giveUp = () => reject(new NoResponse('the client has gone, and the handler did not answer'))
+        const giveUp = () =>
+          reject(
+            new NoResponse(
+              'the client disconnected, and the handler never responded; make sure that it always sends a response',
+            ),
+          )
         timer = this.#clock.setTimer(AFTER_DISCONNECT_MS, giveUp)
         timer.keepAlive(false)
       })
@@ -326,26 +331,26 @@ const REUSED: Problem = {
   status: 422,
   code: 'KEY_REUSED',
   title: 'The idempotency key was used for another request',
-  detail: 'The key has been used with another payload, or on another resource: give each request its own key.',
+  detail: 'The key was already used with another payload or resource: use a new key for each request.',
 }
 const IN_PROGRESS: Problem = {
   status: 409,
   code: 'IN_PROGRESS',
   title: 'The same request is being worked on',
-  detail: 'A request with this key is outstanding: send it again later, with the same key.',
+  detail: 'A request with this key is still in progress: retry later with the same key.',
 }
 const UNKNOWN: Problem = {
   status: 500,
   code: 'UNKNOWN_OUTCOME',
   title: 'The outcome of this request is not known',
   detail:
-    'An earlier attempt with this key ended without a record, and may have had its effect. It is not tried again by itself.',
+    'An earlier attempt with this key did not record its outcome, and may have taken effect. Check whether it did before you retry with a new key.',
 }
 const UNAVAILABLE: Problem = {
   status: 503,
   code: 'STORE_ERROR',
   title: 'Requests cannot be recorded at the moment',
-  detail: 'Nothing was done, or it is not known: send the request again later, with the same key.',
+  detail: 'The store for idempotency keys is unavailable: retry later with the same key.',
 }
 
 /**
@@ -369,12 +374,12 @@ function checkScope(scope: unknown): asserts scope is string {
     throw new InvalidArgumentError(
       'scope',
       scope,
-      "must give a non-empty string: without a user, return a name such as 'anonymous'",
+      "must return a non-empty string: if there is no user, return a name such as 'anonymous'",
     )
   }
   checkKey('scope', scope)
   const bytes = utf8Bytes(scope) + 2 * (scope.match(/[%:]/g)?.length ?? 0)
   if (bytes <= SCOPE_BYTES_MAX) return
-  const expected = `must give at most ${SCOPE_BYTES_MAX} bytes of UTF-8, of which % and : count three each: give an id`
+  const expected = `must return at most ${SCOPE_BYTES_MAX} bytes of UTF-8 (% and : count as three each): return an id`
   throw new InvalidArgumentError('scope', scope, expected)
 }

@@ -16,15 +16,15 @@ import type { Grant } from '../protocol/contract.js'
 /** The default name of the header. */
 export const GRANT_HEADER = 'Fencing-Grant'
 
-/** How the claim is sent: as its digest, or as it is. */
+/** How the claim is sent: as its digest, or in full. */
 export type ClaimForm = 'digest' | 'full'
 
 /**
  * Returns the header value for a grant. By default the value contains a digest of the claim.
  *
  * Suppose a holder writes through an HTTP server, and also writes directly to the database with `lease.grant`. If both
- * writes pass the same fence, the fence sees the digest in one write and the claim in the other. It takes them for two
- * different holders and refuses the second write. To avoid that, pass `'full'`, which sends the claim itself. Use
+ * writes pass the same fence, the fence sees the digest in one write and the claim in the other. It treats them as two
+ * different holders and rejects the second write. To avoid that, pass `'full'`, which sends the claim itself. Use
  * `'full'` only on a trusted connection.
  *
  * Throws InvalidArgumentError if the grant is invalid or has a `limit` above 1. Such a limit allows several holders at
@@ -80,7 +80,7 @@ export function parseGrant(value: string): Grant {
 }
 
 const malformed = (value: string) =>
-  new InvalidArgumentError('grant', value, 'must be as in token="7", key="invoice%3A42", claim="sha256-..."')
+  new InvalidArgumentError('grant', value, 'must have the form token="7", key="invoice%3A42", claim="sha256-..."')
 
 /** Percent-encodes everything except letters, digits and -._~ */
 const encode = (text: string): string =>

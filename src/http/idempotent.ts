@@ -64,7 +64,11 @@ export async function bufferBody(
 ): Promise<{ bytes: Uint8Array | typeof TOO_LARGE; request: Request }> {
   const { body, bodyUsed, headers } = request
   if (bodyUsed) {
-    throw new InvalidArgumentError('request.body', body, 'must not have been read before: read request.clone() there')
+    throw new InvalidArgumentError(
+      'request.body',
+      body,
+      'must be unread: use request.clone() in code that reads it earlier',
+    )
   }
   const isLong = Number(headers.get('content-length') ?? 0) > bytesMax
   const { bytes, rest } = isLong ? { bytes: new Uint8Array(), rest: body } : await readBounded(body, bytesMax)

@@ -3,7 +3,7 @@
 import { type Failure, RecordedFailureError } from './errors.js'
 import { toPlainJson } from './plain-data.js'
 
-/** Turns values into text and back. Throws for a value that it cannot represent. */
+/** Encodes values as strings, and decodes them. Throws for a value that it cannot represent. */
 export interface Codec<T> {
   encode(value: T): string
   decode(text: string): T

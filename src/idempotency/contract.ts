@@ -31,11 +31,11 @@ export interface BeginRequest {
   readonly ttlMs: number
   /** How long the run's outcome is kept, in ms. This also applies to an unknown outcome. */
   readonly retentionMs: number
-  /** Whether to run again after a run with an unknown outcome. If false, such a key is answered with `unknown`. */
+  /** Whether to run again after a run with an unknown outcome. If false, `begin` returns `unknown` for such a key. */
   readonly takeOver: boolean
 }
 
-/** The answer to `begin`. */
+/** The response to `begin`. */
 export type Begun =
   /** This claim may run. With `afterUnknown`, an earlier run may already have had its effect. */
   | { readonly is: 'run'; readonly token: number; readonly attempt: number; readonly afterUnknown: boolean }
@@ -97,8 +97,8 @@ export interface Records {
   readonly contract: 1
   readonly capabilities: RecordsCapabilities
   /**
-   * Starts a run. If the caller retries with the same claim while the run is active, the store gives the same answer.
-   * The run then lasts at least `ttlMs` from the retry.
+   * Starts a run. If the caller retries with the same claim while the run is active, the store returns the same
+   * response. The run then lasts at least `ttlMs` from the retry.
    */
   begin(request: BeginRequest, call?: CallOptions): Promise<Begun>
   /** Extends a run to `ttlMs` from now. Returns `lost` if it has expired or was taken over. */
@@ -109,11 +109,11 @@ export interface Records {
    */
   finish(run: RunId, end: End, retentionMs: number, call?: CallOptions): Promise<'recorded' | 'lost'>
   /**
-   * Cancels a claim whose `begin` request may still be in flight. If that request arrives later, the store refuses it.
+   * Cancels a claim whose `begin` request may still be in flight. If that request arrives later, the store rejects it.
    */
   withdraw(run: RunId, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<RecordView | null>
-  /** Deletes records past their retention and returns their number. Stores also do this gradually by themselves. */
+  /** Deletes records past their retention and returns their number. Stores also do this gradually on their own. */
   prune(call?: CallOptions): Promise<number>
   /** Closes the store's own resources, but never a client that was passed in. */
   close(): Promise<void>

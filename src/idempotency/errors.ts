@@ -11,7 +11,7 @@ export class KeyReusedError extends HoldfastError {
   readonly state: 'running' | 'unknown' | 'done'
 
   constructor(key: string, state: 'running' | 'unknown' | 'done') {
-    super('KEY_REUSED', `"${key}" was used for a request with another payload: give each request a key of its own`)
+    super('KEY_REUSED', `"${key}" was already used with another payload: use a new idempotency key for each request`)
     this.key = key
     this.state = state
   }
@@ -28,7 +28,7 @@ export class InProgressError extends HoldfastError {
     const waited = waitedMs > 0 ? ` after ${Math.round(waitedMs)} ms of waiting` : ''
     super(
       'IN_PROGRESS',
-      `"${key}" is being worked on by ${running.holder}${waited}; ask again, at the latest in ${Math.round(running.remainingMs)} ms`,
+      `"${key}" is still in progress on ${running.holder}${waited}; retry later (that run expires in ${Math.round(running.remainingMs)} ms unless renewed)`,
     )
     this.key = key
     this.holder = running.holder
@@ -39,7 +39,7 @@ export class InProgressError extends HoldfastError {
 
 /**
  * A run of this key ended `forMs` ago without recording its outcome: its process crashed, froze, or could not reach the
- * store. The work may have had its effect, such as a payment. Check that by hand, or in an `onUnknown` function.
+ * store. The work may have taken effect, such as a payment. Check that manually, or in an `onUnknown` function.
  */
 export class UnknownOutcomeError extends HoldfastError {
   readonly key: string
@@ -51,7 +51,7 @@ export class UnknownOutcomeError extends HoldfastError {
   constructor(key: string, run: { holder: string; attempt: number; token: number; forMs: number }) {
     super(
       'UNKNOWN_OUTCOME',
-      `run ${run.attempt} of "${key}"${run.holder === '' ? '' : `, by ${run.holder},`} ended without a record: find out whether its effect happened, then call again with onUnknown: 'run', or with onUnknown: () => ({ value })`,
+      `run ${run.attempt} of "${key}"${run.holder === '' ? '' : `, by ${run.holder},`} did not record its outcome: check whether it took effect, then call again with onUnknown: 'run', or with onUnknown: () => ({ value })`,
     )
     this.key = key
     this.holder = run.holder
@@ -73,14 +73,17 @@ export class RecordedFailureError extends HoldfastError {
   readonly failure: Failure
 
   constructor(failure: Failure) {
-    super('RECORDED_FAILURE', `an earlier run of this request failed: ${failure.name}: ${failure.message}`)
+    super(
+      'RECORDED_FAILURE',
+      `an earlier run of this request failed: ${failure.name}: ${failure.message}; to run it again, use a new key`,
+    )
     this.failure = failure
   }
 }
 
 /**
- * The work ended, but its outcome could not be recorded: the codec refused the result, the result is too large, or the
- * store did not answer. `outcome` holds the work's result or error. For later calls with the same key, the outcome
+ * The work finished, but its outcome could not be recorded: the codec rejected the result, the result is too large, or
+ * the store did not respond. `outcome` holds the work's result or error. For later calls with the same key, the outcome
  * counts as unknown.
  */
 export class NotRecordedError extends HoldfastError {
@@ -89,7 +92,11 @@ export class NotRecordedError extends HoldfastError {
 
   constructor(key: string, outcome: Outcome, cause: unknown) {
     const why = messageOf(cause)
-    super('NOT_RECORDED', `the work of "${key}" was done, but its outcome could not be recorded: ${why}`, { cause })
+    super(
+      'NOT_RECORDED',
+      `the work for "${key}" ran, but its outcome could not be recorded: ${why}; take it from error.outcome instead of repeating the work`,
+      { cause },
+    )
     this.key = key
     this.outcome = outcome
   }

@@ -30,8 +30,8 @@ export function fingerprintOf(value: unknown): string {
 }
 
 /**
- * Hashes JSON text, ignoring whitespace, the order of properties and the notation of numbers. If the text is invalid
- * JSON or has numbers that JavaScript would round, the text itself is hashed.
+ * Hashes a JSON string, ignoring whitespace, the order of properties and the notation of numbers. If the string is
+ * invalid JSON or has numbers that JavaScript would round, the string itself is hashed.
  *
  * @example
  * ```ts

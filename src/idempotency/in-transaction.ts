@@ -29,7 +29,7 @@ const TTL_MS = 86_400_000
  * `tx` can be the transaction of an ORM. With a synchronous SQLite driver, the call is synchronous, and `work` must be
  * synchronous too.
  *
- * The call fails with KeyReusedError, RecordedFailureError, StoreError, InvalidArgumentError (also if the codec refuses
+ * The call fails with KeyReusedError, RecordedFailureError, StoreError, InvalidArgumentError (also if the codec rejects
  * the result), or the error of the driver or the work. If `once` has used the same key outside a transaction, the call
  * can also fail with InProgressError or UnknownOutcomeError.
  *
@@ -86,7 +86,7 @@ function inSync<Transaction, T>(
     throw new InvalidArgumentError(
       'work',
       work,
-      'must not be async: the transaction of a synchronous driver would be over at its first await',
+      'must not be async: a synchronous driver would finish the transaction at the first await',
     )
   }
   const end: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
@@ -101,7 +101,12 @@ async function inAsync<Transaction, T>(
   work: (run: TransactionRun) => T | Promise<T>,
 ): Promise<T> {
   const inTransaction = (records as Partial<TransactionRecords<Transaction>> | null)?.inTransaction
-  checkMethods('records', inTransaction, ['begin', 'finish'], 'must be records that support transactions')
+  checkMethods(
+    'records',
+    inTransaction,
+    ['begin', 'finish'],
+    'must be records that support transactions, such as postgresRecords(pool)',
+  )
   const settings = recordSettingsOf(options)
   checkFunction('work', work)
   const request = requestOf(settings)

@@ -46,8 +46,8 @@ const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
  * An external effect, such as a payment, can still happen twice: a run makes the payment, crashes before it records the
  * outcome, and you choose to run the work again. To prevent that, pass the key on to the external service.
  *
- * Rejects with KeyReusedError (another payload), InProgressError (`waitMs` is over), UnknownOutcomeError (a run ended
- * without a record), RecordedFailureError (an earlier run failed), NotRecordedError (the work is done but not
+ * Rejects with KeyReusedError (another payload), InProgressError (`waitMs` has elapsed), UnknownOutcomeError (a run did
+ * not record its outcome), RecordedFailureError (an earlier run failed), NotRecordedError (the work is done but not
  * recorded), LeaseLostError with the outcome (another run took over), StoreError, InvalidArgumentError, the work's own
  * error, or the signal's reason.
  *
@@ -107,7 +107,10 @@ export async function onceResult<T>(
     }
     if (begun.is === 'reused') throw new KeyReusedError(key, begun.state)
     if (begun.is === 'unknown') throw new UnknownOutcomeError(key, begun)
-    if (begun.is === 'ended') throw new StoreError(`the claim on "${key}" was withdrawn`, { outcome: 'none' })
+    if (begun.is === 'ended')
+      throw new StoreError(`the claim on "${key}" was withdrawn before the work started; try again`, {
+        outcome: 'none',
+      })
     const waitedMs = time.timeline.now() - startMs
     if (waitedMs >= waitMs) throw new InProgressError(key, begun, waitMs === 0 ? 0 : waitedMs)
     await waitForRun(records, settings, Math.min(begun.remainingMs, waitMs - waitedMs), asked)
@@ -145,7 +148,7 @@ async function begin<T>(
     if (!(error instanceof StoreError) || error.outcome === 'unknown') throw error
     // The store did not apply the retry, but it may have applied the first request. The error must therefore report the
     // outcome as unknown (G13).
-    throw new StoreError(`${error.message}; the same claim, sent before, may have been recorded`, {
+    throw new StoreError(`${error.message}; an earlier request of this call may have been applied`, {
       outcome: 'unknown',
       permanent: error.permanent,
       cause: error,

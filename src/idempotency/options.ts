@@ -19,7 +19,7 @@ export interface RunInfo {
   readonly token: number
   /** 1 for the first run. */
   readonly attempt: number
-  /** Whether an earlier run may already have had its effect. */
+  /** Whether an earlier run may already have taken effect. */
   readonly afterUnknown: boolean
   /** Aborts when the run is taken over, when it cannot be renewed in time, and when the caller's signal aborts. */
   readonly signal: AbortSignal
@@ -34,7 +34,7 @@ export interface FailureInfo {
   readonly interrupted: boolean
 }
 
-/** How to go on after an unknown outcome: run again, throw UnknownOutcomeError, or record this value. */
+/** How to continue after an unknown outcome: run again, throw UnknownOutcomeError, or record this value. */
 export type UnknownDecision<T> = 'run' | 'stop' | { readonly value: T }
 
 /** The options that `once` and `onceInTransaction` share. */
@@ -45,9 +45,9 @@ export interface RecordOptions<T> {
   fingerprint: string
   /** How long the outcome is kept, in ms, by the clock of the database that stores it. Default 24 hours. */
   retentionMs?: number | undefined
-  /** Serializes the result. Default: `plainCodec`, which refuses anything but plain data. */
+  /** Serializes the result. Default: `plainCodec`, which rejects anything but plain data. */
   codec?: Codec<T> | undefined
-  /** The longest result as text, in bytes of UTF-8. Default 1 MiB. */
+  /** The maximum size of the encoded result, in bytes of UTF-8. Default 1 MiB. */
   resultBytesMax?: number | undefined
   /** The name of this process, for display only. Default `host:pid`. */
   holder?: string | undefined
@@ -55,13 +55,16 @@ export interface RecordOptions<T> {
 
 /** Options of `once`. Durations are in ms. */
 export interface OnceOptions<T> extends RecordOptions<T> {
-  /** How long to wait for the same request when it is running elsewhere. 0: InProgressError at once. Default 10,000. */
+  /**
+   * How long to wait for the same request when it is running elsewhere. 0: rejects with InProgressError immediately.
+   * Default 10,000.
+   */
   waitMs?: number | undefined
-  /** Aborting this signal ends the wait. If the work has already started, the work's signal aborts too. */
+  /** Aborting this signal cancels the wait. If the work has already started, the work's signal aborts too. */
   signal?: AbortSignal | undefined
   /** How long a run stays valid without a renewal. It is renewed after half of this time. Default 30,000. */
   ttlMs?: number | undefined
-  /** Timeout of one call to the records. Default an eighth of the ttl, at most 2,000. */
+  /** Timeout of one call to the records. Default an eighth of the TTL, at most 2,000. */
   callTimeoutMs?: number | undefined
   /**
    * What to do if an earlier run ended without recording its outcome. `stop` (default) throws UnknownOutcomeError.
@@ -151,7 +154,7 @@ export function recordSettingsOf<T>(options: RecordOptions<T>): RecordSettings<T
   const { key, fingerprint, retentionMs = DAY_MS, codec, resultBytesMax = RESULT_BYTES_MAX, holder } = options
   checkKey('key', key)
   checkFingerprint(fingerprint)
-  if (codec !== undefined) checkMethods('codec', codec, ['encode', 'decode'], 'must have encode and decode')
+  if (codec !== undefined) checkMethods('codec', codec, ['encode', 'decode'], 'must have encode and decode methods')
   checkInteger('resultBytesMax', resultBytesMax, { min: 1 })
   if (holder !== undefined) checkHolder(holder)
   return {
@@ -179,7 +182,7 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
     throw new InvalidArgumentError(
       'callTimeoutMs',
       callTimeoutMs,
-      `must be above 0 and below ${ttlMs / 2 - marginMs}: a run is renewed at half of ttlMs (${ttlMs}), and the answer must come before its deadline`,
+      `must be above 0 and below ${ttlMs / 2 - marginMs}: a run is renewed at half of ttlMs (${ttlMs}), and the response must arrive before its deadline`,
     )
   }
   if (signal !== undefined) checkMethods('signal', signal, ['addEventListener'], 'must be an AbortSignal')
@@ -187,7 +190,7 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
     throw new InvalidArgumentError('onUnknown', onUnknown, "must be 'stop', 'run' or a function")
   }
   checkFunction('onFailure', onFailure)
-  checkMethods('failureCodec', failures, ['encode', 'decode'], 'must have encode and decode')
+  checkMethods('failureCodec', failures, ['encode', 'decode'], 'must have encode and decode methods')
   // The fields are copied one by one, because an object that is built with `...` is slower to read.
   return {
     key,
@@ -216,7 +219,7 @@ export function checkRecords(records: unknown): asserts records is Records {
     'records',
     records,
     ['begin', 'extend', 'finish', 'withdraw'],
-    'must be records, such as those of redisRecords(client)',
+    'must be a store of records, such as redisRecords(client)',
   )
 }
 
@@ -228,7 +231,7 @@ function checkFingerprint(fingerprint: unknown): void {
   throw new InvalidArgumentError(
     'fingerprint',
     fingerprint,
-    `must be text of 1 to ${FINGERPRINT_LENGTH_MAX} characters: fingerprintOf(payload)`,
+    `must be a string of 1 to ${FINGERPRINT_LENGTH_MAX} characters, such as fingerprintOf(payload)`,
   )
 }
 

@@ -23,12 +23,13 @@ export function toPlainJson(value: unknown, form: Form, path = form.what, above:
   if (value === null || typeof value === 'boolean') return String(value)
   if (typeof value === 'string') return text(value, form, path)
   if (typeof value === 'number') return number(value, form, path)
-  if (typeof value !== 'object') throw refused(path, value, ADVICE[typeof value] ?? 'is not plain data')
+  if (typeof value !== 'object') throw refused(path, value, ADVICE[typeof value] ?? 'has an unsupported type')
   if (above.includes(value)) throw refused(path, value, 'contains itself')
   if (above.length >= DEPTH_MAX) throw refused(path, value, `is nested deeper than ${DEPTH_MAX} levels`)
   const inside = [...above, value]
   if (Array.isArray(value)) {
-    if (Object.keys(value).length !== value.length) throw refused(path, value, 'is a list with holes, or with names')
+    if (Object.keys(value).length !== value.length)
+      throw refused(path, value, 'is an array with holes or named properties')
     return `[${value.map((item, i) => toPlainJson(item, form, `${path}[${i}]`, inside)).join()}]`
   }
   checkPlain(value, path)
@@ -41,14 +42,14 @@ export function toPlainJson(value: unknown, form: Form, path = form.what, above:
 }
 
 const ADVICE: Record<string, string> = {
-  undefined: 'is undefined: leave it out, or give null',
-  bigint: 'is a BigInt: give it as text',
+  undefined: 'is undefined: omit it, or use null',
+  bigint: 'is a BigInt: convert it to a string',
   function: 'is a function',
   symbol: 'is a symbol',
 }
 
 const refused = (path: string, value: unknown, why: string) =>
-  new InvalidArgumentError(path, value, `must be plain data, and ${why}`)
+  new InvalidArgumentError(path, value, `must be plain data, but ${why}`)
 
 function text(value: string, { canonical }: Form, path: string): string {
   // JSON keeps half of a surrogate pair as an escape, which any store can hold.
@@ -56,7 +57,7 @@ function text(value: string, { canonical }: Form, path: string): string {
   // Keep refusing strings with half of a surrogate pair. `fingerprintOfJson` catches this error and hashes the raw JSON
   // text instead, and existing records contain such hashes. Accepting the string would change the request's
   // fingerprint, and a repeated request would not match its record.
-  if (!isWellFormed(value)) throw refused(path, value, 'is text with half of a surrogate pair')
+  if (!isWellFormed(value)) throw refused(path, value, 'is a string with a lone surrogate')
   return JSON.stringify(toNfc(value))
 }
 
@@ -68,10 +69,10 @@ function number(value: number, { canonical }: Form, path: string): string {
 function checkPlain(value: object, path: string): void {
   if (!isPlainObject(value)) {
     const { name } = value.constructor ?? {}
-    const advice = value instanceof Date ? ': give its toISOString()' : ': give its data as a plain object'
+    const advice = value instanceof Date ? ': convert it with toISOString()' : ': convert it to a plain object'
     throw refused(path, value, `is an instance of ${name || 'a class'}${advice}`)
   }
-  if (Object.getOwnPropertySymbols(value).length > 0) throw refused(path, value, 'has members named by symbols')
+  if (Object.getOwnPropertySymbols(value).length > 0) throw refused(path, value, 'has symbol keys')
 }
 
 /**
@@ -84,6 +85,7 @@ function sorted(
   path: string,
 ): readonly (readonly [string, string])[] {
   const names = new Set(members.map(([name]) => name))
-  if (names.size !== members.length) throw refused(path, value, 'has two members whose names differ only in spelling')
+  if (names.size !== members.length)
+    throw refused(path, value, 'has two keys that are equal after Unicode normalization')
   return [...members].sort(([a], [b]) => (a < b ? -1 : 1))
 }

@@ -13,10 +13,14 @@ export function encodeResult<T>(
   { codec, resultBytesMax }: { codec: Codec<T>; resultBytesMax: number },
 ): string {
   const text = codec.encode(value)
-  if (typeof text !== 'string') throw new InvalidArgumentError('codec', text, 'must encode to text')
-  if (text.includes('\0')) throw new InvalidArgumentError('codec', text, 'must encode to text without NUL')
+  if (typeof text !== 'string') throw new InvalidArgumentError('codec', text, 'must encode to a string')
+  if (text.includes('\0')) throw new InvalidArgumentError('codec', text, 'must encode to a string without NUL')
   if (exceedsBytes(text, resultBytesMax)) {
-    throw new InvalidArgumentError('result', text, `must be at most ${resultBytesMax} bytes as text (resultBytesMax)`)
+    throw new InvalidArgumentError(
+      'result',
+      text,
+      `must be at most ${resultBytesMax} bytes when encoded (resultBytesMax)`,
+    )
   }
   return text
 }
@@ -29,10 +33,13 @@ export function decodeEnd<T>(end: StoredEnd, codecs: { codec: Codec<T>; failureC
     failure = codecs.failureCodec.decode(end.text)
   } catch (cause) {
     if (cause instanceof HoldfastError) throw cause
-    throw new StoreError(`the stored result cannot be read by the codec that was given: ${messageOf(cause)}`, {
-      outcome: 'none',
-      cause,
-    })
+    throw new StoreError(
+      `the codec cannot decode the stored result: ${messageOf(cause)}; use the codec that stored it`,
+      {
+        outcome: 'none',
+        cause,
+      },
+    )
   }
   throw failure
 }

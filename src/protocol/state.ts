@@ -135,7 +135,10 @@ export function nextToken(previous: number, floor: number, nowMs: number, rules:
 /** Refuses a token that is not a safe integer, since rounding could give two holders the same token. */
 export function checkToken(token: number): number {
   if (Number.isSafeInteger(token)) return token
-  throw new StoreError(`the next token would be ${token}, beyond 2^53 - 1: this key can be granted no more`, {
-    outcome: 'none',
-  })
+  throw new StoreError(
+    `the next token would be ${token}, beyond 2^53 - 1, so this key cannot be granted again; use another key`,
+    {
+      outcome: 'none',
+    },
+  )
 }

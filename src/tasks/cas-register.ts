@@ -74,7 +74,7 @@ export class CasRegister {
       if (written !== undefined) return written
       if (attempt > 1) await sleep(alarms, random.unit() * attempt * RETRY_MS)
     }
-    const message = `the ${store.name} store refused ${UPDATE_ATTEMPTS} writes of ${JSON.stringify(this.#key)} in a row`
+    const message = `the ${store.name} store rejected ${UPDATE_ATTEMPTS} writes of ${JSON.stringify(this.#key)} in a row`
     throw new StoreError(`${message}. Try again`, { outcome: 'none' })
   }
 

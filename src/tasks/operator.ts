@@ -110,7 +110,7 @@ export class Operator {
     this.#host.checkKey(name)
     const progress = await this.#read(name + PROGRESS_SUFFIX)
     if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress))
-      throw new InvalidArgumentError('name', name, 'must be a schedule that a process has started on this store')
+      throw new InvalidArgumentError('name', name, 'must be the name of a schedule that has been started on this store')
     await this.#measureClock(name)
     const key = name + CONTROL_SUFFIX
     const written = await this.#register(key).update((record) => {

@@ -99,7 +99,9 @@ export class BackgroundTask implements Task {
   /** Tells the loop and the running work to stop, without waiting for them. */
   abort(drainMs = this.drainMs): void {
     this.drainMs = drainMs
-    this.#controller.abort(new ClosedError(`"${this.key}" was stopped in this process`))
+    this.#controller.abort(
+      new ClosedError(`"${this.key}" was stopped in this process; stop the work that depends on it`),
+    )
   }
 
   /** Like `abort`, when the client closes. The work gets the same reason as the work under any other lease. */
@@ -190,15 +192,15 @@ export class BackgroundTask implements Task {
   #reportOverdue({ key, token, settings, isRevoked }: LeaseHandle, overdueMs: number, isAbandoned: boolean): void {
     const consequence =
       isAbandoned || isRevoked || Number.isFinite(settings.maxHoldMs)
-        ? 'When its lease has ended, this process goes on and leaves it running'
-        : 'Without maxHoldMs, this process waits for it without a limit'
+        ? 'Once its lease has ended, this process stops waiting for it'
+        : 'Without maxHoldMs, this process waits for it indefinitely'
     this.#host.context.events.report(
       { type: 'work-overdue', key, token, overdueMs },
       {
         code: 'HOLDFAST_WORK_OVERDUE',
         key,
-        summary: `the work for ${JSON.stringify(key)} still runs ${describeDuration(overdueMs)} after its signal aborted`,
-        nextStep: `Let it end when its signal aborts. ${consequence}`,
+        summary: `the work for ${JSON.stringify(key)} is still running ${describeDuration(overdueMs)} after its signal aborted`,
+        nextStep: `Make it return when its signal aborts. ${consequence}`,
       },
     )
   }

@@ -50,7 +50,7 @@ export class VirtualClock implements Clock {
   }
 
   setTimer(delayMs: number, fn: () => void): Timer {
-    if (Number.isNaN(delayMs)) throw new TypeError('delayMs of a timer is NaN')
+    if (Number.isNaN(delayMs)) throw new TypeError('delayMs of a timer must be a number; got NaN')
     const timer: VirtualTimer = { dueMs: this.#monoMs + Math.max(0, delayMs), fn, alive: true }
     const later = this.#timers.findIndex((other) => other.dueMs > timer.dueMs)
     this.#timers.splice(later < 0 ? this.#timers.length : later, 0, timer)
@@ -93,11 +93,13 @@ export class VirtualClock implements Clock {
     while (!isReached() && (await this.#fireNext(endMs)));
     if (!isReached()) this.#moveTo(endMs)
     if (!isReached())
-      throw new Error(`not reached within ${limitMs} ms of virtual time (${this.pending} timers are set)`)
+      throw new Error(
+        `advanceUntil: the goal was not reached within ${limitMs} ms of virtual time (${this.pending} timers are pending); check the goal, or raise limitMs`,
+      )
     return typeof goal === 'function' ? undefined : await goal
   }
 
-  /** The machine sleeps: the time of day goes on, the monotonic clock stands still, and no timer fires. */
+  /** The machine sleeps: the time of day advances, the monotonic clock stands still, and no timer fires. */
   sleep(ms: number): void {
     this.#wallMs += ms
   }
@@ -115,7 +117,7 @@ export class VirtualClock implements Clock {
     this.#moveTo(this.#monoMs + ms)
   }
 
-  /** Lets the timers that are due now fire, and all promise reactions run. No time passes. */
+  /** Lets the timers that are due now fire, and all promise callbacks run. No time passes. */
   async settle(): Promise<void> {
     await turn()
     const due = this.#timers.filter((timer) => timer.dueMs <= this.#monoMs)
@@ -138,7 +140,7 @@ export class VirtualClock implements Clock {
     this.#firedAtOnce = this.#firedAtMs === this.#monoMs ? this.#firedAtOnce + 1 : 1
     this.#firedAtMs = this.#monoMs
     if (this.#firedAtOnce > TIMERS_AT_ONCE_MAX)
-      throw new Error(`more than ${TIMERS_AT_ONCE_MAX} timers at one instant: a loop without a delay`)
+      throw new Error(`more than ${TIMERS_AT_ONCE_MAX} timers fired at one instant; look for a loop without a delay`)
     timer.fn()
     await turn()
     return true

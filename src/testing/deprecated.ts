@@ -10,12 +10,12 @@ export type FaultyVerb = FaultyOperation
 
 /**
  * A fault in the plan of a simulation.
- * @deprecated Use `PlannedFault`.
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export type Blow = PlannedFault
 
 /**
  * The probabilities of network faults in a simulation.
- * @deprecated Use `NetworkFaults`.
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export type Weather = NetworkFaults

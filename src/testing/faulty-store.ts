@@ -184,13 +184,15 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
     await pause(fault.delayBeforeMs)
     if (fault.hang) await new Promise<void>((resolve) => hanging.push(resolve))
     if (fault.fail !== undefined) throw fault.fail
-    if (fault.dropBefore === 'error') throw new StoreError(`${operation}: the request was lost`, { outcome: 'none' })
+    if (fault.dropBefore === 'error')
+      throw new StoreError(`${operation}: the request was lost (injected by faultyStore)`, { outcome: 'none' })
     if (fault.dropBefore) return silence()
     const answer = apply()
     if (fault.duplicateAfterMs !== undefined) clock.setTimer(fault.duplicateAfterMs, () => void apply().catch(() => {}))
     if (fault.dropAfter) {
       await answer.catch(() => {})
-      if (fault.dropAfter === 'error') throw new StoreError(`${operation}: the reply was lost`, { outcome: 'unknown' })
+      if (fault.dropAfter === 'error')
+        throw new StoreError(`${operation}: the response was lost (injected by faultyStore)`, { outcome: 'unknown' })
       return silence()
     }
     if (fault.delayAfterMs !== undefined) {
@@ -213,8 +215,8 @@ export function faultyStore(store: LeaseStore, options: FaultyStoreOptions = {})
         tidy()
         reject(new StoreError(`${operation}: ${why}`, { outcome: 'unknown', cause: signal?.reason }))
       }
-      const onAbort = () => giveUp('aborted while it was under way')
-      const onTimeout = () => giveUp(`no answer within ${timeoutMs} ms`)
+      const onAbort = () => giveUp('aborted in flight')
+      const onTimeout = () => giveUp(`no response within ${timeoutMs} ms`)
       const timer = timeoutMs === undefined ? undefined : clock.setTimer(timeoutMs, onTimeout)
       // `lateMs` is a grace period for an answer that arrives after the call's timeout. The caller may stop waiting
       // before that period ends, so this timer must not keep the process alive. As long as the caller does wait, a

@@ -1,22 +1,30 @@
-// The older names of `holdfast/testing` mean the same as the current ones.
-import { memoryStore } from 'holdfast/memory'
-import type { Blow, FaultyOperation, FaultyVerb, NetworkFaults, PlannedFault, Weather } from 'holdfast/testing'
-import { checkers, faultyStore } from 'holdfast/testing'
-import { expect, expectTypeOf, it } from 'vitest'
+// The simulation's exports are deprecated. Each tag is on the declaration, from where the compiler copies it to the .d.ts file.
+import { readFileSync } from 'node:fs'
+import ts from 'typescript'
+import { expect, it } from 'vitest'
 
-it('a faulty store has `verb` and `dropHints` beside `operation` and `dropWakeUps`', async () => {
-  const seen: FaultyVerb[] = []
-  const store = faultyStore(memoryStore(), { faults: ({ verb }) => void seen.push(verb) })
-  await store.inspect('report')
-  expect(seen).toEqual(['inspect'])
-  expect(store.calls).toMatchObject([{ operation: 'inspect', verb: 'inspect' }])
-  store.dropHints = true
-  expect([store.dropHints, store.dropWakeUps]).toEqual([true, true])
-  expectTypeOf<FaultyVerb>().toEqualTypeOf<FaultyOperation>()
-})
+const folder = new URL('../../src/testing/simulation/', import.meta.url)
+const parse = (path: string) =>
+  ts.createSourceFile(path, readFileSync(new URL(path, folder), 'utf8'), ts.ScriptTarget.Latest, true).statements
 
-it('the checkers and types of the simulation keep their older names', () => {
-  const { deadlines, signals, orphans, oneRequester } = checkers
-  expect(checkers).toMatchObject({ belief: deadlines, told: signals, ghosts: orphans, contenders: oneRequester })
-  expectTypeOf<[Blow, Weather]>().toEqualTypeOf<[PlannedFault, NetworkFaults]>()
+/** The names that a file exports, and whether each is deprecated. Follows re-exports to their declarations. */
+function exportsOf(path: string): [name: string, isDeprecated: boolean][] {
+  return parse(path).flatMap((statement): [string, boolean][] => {
+    if (ts.isExportDeclaration(statement)) {
+      const from = (statement.moduleSpecifier as ts.StringLiteral).text.replace(/\.js$/, '.ts')
+      const all = exportsOf(new URL(from, new URL(path, folder)).href)
+      const names = (statement.exportClause as ts.NamedExports | undefined)?.elements.map(({ name }) => name.text)
+      return names?.map((name) => [name, new Map(all).get(name) === true]) ?? all
+    }
+    if (!statement.getText().startsWith('export ')) return []
+    const declared = ts.isVariableStatement(statement) ? statement.declarationList.declarations[0] : statement
+    const name = ts.getNameOfDeclaration(declared as ts.Declaration)?.getText() ?? ''
+    return [[name, ts.getJSDocDeprecatedTag(statement) !== undefined]]
+  })
+}
+
+it('every export of the simulation in holdfast/testing is marked as deprecated', () => {
+  const exported = exportsOf('index.ts')
+  expect(exported.map(([name]) => name)).toEqual(expect.arrayContaining(['simulate', 'scenarios', 'Plan']))
+  expect(exported.filter(([, isDeprecated]) => !isDeprecated)).toEqual([])
 })

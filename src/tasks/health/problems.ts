@@ -130,7 +130,8 @@ function noOwner(facts: PartitionFacts, nowMs: number, { noLeaderMs }: Threshold
   if (overdue.length === 0) return undefined
   const share = `${unowned.length} of ${counted(count, 'partition')}`
   const failing = overdue.find(({ sinceMs }) => sinceMs !== undefined)
-  if (failing?.sinceMs === undefined) return `No owner: ${share}.${members === 0 ? ' No process takes part.' : ''}`
+  if (failing?.sinceMs === undefined)
+    return `No owner: ${share}.${members === 0 ? ' No process is running these partitions.' : ''}`
   const failure = withError(`Partition ${failing.partition} failed on ${failing.holder}`, failing.error)
   return `No owner for ${duration(nowMs - failing.sinceMs)}: ${share}. ${failure}`
 }
@@ -139,18 +140,19 @@ function runFailed({ runs, failuresInARow }: ScheduleFacts, nowMs: number): stri
   const [last] = runs
   if (failuresInARow === 0) {
     if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < RESTART_MS) return undefined
-    return `The last run was cut off by a shutdown of ${last.holder}, and no run has started since.`
+    return `The last run was interrupted by a shutdown of ${last.holder}, and no run has started since.`
   }
   const run = runs.find(({ outcome, isShutdown }) => outcome !== 'running' && !isShutdown)
   const start = failuresInARow > 1 ? `${failuresInARow} runs in a row have failed. The last` : 'The last run'
   if (run === undefined) return `${start} failed.`
-  const what = run.outcome === 'given-up' ? 'was given up' : run.outcome === 'interrupted' ? 'was cut off' : 'failed'
+  const what =
+    run.outcome === 'given-up' ? 'was abandoned' : run.outcome === 'interrupted' ? 'was interrupted' : 'failed'
   return withError(`${start} ${what} on ${run.holder}`, run.error)
 }
 
 function pauseIgnored({ runs: [last] }: ScheduleFacts, pausedMs: number): string | undefined {
   if (last === undefined || last.isRequested || last.scheduledMs <= pausedMs + PAUSE_RACE_MS) return undefined
-  return `${last.holder} started a run during the pause. It has Holdfast 0.3.0 or older, or may not read the pause.`
+  return `${last.holder} started a run during the pause. Upgrade it if it has Holdfast 0.3.0 or older, or check its permission to read the pause.`
 }
 
 function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds): string | undefined {
@@ -160,7 +162,7 @@ function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds
   const lateMs = nowMs - Math.max(nextMs, resumedMs)
   if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? STEP_BACK_MS : 0)) return undefined
   const due = `A run was due ${duration(lateMs)} ago`
-  if (running !== undefined) return `${due}, but the previous run is still going on ${running.holder}.`
+  if (running !== undefined) return `${due}, but the previous run is still in progress on ${running.holder}.`
   // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
   if (nextMs <= resumedMs) return `The schedule was resumed ${duration(lateMs)} ago, and no process has picked it up.`
   return `${due}, and no process has started it.`

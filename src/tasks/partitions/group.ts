@@ -45,7 +45,8 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
   if (work !== undefined) checkFunction('work', work)
   const { store } = host.context
   if (store.capabilities.limit !== true) {
-    const expected = 'must support limit to share out partitions: use Postgres, MySQL, MariaDB, Redis, SQLite or memory'
+    const expected =
+      'must support limit to distribute partitions: use Postgres, MySQL, MariaDB, Redis, SQLite or memory'
     throw new InvalidArgumentError('store', store.name, expected)
   }
   const { ttlMs, callTimeoutMs, lateMs } = host.settings(leaseOptions)

@@ -174,8 +174,7 @@ export class Ownership {
         code: 'HOLDFAST_MOVE_BLOCKED',
         key,
         summary: `a running call has kept the partition ${JSON.stringify(key)} from moving for ${describeDuration(blockedMs)}`,
-        nextStep:
-          'This process goes on serving it. Give the call a timeout, or set forceMoves if its writes are fenced',
+        nextStep: 'This process keeps serving it. Give the call a timeout, or set forceMoves if its writes are fenced',
       },
     )
   }

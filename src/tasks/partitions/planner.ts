@@ -73,7 +73,7 @@ export class Planner {
     const { host, count, name, keyOf } = this.#group
     const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])
     if (running !== count) {
-      throw new InvalidArgumentError('count', count, `must be ${running}, as in the running processes of "${name}"`)
+      throw new InvalidArgumentError('count', count, `must be ${running} to match the running processes of "${name}"`)
     }
     for (let partition = 0; partition < storedCount; partition++) {
       if ((await host.inspect(keyOf(partition))).holders.length > 0) return false

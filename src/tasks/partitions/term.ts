@@ -36,7 +36,10 @@ export class Term implements PartitionLease {
   /** Aborts the signal. The lease stays held. */
   end(): void {
     this.#lease.signal.removeEventListener('abort', this.#onAbort)
-    if (!this.signal.aborted) this.#controller.abort(new ClosedError(`"${this.key}" was stopped in this process`))
+    if (!this.signal.aborted)
+      this.#controller.abort(
+        new ClosedError(`"${this.key}" was stopped in this process; stop the work that depends on it`),
+      )
   }
 
   get held(): boolean {

@@ -14,8 +14,8 @@ export interface PartitionOptions extends LeaseOptions {
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * How long the set of processes must stay the same before partitions are rebalanced. If the set keeps changing, the
-   * wait ends after six times `settleMs`. Default 10,000.
+   * How long the set of processes must stay the same before partitions are rebalanced. If the set keeps changing, they
+   * are rebalanced after six times `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
@@ -38,7 +38,7 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition, or undefined if `run` would refuse the id or wait for the next term (`maxHoldMs`).
+   * The lease of the id's partition, or undefined if `run` would reject or have to wait.
    * No I/O. You get the same lease object until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
@@ -48,8 +48,8 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. First waits up to two seconds for the next owners to be ready, and
-   * keeps serving during that wait. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. Keeps serving for up to two seconds, until the next owners are ready.
+   * Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */
@@ -76,7 +76,10 @@ export class NotOwnerError extends HoldfastError {
   readonly owner: Holder | undefined
 
   constructor(name: string, partition: number, owner: Holder | undefined) {
-    const state = owner === undefined ? 'has no known owner; try again shortly' : `is owned by ${owner.holder}`
+    const state =
+      owner === undefined
+        ? 'has no known owner; try again shortly'
+        : `is owned by ${owner.holder}; send the request there`
     super('NOT_OWNER', `partition ${partition} of "${name}" ${state}`)
     this.partition = partition
     this.owner = owner

@@ -68,7 +68,7 @@ export class Calendar {
 
   async #read(key: string, times: CallTimes): Promise<void> {
     const { store, timeline } = this.#context
-    const repeats = new Repeats<number | undefined>(this.#context, 'a reading of the clock', times)
+    const repeats = new Repeats<number | undefined>(this.#context, 'a request for its time', times)
     const { answer: storeMs, sentMs } = await askPatiently(repeats, async (call) => store.timeMs?.(key, call))
     this.#answeredMs = timeline.now()
     this.#skippedMs = timeline.skippedMs

@@ -14,7 +14,7 @@ const RULES = [
 ]
 
 const AWS =
-  'AWS reads its six fields as minute to year, but here the first is the second. Leave out the year, and write * for ?'
+  'AWS reads its six fields as minute to year, but in Holdfast the first of six fields is seconds. Remove the year, and replace ? with *'
 
 /** Returns six fields, with the seconds first, or undefined if the pattern has neither five nor six. */
 function fieldsOf(pattern: string): string[] | undefined {
@@ -40,7 +40,7 @@ export function syntaxProblem(pattern: string): string | undefined {
   const cron = cronOf(fields)
   if (cron !== undefined) return cron.nextRun(new Date(0)) === null ? 'is invalid: no date matches it' : undefined
   const wrong = fields.findIndex((_, tried) => !cronOf(fields.map((field, index) => (index === tried ? field : '*'))))
-  return `is invalid: ${isFromAws(pattern) ? AWS : (RULES[wrong] ?? 'its fields do not fit together')}`
+  return `is invalid: ${isFromAws(pattern) ? AWS : (RULES[wrong] ?? 'its fields contradict each other')}`
 }
 
 /** Returns undefined if croner rejects the fields, or if it would take them for a date because of a colon. */
@@ -61,9 +61,9 @@ export function dialectProblem(pattern: string): string | undefined {
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
   const hasSeconds = pattern.trim().split(/\s+/).length === 6
   if (hasSeconds && day === '?' && /(^|[,-])\d/.test(weekday))
-    return 'Quartz counts weekdays from Sunday as 1, but here Monday is 1. Write names such as MON'
+    return 'Quartz counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
   const areBothRestricted = [day, weekday].every((field) => !/^[*?]$/.test(field)) && !weekday.startsWith('+')
   if (areBothRestricted && [day, weekday].some((field) => field.startsWith('*')))
-    return 'crontab requires both its day and its weekday to match, but here one is enough. Put + before the weekday'
+    return 'crontab requires both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
   return undefined
 }

@@ -30,7 +30,7 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
   const { timezone = prefixed ?? 'UTC' } = given
   if (prefixed !== undefined && prefixed !== timezone)
-    throw new InvalidArgumentError('timezone', timezone, `must not differ from the pattern's CRON_TZ=${prefixed}`)
+    throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
   if (!isTimezone(timezone))
     throw new InvalidArgumentError('timezone', timezone, 'must be a name such as Europe/Berlin or UTC')
   const problem = syntaxProblem(pattern.trim())
@@ -88,7 +88,7 @@ function problemsOfCronObject(when: Schedule): string[] {
     listsNightHour &&
       hasDaylightSaving &&
       fixedTimeRule !== 'no-wildcard' &&
-      'daylight saving can repeat or skip one of its times: give { cron, timezone } instead of a Cron',
+      'daylight saving can repeat or skip one of its times: pass { cron, timezone } instead of a Cron',
   ].filter((problem) => typeof problem === 'string')
 }
 

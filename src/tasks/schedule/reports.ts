@@ -9,15 +9,15 @@ const SKIP_EVENTS_MAX = 100
 type Explanation = readonly [why: string, nextStep: string]
 
 export const SKIP_REASONS: Record<SkipReason, Explanation> = {
-  'still-running': ['the previous run was still going', 'If that run hangs, limit it with maxHoldMs'],
+  'still-running': ['the previous run was still in progress', 'If that run hangs, limit it with maxHoldMs'],
   'too-late': ['no process could start it in time', 'Keep a process running, or raise maxLateMs'],
   'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
 }
 
 export const INTERRUPT_REASONS: Record<InterruptReason, Explanation> = {
   shutdown: ['its process shut down', 'To let runs finish, set finishOnShutdown, or call markDone() at their end'],
-  'lease-ended': ['its lease ended', 'Look for a revocation, a lost lease or maxHoldMs'],
-  crash: ['its process died, or could not record the end', 'Look at the log of that process'],
+  'lease-ended': ['its lease ended', 'Check whether the lease was revoked, was lost or reached maxHoldMs'],
+  crash: ['its process died, or could not record the end', 'Check the log of that process'],
 }
 
 export class Reports {
@@ -52,7 +52,7 @@ export class Reports {
   interrupted(time: number, holder: string, because: InterruptReason): void {
     const key = this.#key
     const [why, nextStep] = INTERRUPT_REASONS[because]
-    const summary = `${this.#run(time)} was cut off in ${holder}: ${why}`
+    const summary = `${this.#run(time)} was interrupted on ${holder}: ${why}`
     this.#events.report(
       { type: 'run-interrupted', key, scheduledFor: new Date(time), holder, because },
       { code: 'HOLDFAST_RUN_INTERRUPTED', key, summary, nextStep },
@@ -61,14 +61,14 @@ export class Reports {
 
   givenUp(time: number, starts: number): void {
     const key = this.#key
-    const why = starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to be started again'
+    const why = starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to restart'
     this.#events.report(
       { type: 'run-given-up', key, scheduledFor: new Date(time), starts },
       {
         code: 'HOLDFAST_RUN_GIVEN_UP',
         key,
-        summary: `${this.#run(time)} was given up: ${why}`,
-        nextStep: 'Do its work by hand if the next run does not make up for it',
+        summary: `${this.#run(time)} was abandoned: ${why}`,
+        nextStep: 'If the next run does not make up for it, start one with runNow',
       },
     )
   }

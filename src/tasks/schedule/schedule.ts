@@ -11,7 +11,8 @@ import { Scheduler } from './scheduler.js'
 import { nextTimeOf, type Schedule } from './times.js'
 import type { CurrentRun, ScheduleOptions } from './types.js'
 
-const SAME_NAME = 'this client has another schedule of that name, and each time runs only one of the two functions'
+const SAME_NAME =
+  'this client has another schedule with the same name, so only one of the two runs at each scheduled time'
 
 /** The schedules of one client. */
 export class Schedules {

@@ -13,7 +13,7 @@ export interface CronSchedule {
 export type Timetable = { nextRun(after: Date): Date | null }
 
 /**
- * A cron pattern, the milliseconds between runs, or an object that tells the next time. Intervals count from 1970, so
+ * A cron pattern, the milliseconds between runs, or an object that returns the next time. Intervals count from 1970, so
  * that all processes agree.
  */
 export type Schedule = string | CronSchedule | number | Timetable
@@ -32,7 +32,8 @@ export function nextTimeOf(when: number | Timetable): NextTime {
     return (afterMs) => (Math.floor(afterMs / when) + 1) * when
   }
   if (typeof when === 'number' || typeof when?.nextRun !== 'function') {
-    const expected = 'must be a cron pattern, { cron, timezone }, a whole number of ms above 0, or have nextRun'
+    const expected =
+      'must be a cron pattern, { cron, timezone }, a whole number of ms above 0, or an object with nextRun'
     throw new InvalidArgumentError('when', when, expected)
   }
   return (afterMs) => {

@@ -32,8 +32,8 @@ export interface ScheduledRun extends Lease {
  */
 export interface CurrentRun extends ScheduledRun {
   /**
-   * Says that the run has done all its work. It then counts as finished, even if its signal has aborted. The mark is
-   * stored in the background, so that a crash after that does not repeat the run.
+   * Marks the run as finished, even if its signal has aborted. The mark is stored in the background. Once it is stored,
+   * a crash does not repeat the run.
    */
   markDone(): void
 }

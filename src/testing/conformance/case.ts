@@ -1,7 +1,7 @@
 // The types of the conformance suite. Cases are data, so that any test runner can run them on any store.
 import type { ConformanceWorld } from './world.js'
 
-/** The guarantees of the contract that cases cite (docs/guarantees.md). */
+/** The number of a guarantee that stores must keep, such as `G1` for mutual exclusion. See docs/guarantees.md. */
 export type Guarantee = 'G1' | 'G2' | 'G3' | 'G4' | 'G6' | 'G8' | 'G11' | 'G13'
 
 /** A feature that a case needs: a capability of the store, or an optional method of the `ConformanceTarget`. */

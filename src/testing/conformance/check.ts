@@ -18,7 +18,7 @@ export function equal(actual: unknown, expected: unknown, what: string): void {
 
 /** Throws unless `actual` has all the properties of `expected`, with the same values. */
 export function has<Shape extends object>(actual: object | null, expected: Partial<Shape>, what: string): void {
-  check(actual !== null, `${what} should be there, but is null`)
+  check(actual !== null, `${what} should exist, but is null`)
   for (const [name, value] of Object.entries(expected)) {
     equal((actual as Record<string, unknown>)[name], value, `${name} of ${what}`)
   }
@@ -28,12 +28,12 @@ export function has<Shape extends object>(actual: object | null, expected: Parti
 export async function rejects(promise: Promise<unknown>, outcome: 'none' | 'unknown', what: string): Promise<void> {
   const error = await promise.then(
     (value) => {
-      throw new ConformanceFailure(`${what} should reject, but gave ${show(value)}`)
+      throw new ConformanceFailure(`${what} should reject, but resolved with ${show(value)}`)
     },
     (reason: unknown) => reason,
   )
   if (error instanceof ConformanceFailure) throw error
-  check(error instanceof StoreError, `${what} should reject with a StoreError, but did with ${show(error)}`)
+  check(error instanceof StoreError, `${what} should reject with a StoreError, but rejected with ${show(error)}`)
   equal(error.outcome, outcome, `the outcome of ${what}`)
 }
 

@@ -9,7 +9,7 @@ const CLIENTS = 20
 export const exclusion: readonly CaseDefinition[] = [
   {
     id: 'G1-free-key-is-granted',
-    title: 'a free key is granted, with a token and at least the ttl that was asked for',
+    title: 'a free key is granted, with a token and at least the requested TTL',
     aboutFault: false,
     async run(w, [a]) {
       const grant = await w.granted(a)
@@ -19,7 +19,7 @@ export const exclusion: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-held-key-is-refused',
-    title: 'a held key is refused, naming the holder and how long it may take',
+    title: 'a held key is refused, with the holder and the remaining time',
     aboutFault: false,
     async run(w, [a, b]) {
       const grant = await w.granted(a)
@@ -33,7 +33,7 @@ export const exclusion: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-released-key-is-free',
-    title: 'a key that was released is granted to the next at once',
+    title: 'a key that was released is granted to the next claim immediately',
     aboutFault: false,
     async run(w, [a, b, c]) {
       await w.granted(a)
@@ -97,7 +97,7 @@ export const exclusion: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-claim-is-compared-whole',
-    title: 'a claim is compared as a whole: not by its beginning, its case, its label or its token',
+    title: 'a claim is compared as a whole: not by its prefix, its case, its label or its token',
     async run(w, [a]) {
       const grant = await w.granted(a)
       for (const near of [a.slice(0, -1), `${a}0`, a.toUpperCase(), `${a} `]) {

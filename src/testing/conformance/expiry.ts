@@ -16,7 +16,7 @@ export const expiry: readonly CaseDefinition[] = [
   },
   {
     id: 'G4-no-renewal-after-takeover',
-    title: 'a renewal after another took the key is lost (taken), and leaves the other alone',
+    title: 'a renewal after another claim took the key is lost (taken), and does not affect that claim',
     async run(w, [a, b]) {
       await grantAndExpire(w, a)
       const taken = await w.granted(b)
@@ -46,7 +46,7 @@ export const expiry: readonly CaseDefinition[] = [
   },
   {
     id: 'G4-no-release-after-takeover',
-    title: 'a release after another took the key is lost (taken), and leaves the other alone',
+    title: 'a release after another claim took the key is lost (taken), and does not affect that claim',
     async run(w, [a, b, c]) {
       await grantAndExpire(w, a)
       const taken = await w.granted(b)
@@ -74,7 +74,7 @@ export const expiry: readonly CaseDefinition[] = [
       const first = await grantAndExpire(w, a)
       const second = await w.granted(a)
       risesAbove(second, first.token)
-      equal((await w.inspect())?.changes, 2, 'the number of changes of hands')
+      equal((await w.inspect())?.changes, 2, 'the number of grants')
     },
   },
   {
@@ -126,7 +126,7 @@ export const expiry: readonly CaseDefinition[] = [
   },
   {
     id: 'G4-released-twice',
-    title: 'releasing twice answers released twice, and a renewal after it is lost (released)',
+    title: 'releasing twice returns released twice, and a renewal after it is lost (released)',
     async run(w, [a, b]) {
       await w.granted(a)
       await w.freed(a)

@@ -31,7 +31,7 @@ export const failures: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-closing-ends-watches',
-    title: 'closing a store ends its watches, and lets none begin',
+    title: 'closing a store ends its watches, and prevents new ones',
     needs: ['watch'],
     async run(w, [a, b]) {
       await w.granted(a)
@@ -61,7 +61,7 @@ export const failures: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-calls-are-independent',
-    title: 'a call that was given up leaves the store usable',
+    title: 'an abandoned call leaves the store usable',
     aboutFault: false,
     async run(w, [a, b]) {
       const ending = new AbortController()

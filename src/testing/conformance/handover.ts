@@ -7,7 +7,7 @@ import { grantAndExpire, risesAbove } from './steps.js'
 export const handover: readonly CaseDefinition[] = [
   {
     id: 'G2-handover-has-a-new-token',
-    title: 'a handover ends the old claim and grants the new one in one step, with a bigger token',
+    title: 'a handover ends the old claim and grants the new one in one step, with a higher token',
     async run(w, [a, b, c]) {
       const first = await w.granted(a)
       const second = await w.granted(b, { replaces: a })
@@ -49,13 +49,13 @@ export const handover: readonly CaseDefinition[] = [
   },
   {
     id: 'G3-handover-repeated',
-    title: 'a handover whose reply was lost is asked again, and gets the same token',
+    title: 'a handover whose response was lost is repeated, and gets the same token',
     async run(w, [a, b]) {
       await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       const again = await w.granted(b, { replaces: a })
       equal(again.token, second.token, 'the token of the repeat')
-      equal(again.replaced, true, 'replaced, as it was answered the first time')
+      equal(again.replaced, true, 'replaced in the repeated response')
       await w.untouched(b, second)
     },
   },
@@ -82,7 +82,7 @@ export const handover: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-handover-to-a-withdrawn-claim',
-    title: 'a handover that was given up, both its claims withdrawn, takes nothing when it arrives',
+    title: 'a handover whose two claims were withdrawn does not take the key when it arrives',
     async run(w, [a, b, c]) {
       await w.granted(a)
       await w.withdraw(b)

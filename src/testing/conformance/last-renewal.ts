@@ -9,14 +9,14 @@ import type { ConformanceWorld } from './world.js'
 async function renewedLast(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
   const outcome = await w.renew(claim, { ttlMs, last: true })
   check(outcome.is === 'renewed', `the last renewal should be renewed, but is ${outcome.is}`)
-  check(outcome.ttlMs >= ttlMs, `the last renewal should last for at least ${ttlMs} ms, but does for ${outcome.ttlMs}`)
+  check(outcome.ttlMs >= ttlMs, `the last renewal should last for at least ${ttlMs} ms, but lasts for ${outcome.ttlMs}`)
   return outcome.ttlMs
 }
 
 export const lastRenewal: readonly CaseDefinition[] = [
   {
     id: 'G4-last-renewal-ends-sooner',
-    title: 'the last renewal ends a longer lease when its own ttl is over, and not before',
+    title: 'the last renewal ends a longer lease when its own TTL expires, and not before',
     async run(w, [a, b]) {
       const grant = await w.granted(a)
       const ttlMs = await renewedLast(w, a, w.ttlMs)
@@ -41,7 +41,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
   },
   {
     id: 'G4-last-renewal-for-those-who-come-later',
-    title: 'when the time of the last renewal is over, a process that has just started is granted the key',
+    title: 'when the last renewal has expired, a process that has just started is granted the key',
     needs: ['open'],
     async run(w, [a, b]) {
       await w.granted(a)
@@ -64,7 +64,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
   },
   {
     id: 'G3-last-renewal-repeated',
-    title: 'the last renewal, repeated after a lost reply, is renewed again, and the last answer counts',
+    title: 'the last renewal, repeated after a lost response, is renewed again, and the last response counts',
     async run(w, [a, b]) {
       const grant = await w.granted(a)
       await renewedLast(w, a, w.longMs)

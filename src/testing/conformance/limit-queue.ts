@@ -62,7 +62,7 @@ export const limitQueue: readonly CaseDefinition[] = [
   },
   {
     id: 'G8-limit-release-wakes-all-readers',
-    title: 'the release of a writer wakes all waiting readers at once',
+    title: 'the release of a writer wakes all waiting readers together',
     needs: ['watch'],
     async run(w, [writer]) {
       await w.granted(writer)

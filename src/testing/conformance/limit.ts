@@ -65,7 +65,7 @@ export const limit: readonly CaseDefinition[] = [
       await w.freed(a)
       const third = await w.granted(c)
       const tokens = [first.token, second.token, third.token]
-      check(first.token < second.token && second.token < third.token, `the tokens should rise, but are ${tokens}`)
+      check(first.token < second.token && second.token < third.token, `the tokens should increase, but are ${tokens}`)
     },
   },
   {
@@ -193,7 +193,7 @@ export const limit: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-limit-revoke-by-force',
-    title: 'revoke with force ends all holders of a shared key for good',
+    title: 'revoke with force ends all holders of a shared key permanently',
     async run(w, [a, b, c]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       await w.store.revoke(w.key, { force: true })

@@ -36,7 +36,7 @@ const apart = (
 export const names: readonly CaseDefinition[] = [
   {
     id: 'G11-names-work-as-they-are',
-    title: 'every well-formed name is granted, renewed, shown, listed and released as it is, beside all others',
+    title: 'every well-formed name is granted, renewed, shown, listed and released unchanged, alongside all others',
     async run(w) {
       const keys = NAMES.map((name) => `${w.key}${name}`)
       const claimOf = (key: string) => `claim of ${keys.indexOf(key)}`
@@ -49,7 +49,7 @@ export const names: readonly CaseDefinition[] = [
           `key and claim of the record of ${JSON.stringify(key)}`,
         )
       })
-      equal((await w.listed()).sort(), [...keys].sort(), 'the keys that list gives')
+      equal((await w.listed()).sort(), [...keys].sort(), 'the keys that list returns')
       const outcomes = await w.store.renew(keys.map((key) => ({ key, claim: claimOf(key), ttlMs: w.longMs })))
       equal(
         keys.filter((_, i) => outcomes[i]?.is !== 'renewed'),
@@ -59,26 +59,26 @@ export const names: readonly CaseDefinition[] = [
       await w.forAll(keys, (key) => w.freed(claimOf(key), { key }))
     },
   },
-  apart('case-counts', 'names that differ in case are two', () => [
+  apart('case-counts', 'names that differ in case are distinct', () => [
     ['Report', 'report'],
     ['ÄRGER', 'ärger'],
   ]),
-  apart('normal-forms-count', 'names that look alike in two normal forms are two', () => [
+  apart('normal-forms-count', 'names that differ only in Unicode normalization are distinct', () => [
     ['caf\u00e9', 'cafe\u0301'],
     ['\u212B', '\u00C5'],
     ['\uFB01', 'fi'],
   ]),
-  apart('spaces-count', 'names that differ by a space or a line break at the end are two', () => [
+  apart('spaces-count', 'names that differ by a space or a line break at the end are distinct', () => [
     ['report', 'report '],
     ['line', 'line\n'],
     ['tab', 'tab\t'],
   ]),
-  apart('accents-count', 'names that a collation takes for equal are two', () => [
+  apart('accents-count', 'names that a collation treats as equal are distinct', () => [
     ['resume', 'résumé'],
     ['strasse', 'straße'],
     ['joined', 'jo\u200Bined'],
   ]),
-  apart('length-counts', 'names as long as they may be that differ in the last character are two', (w) => {
+  apart('length-counts', 'names of the maximum length that differ in the last character are distinct', (w) => {
     const longest = 'x'.repeat(w.store.capabilities.keyBytesMax - w.key.length - 1)
     const letters = 'ä'.repeat(Math.floor(longest.length / 2))
     return [
@@ -87,11 +87,11 @@ export const names: readonly CaseDefinition[] = [
       ['y'.repeat(64), `${'y'.repeat(64)}z`],
     ]
   }),
-  apart('beginnings-are-names', 'a name that begins with another is another', () => [
+  apart('beginnings-are-names', 'a name is distinct from its prefix', () => [
     ['node-1', 'node-10'],
     ['order', 'order:1'],
   ]),
-  apart('braces-are-letters', 'names that share a part in braces are two', () => [
+  apart('braces-are-letters', 'names that share a part in braces are distinct', () => [
     ['{tenant}a', '{tenant}b'],
     ['{tenant}', 'tenant'],
   ]),

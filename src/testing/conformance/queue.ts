@@ -35,7 +35,7 @@ export const queue: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-queue-has-a-claim-once',
-    title: 'a claim that asks again and again stands in the queue once, and keeps its place',
+    title: 'a claim that polls repeatedly is queued once, and keeps its place',
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
       for (let ask = 0; ask < 3; ask++) await w.refused(b, 'held', patient(w))
@@ -54,7 +54,7 @@ export const queue: readonly CaseDefinition[] = [
       await grantAndQueue(w, a, [b])
       await w.freed(a)
       const held = await w.refused(c, 'reserved')
-      equal(held.holder, w.holder(b), 'whose turn it is')
+      equal(held.holder, w.holder(b), 'the waiter for which the key is reserved')
       check(held.remainingMs > 0, `the reservation should have time left, but remainingMs is ${held.remainingMs}`)
       await w.granted(b)
     },
@@ -73,7 +73,7 @@ export const queue: readonly CaseDefinition[] = [
   },
   {
     id: 'G2-handover-yields-to-the-queue',
-    title: 'a handover is refused (reserved) if another claim is queued, and the old claim ends all the same',
+    title: 'a handover is refused (reserved) if another claim is queued, and the old claim still ends',
     async run(w, [a, b, c]) {
       const first = await grantAndQueue(w, a, [c])
       const held = await w.refused(b, 'reserved', { replaces: a, ...patient(w) })
@@ -99,7 +99,7 @@ export const queue: readonly CaseDefinition[] = [
   },
   {
     id: 'G3-turn-is-taken-once',
-    title: 'the head whose reply was lost asks again, and has the same token',
+    title: 'the first waiter repeats its request after a lost response, and gets the same token',
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
       await w.freed(a)

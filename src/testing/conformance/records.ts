@@ -18,7 +18,7 @@ export const records: readonly CaseDefinition[] = [
       has(await w.inspect(), { ...fields, revoked: false, meta: null, waiters: [] }, 'the record')
       await w.passMs(w.ttlMs)
       const record = await w.inspect()
-      check(record !== null, 'the record should be there')
+      check(record !== null, 'the record should exist')
       const grainMs = w.store.capabilities.ttlMsGrain
       check(record.ttlMs >= w.longMs, `ttlMs should be at least ${w.longMs}, but is ${record.ttlMs}`)
       check(
@@ -30,7 +30,7 @@ export const records: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-record-of-a-released-key',
-    title: 'inspect tells that a key was released, and remembers its token and its last holder',
+    title: 'inspect shows that a key was released, and remembers its token and its last holder',
     async run(w, [a]) {
       const grant = await w.granted(a)
       await w.freed(a)
@@ -75,7 +75,7 @@ export const records: readonly CaseDefinition[] = [
       await w.refused(c, 'held')
       await w.freed(b)
       await w.granted(c)
-      equal((await w.inspect())?.changes, 3, 'the number of changes of hands')
+      equal((await w.inspect())?.changes, 3, 'the number of grants')
     },
   },
   {
@@ -103,7 +103,7 @@ export const records: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-meta-comes-back',
-    title: 'meta of 4 KiB comes back as it was given, and goes with its lease',
+    title: 'meta of 4 KiB comes back as it was given, and is removed with its lease',
     async run(w, [a, b]) {
       await w.granted(a, { meta: FULL_META })
       equal((await w.inspect())?.meta, FULL_META, 'meta')
@@ -116,7 +116,7 @@ export const records: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-list-gives-what-is-held',
-    title: 'list gives the keys that are held, also free ones when asked, in the order of their text',
+    title: 'list returns the held keys in sorted order, and free keys on request',
     async run(w, [a]) {
       const key = (name: string) => `${w.key}${name}`
       for (const name of ['b', 'a', 'B', 'c', '\uFFFD', '\u{1F600}', 'ä', 'aa']) await w.granted(a, { key: key(name) })
@@ -125,13 +125,13 @@ export const records: readonly CaseDefinition[] = [
       equal(await w.listed(), inOrder, 'the keys that are held')
       equal(await w.listed({ free: true }), [...inOrder.slice(0, 3), key('b'), ...inOrder.slice(3)], 'all keys')
       for await (const record of w.store.list({ prefix: key('c') })) {
-        has(record, { key: key('c'), state: 'held', holder: w.holder(a), claim: a }, 'the record that list gives')
+        has(record, { key: key('c'), state: 'held', holder: w.holder(a), claim: a }, 'the record that list returns')
       }
     },
   },
   {
     id: 'G13-prefix-is-no-pattern',
-    title: 'the prefix of list is taken letter by letter',
+    title: 'the prefix of list is matched literally',
     async run(w, [a]) {
       const key = (name: string) => `${w.key}${name}`
       const all = ['a%b', 'axb', 'a_b', 'a*b', 'a[x]b', 'A%b', 'b\u{10FFFF}c', 'b\u{10FFFF}\u{10FFFF}']
@@ -148,16 +148,16 @@ export const records: readonly CaseDefinition[] = [
   },
   {
     id: 'G13-answers-are-plain-data',
-    title: 'every answer is plain data that survives a round trip through JSON',
+    title: 'every response is plain data that survives a round trip through JSON',
     async run(w, [a, b]) {
       const travels = (value: unknown, what: string) =>
-        equal(JSON.parse(JSON.stringify(value)), value, `${what} after a journey as JSON`)
+        equal(JSON.parse(JSON.stringify(value)), value, `${what} after a round trip through JSON`)
       travels(await w.granted(a, { meta: { n: 1 } }), 'the grant')
       travels(await w.refused(b, 'held', w.store.capabilities.fair ? patient(w) : {}), 'the refusal')
       travels(await w.renew(a), 'the renewal')
       travels(await w.inspect(), 'the record')
-      for await (const record of w.store.list({ prefix: w.key })) travels(record, 'the record that list gives')
-      travels(await w.store.revoke(w.key), 'the record that revoke gives')
+      for await (const record of w.store.list({ prefix: w.key })) travels(record, 'the record that list returns')
+      travels(await w.store.revoke(w.key), 'the record that revoke returns')
       travels(await w.release(a), 'the release')
     },
   },
@@ -177,7 +177,7 @@ export const records: readonly CaseDefinition[] = [
         'b and c should be shown as waiters',
       )
       const leastMs = w.ttlMs - w.store.capabilities.ttlMsGrain
-      check(first.waitedMs >= leastMs, `b should have waited for ${w.ttlMs} ms, but has for ${first.waitedMs}`)
+      check(first.waitedMs >= leastMs, `b should have waited for ${w.ttlMs} ms, but has waited for ${first.waitedMs}`)
       await w.freed(a)
       equal(await w.listed(), [w.key], 'the keys listed: free, but waited for')
     },

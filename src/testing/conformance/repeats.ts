@@ -11,7 +11,7 @@ export const repeats: readonly CaseDefinition[] = [
       const first = await w.granted(a)
       const again = await w.granted(a)
       equal(again.token, first.token, 'the token of the repeat')
-      equal((await w.inspect())?.changes, 1, 'the number of changes of hands')
+      equal((await w.inspect())?.changes, 1, 'the number of grants')
       await w.refused(b, 'held')
     },
   },
@@ -26,7 +26,7 @@ export const repeats: readonly CaseDefinition[] = [
   },
   {
     id: 'G3-repeat-extends',
-    title: 'a repeated acquire lasts from now on for its ttl',
+    title: 'a repeated acquire restarts its TTL',
     async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       const again = await w.granted(a)

@@ -11,7 +11,7 @@ export const revocation: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       const record = await w.store.revoke(w.key)
-      has(record, { state: 'held', claim: a, token: first.token }, 'the record given by revoke')
+      has(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
       await w.refused(b, 'held')
       await w.lost(a, ['revoked'])
       await w.expire(first)
@@ -34,7 +34,7 @@ export const revocation: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-revoked-holder-may-release',
-    title: 'the release of a revoked lease frees the key at once',
+    title: 'the release of a revoked lease frees the key immediately',
     async run(w, [a, b]) {
       await w.granted(a)
       await w.store.revoke(w.key)
@@ -57,16 +57,17 @@ export const revocation: readonly CaseDefinition[] = [
       const grant = await w.granted(c, { ttlMs: w.ttlMs })
       await w.store.revoke(w.key)
       await w.expire(grant)
-      has(await w.inspect(), { state: 'free', revoked: false }, 'the record of a revoked lease that has run out')
+      has(await w.inspect(), { state: 'free', revoked: false }, 'the record of a revoked lease that has expired')
     },
   },
   {
     id: 'G2-force-frees-at-once',
-    title: 'a forced revocation frees the key at once: the next has a bigger token, the old one is lost (revoked)',
+    title:
+      'a forced revocation frees the key immediately: the next holder has a higher token, and the old lease is lost (revoked)',
     async run(w, [a, b]) {
       const first = await w.granted(a)
       const record = await w.store.revoke(w.key, { force: true })
-      has(record, { state: 'held', claim: a, token: first.token }, 'the record given by revoke')
+      has(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
       const second = await w.granted(b)
       risesAbove(second, first.token)
       await w.lost(a, ['revoked'])

@@ -1,9 +1,20 @@
 // Runs the conformance cases, with or without a test runner.
-import type { ConformanceCase, ConformanceNeed } from './case.js'
+import type { ConformanceCase, ConformanceNeed, Guarantee } from './case.js'
 import { conformance } from './cases.js'
 import { check } from './check.js'
 import type { ConformanceFactory, ConformanceTarget } from './target.js'
 import { ConformanceWorld } from './world.js'
+
+const GUARANTEE_NAMES: Record<Guarantee, string> = {
+  G1: 'mutual exclusion',
+  G2: 'increasing tokens',
+  G3: 'safe retries',
+  G4: 'final expiry',
+  G6: 'no orphaned leases',
+  G8: 'polling fallback',
+  G11: 'exact keys',
+  G13: 'distinct outcomes',
+}
 
 /** The two functions that the suite needs from a test runner, such as `node:test`, vitest, Jest or Mocha. */
 export interface ConformanceRunner {
@@ -15,21 +26,21 @@ export interface ConformanceRunner {
 export interface RunConformanceOptions extends ConformanceRunner {
   /** The name of the group of tests. */
   readonly name: string
-  /** Makes the store of each case. */
+  /** Creates the store for each case. */
   readonly create: ConformanceFactory
   /** Default: all. */
   readonly cases?: readonly ConformanceCase[]
   /**
-   * By default, a case is skipped if it needs a feature that the target lacks. With `true`, such a case fails, so that
-   * you notice the missing feature. The capabilities `successors`, `lastRenewal` and `limit` are optional: their
-   * absence never fails a case.
+   * By default, a case is skipped if it needs a feature that is missing from the target. With `true`, such a case
+   * fails, so that you notice the missing feature. The capabilities `successors`, `lastRenewal` and `limit` are
+   * optional: their absence never fails a case.
    */
   readonly complete?: boolean
 }
 
 /**
- * Registers one test for each case. If a case needs a feature that the result of `create` lacks, the test is marked as
- * skipped. In a runner that gives its tests no `skip` function, the test passes instead.
+ * Registers one test for each case. If the result of `create` is missing a feature that a case needs, the test is
+ * marked as skipped. In a runner that gives its tests no `skip` function, the test passes instead.
  *
  * @example
  * ```ts
@@ -52,11 +63,11 @@ export function runConformance(options: RunConformanceOptions): void {
   const { describe, it, name, create, cases = conformance, complete = false } = options
   describe(name, () => {
     for (const one of cases) {
-      it(`${one.id}: ${one.title}`, async (context) => {
+      it(`${one.id} (${GUARANTEE_NAMES[one.guarantee]}): ${one.title}`, async (context) => {
         const result = await runCase(one, create)
         if (result.outcome === 'failed') throw result.error
         if (result.outcome === 'passed') return
-        const why = `does not apply: the target lacks ${result.lacks.join(', ')}`
+        const why = `does not apply: the target is missing ${result.lacks.join(', ')}`
         check(!complete || result.lacks.every(isOptional), why)
         skip(context, why)
       })

@@ -16,7 +16,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       const held = await w.refused(c, 'reserved', patient(w))
       check(
         held.remainingMs <= w.ttlMs,
-        `the reservation should be over within one poll, but remainingMs is ${held.remainingMs}`,
+        `the reservation should expire within one poll, but remainingMs is ${held.remainingMs}`,
       )
       await w.passMs(w.ttlMs / 2)
       // The free key is reserved for `b`, the first waiter. A request from `c` must not extend that reservation.
@@ -57,7 +57,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-asking-keeps-the-place',
-    title: 'a waiter that goes on asking within its poll keeps its place',
+    title: 'a waiter that keeps polling within pollMs keeps its place',
     async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
@@ -73,7 +73,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-late-waiter-keeps-the-place',
-    title: 'a waiter that asks later than its poll, but before two of them have passed, keeps its place',
+    title: 'a waiter that polls later than pollMs, but within twice that time, keeps its place',
     async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
@@ -101,7 +101,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
   },
   {
     id: 'G1-queue-survives-pruning',
-    title: 'pruning forgets no key that is free but waited for',
+    title: 'pruning keeps a free key that has waiters',
     needs: ['prune'],
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b])
@@ -126,7 +126,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-withdrawn-head-passes-its-turn',
-    title: 'a head withdrawn while the key is kept for it passes the turn at once',
+    title: 'withdrawing the first waiter passes its reservation to the next immediately',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
       await w.refused(b, 'held', polling(w))
@@ -134,8 +134,11 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.freed(a)
       await w.withdraw(b)
       const held = await w.refused(d, 'reserved')
-      equal(held.holder, w.holder(c), 'whose turn it is')
-      check(held.remainingMs > w.ttlMs, `the next should have its whole time, but remainingMs is ${held.remainingMs}`)
+      equal(held.holder, w.holder(c), 'the waiter for which the key is reserved')
+      check(
+        held.remainingMs > w.ttlMs,
+        `the next waiter should get a full reservation, but remainingMs is ${held.remainingMs}`,
+      )
       await w.granted(c, patient(w))
     },
   },

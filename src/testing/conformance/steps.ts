@@ -30,5 +30,5 @@ export async function grantAndQueue(w: ConformanceWorld, holder: string, waiters
 
 /** Throws unless the token of the grant is higher than `earlierToken`. */
 export function risesAbove({ token }: Granted, earlierToken: number): void {
-  check(token > earlierToken, `the token should rise above ${earlierToken}, but is ${token}`)
+  check(token > earlierToken, `the token should be above ${earlierToken}, but is ${token}`)
 }

@@ -18,27 +18,27 @@ const rises = (
     const first = await w.granted(a, { ttlMs: w.ttlMs })
     await between(w, a)
     const second = await w.granted(b)
-    check(second.token > first.token, `after ${how} the token should rise above ${first.token}, but is ${second.token}`)
+    check(second.token > first.token, `after ${how} the token should be above ${first.token}, but is ${second.token}`)
     await w.freed(b)
     const third = await w.granted(c)
-    check(third.token > second.token, `the token after that should rise above ${second.token}, but is ${third.token}`)
+    check(third.token > second.token, `the token after that should be above ${second.token}, but is ${third.token}`)
   },
 })
 
 export const tokens: readonly CaseDefinition[] = [
-  rises('release', 'the token rises after a release', (w, a) => w.freed(a)),
-  rises('expiry', 'the token rises after an expiry', (w) => outlive(w)),
-  rises('revocation', 'the token rises after a revoked lease has expired', async (w) => {
+  rises('release', 'the token increases after a release', (w, a) => w.freed(a)),
+  rises('expiry', 'the token increases after an expiry', (w) => outlive(w)),
+  rises('revocation', 'the token increases after a revoked lease has expired', async (w) => {
     await w.store.revoke(w.key)
     await outlive(w)
   }),
-  rises('force', 'the token rises after a forced revocation', async (w) => {
+  rises('force', 'the token increases after a forced revocation', async (w) => {
     await w.store.revoke(w.key, { force: true })
   }),
-  rises('withdrawal', 'the token rises after the holder was withdrawn', (w, a) => w.withdraw(a)),
+  rises('withdrawal', 'the token increases after the holder was withdrawn', (w, a) => w.withdraw(a)),
   rises(
     'pruning',
-    'the token rises after the free key was forgotten',
+    'the token increases after the free key was pruned',
     async (w, a) => {
       await w.freed(a)
       await w.prune()
@@ -47,7 +47,7 @@ export const tokens: readonly CaseDefinition[] = [
   ),
   {
     id: 'G2-token-rises-after-reopening',
-    title: 'the token rises after the store was closed and opened again',
+    title: 'the token increases after the store was closed and opened again',
     needs: ['open'],
     async run(w, [a, b]) {
       const first = await w.granted(a)
@@ -59,7 +59,7 @@ export const tokens: readonly CaseDefinition[] = [
   },
   {
     id: 'G2-token-rises-as-a-number',
-    title: 'a hundred changes of hands give a hundred rising safe integers',
+    title: 'a hundred grants give a hundred increasing safe integers',
     async run(w) {
       let last = 0
       for (let round = 1; round <= 101; round++) {
@@ -69,7 +69,7 @@ export const tokens: readonly CaseDefinition[] = [
           Number.isSafeInteger(token),
           `the token should be a safe integer, but is ${typeof token} ${String(token)}`,
         )
-        check(token > last, `the token should rise above ${last}, but is ${token}`)
+        check(token > last, `the token should be above ${last}, but is ${token}`)
         last = token
         await w.freed(claim)
       }
@@ -82,7 +82,7 @@ export const tokens: readonly CaseDefinition[] = [
       const grant = await w.granted(a)
       for (let round = 0; round < 3; round++) equal((await w.renew(a)).is, 'renewed', 'the renewal')
       await w.untouched(a, grant)
-      equal((await w.inspect())?.changes, 1, 'the number of changes of hands')
+      equal((await w.inspect())?.changes, 1, 'the number of grants')
     },
   },
   {
@@ -92,14 +92,14 @@ export const tokens: readonly CaseDefinition[] = [
       const grant = await w.granted(a)
       for (let round = 0; round < 3; round++) {
         const held = await w.refused(b, 'held')
-        equal(held.token, grant.token, 'the biggest token granted so far')
+        equal(held.token, grant.token, 'the highest token granted so far')
       }
       await w.untouched(a, grant)
     },
   },
   {
     id: 'G2-floor-is-reached',
-    title: 'the token is at least tokenFloor, and later tokens rise from there',
+    title: 'the token is at least tokenFloor, and later tokens increase from there',
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
       const floor = (await farAbove(w)) + 5
@@ -134,14 +134,14 @@ export const tokens: readonly CaseDefinition[] = [
   },
   {
     id: 'G2-token-is-never-rounded',
-    title: 'the last safe integer is granted as a token, and after it nothing: refused, not rounded',
+    title: 'the last safe integer is granted as a token, and the next acquire is rejected instead of rounded',
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
       const last = await w.granted(a, { tokenFloor: Number.MAX_SAFE_INTEGER })
       equal(last.token, Number.MAX_SAFE_INTEGER, 'the last token')
       await w.freed(a)
       await rejects(w.acquire(b), 'none', 'the acquire beyond the last token')
-      equal((await w.inspect())?.token, Number.MAX_SAFE_INTEGER, 'the biggest token granted so far')
+      equal((await w.inspect())?.token, Number.MAX_SAFE_INTEGER, 'the highest token granted so far')
       equal((await w.inspect())?.state, 'free', 'the state of the key')
     },
   },

@@ -58,12 +58,12 @@ export const watching: readonly CaseDefinition[] = [
       equal(watching.error, undefined, 'the error of the watch')
       const late = w.watch(b)
       late.stop()
-      await w.until(() => late.ended, 'the end of a watch that was aborted at once')
+      await w.until(() => late.ended, 'the end of a watch that was aborted immediately')
     },
   },
   {
     id: 'G8-hint-when-the-holder-has-died',
-    title: 'the head of the queue gets a wake-up when another asks and finds the lease expired',
+    title: 'the head of the queue gets a wake-up when another claim finds the lease expired',
     needs: ['fair'],
     async run(w, [a, b, c]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })

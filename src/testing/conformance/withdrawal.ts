@@ -16,7 +16,7 @@ export const withdrawal: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-withdrawn-holder-frees',
-    title: 'withdrawing the holder frees the key at once, and its acquire is refused from then on',
+    title: 'withdrawing the holder frees the key immediately, and a late copy of its acquire is refused',
     async run(w, [a, b]) {
       await w.granted(a)
       await w.withdraw(a)
@@ -67,7 +67,7 @@ export const withdrawal: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-many-are-remembered',
-    title: 'many withdrawn claims are remembered at once',
+    title: 'many withdrawn claims are remembered at the same time',
     async run(w, [a]) {
       const claims = Array.from({ length: 20 }, (_, i) => `gone ${i}`)
       for (const claim of claims) await w.withdraw(claim)
@@ -114,7 +114,7 @@ export const withdrawal: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-memory-survives-pruning',
-    title: 'pruning forgets no claim that was just withdrawn',
+    title: 'pruning keeps a claim that was just withdrawn',
     needs: ['prune'],
     async run(w, [a]) {
       await w.granted(a)
@@ -125,7 +125,7 @@ export const withdrawal: readonly CaseDefinition[] = [
   },
   {
     id: 'G6-memory-lasts',
-    title: 'a withdrawn claim is remembered for two ttls, and for at least a minute',
+    title: 'a withdrawn claim is remembered for two TTLs, and for at least a minute',
     async run(w, [a, b]) {
       const ttlMs = 4 * w.ttlMs
       await w.granted(a, { ttlMs })

@@ -19,7 +19,7 @@ import { check, equal, show } from './check.js'
 import type { ConformanceTarget } from './target.js'
 
 /**
- * The fields of an acquire that differ from the defaults. By default, an acquire uses the case's key, a long ttl, and a
+ * The fields of an acquire that differ from the defaults. By default, an acquire uses the case's key, a long TTL, and a
  * holder label that is derived from the claim.
  */
 export type AcquireOverrides = Partial<Omit<AcquireRequest, 'claim'>>
@@ -33,7 +33,7 @@ export interface Where {
 /** The fields of a renewal that differ from the defaults. */
 type Renewed = Where & Partial<Pick<RenewRequest, 'ttlMs' | 'succeeds' | 'last'>>
 
-/** A ttl that is longer than any case takes. */
+/** A TTL that is longer than any case takes. */
 const LONG_MS = 3_600_000
 const AT_ONCE = 25
 
@@ -42,9 +42,9 @@ export class ConformanceWorld {
   readonly store: LeaseStore
   /** The key of this case, which no other case uses. */
   readonly key: string
-  /** A short ttl, for leases that a case lets expire. */
+  /** A short TTL, for leases that a case lets expire. */
   readonly ttlMs: number
-  /** A ttl that is longer than any case takes. */
+  /** A TTL that is longer than any case takes. */
   readonly longMs = LONG_MS
   readonly #target: ConformanceTarget
   readonly #opened: LeaseStore[] = []
@@ -86,7 +86,7 @@ export class ConformanceWorld {
     const answer = await this.acquire(claim, overrides, on)
     check(
       answer.is === 'granted',
-      `the acquire of claim ${claim[0]} should be granted, but the answer is ${show(answer)}`,
+      `the acquire of claim ${claim[0]} should be granted, but the response is ${show(answer)}`,
     )
     return answer
   }
@@ -102,7 +102,7 @@ export class ConformanceWorld {
     const reasons = typeof because === 'string' ? [because] : because
     check(
       answer.is === 'held' && reasons.includes(answer.because),
-      `the acquire of claim ${claim[0]} should be refused (${reasons.join(' or ')}), but the answer is ${show(answer)}`,
+      `the acquire of claim ${claim[0]} should be refused (${reasons.join(' or ')}), but the response is ${show(answer)}`,
     )
     return answer
   }
@@ -117,7 +117,7 @@ export class ConformanceWorld {
     return outcomes[0] as RenewOutcome
   }
 
-  /** Sends a renewal, and checks that the answer is `lost`. A non-empty `reasons` lists the allowed reasons. */
+  /** Sends a renewal, and checks that the response is `lost`. A non-empty `reasons` lists the allowed reasons. */
   async lost(claim: string, reasons: readonly string[] = [], where: Renewed = {}): Promise<void> {
     isLost(await this.renew(claim, where), reasons, `the renewal of claim ${claim[0]}`)
   }
@@ -126,7 +126,7 @@ export class ConformanceWorld {
     return await on.release({ key, claim, token: this.#tokens.get(claim) ?? 1, holder: this.holder(claim) })
   }
 
-  /** Sends a release, and checks that the answer is `lost`. A non-empty `reasons` lists the allowed reasons. */
+  /** Sends a release, and checks that the response is `lost`. A non-empty `reasons` lists the allowed reasons. */
   async releaseIsLost(claim: string, reasons: readonly string[] = []): Promise<void> {
     isLost(await this.release(claim), reasons, `the release of claim ${claim[0]}`)
   }
@@ -199,7 +199,7 @@ export class ConformanceWorld {
   /** Another handle on the same data. */
   async open(): Promise<LeaseStore> {
     const store = await this.#target.open?.()
-    check(store !== undefined, 'this target cannot open a second handle')
+    check(store !== undefined, 'this target cannot open a second handle: add open() to it')
     this.#opened.push(store)
     return store
   }
@@ -218,18 +218,18 @@ export class ConformanceWorld {
 
   /**
    * Waits until the watches are ready. Some stores need time to subscribe, and send a first wake-up when they are
-   * ready. Other stores send no such wake-up, so this method waits for about 1.5 ttls at most.
+   * ready. Other stores send no such wake-up, so this method waits for about 1.5 TTLs at most.
    */
   async subscribed(...watching: readonly Watching[]): Promise<void> {
     const stepMs = Math.max(1, Math.floor(this.ttlMs / 10))
     for (let step = 0; step < 15 && !watching.every(({ wakeUps }) => wakeUps > 0); step++) await this.passMs(stepMs)
   }
 
-  /** Lets time pass in small steps until the condition holds, for at most four ttls. */
+  /** Lets time pass in small steps until the condition holds, for at most four TTLs. */
   async until(condition: () => boolean, what: string): Promise<void> {
     const stepMs = Math.max(1, Math.floor(this.ttlMs / 20))
     for (let step = 0; step < 80 && !condition(); step++) await this.passMs(stepMs)
-    check(condition(), `${what} should have come within ${80 * stepMs} ms`)
+    check(condition(), `${what} should have arrived within ${80 * stepMs} ms`)
   }
 
   /** Stops the case's watches, and closes the handles from `open`, the store and the target. */

@@ -4,7 +4,10 @@ import type { LeaseEvent } from '../../core/events.js'
 import type { Granted, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../protocol/contract.js'
 import type { Program } from './kinds.js'
 
-/** The store has executed one request atomically. */
+/**
+ * The store has executed one request atomically.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Served {
   readonly is: 'served'
   readonly atMs: number
@@ -46,11 +49,15 @@ interface OfLease {
   readonly token: number
 }
 
-/** How a call to the library ended for its caller. */
+/**
+ * How a call to the library ended for its caller.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type Ending = 'done' | 'held' | 'lost' | 'store-error' | 'aborted' | 'closed' | 'threw' | 'strange'
 
 /**
  * One fact of a history. `atMs` is true time: the simulation's own time, from which all simulated clocks may differ.
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export type Fact =
   | Served
@@ -148,7 +155,10 @@ export type Fact =
   /** The result of a `close()`. */
   | { readonly is: 'closed'; readonly atMs: number; readonly process: string; readonly about: string }
 
-/** The input of a checker. */
+/**
+ * The input of a checker.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface History {
   readonly facts: readonly Fact[]
   /** The assumptions that the scenario breaks on purpose. */
@@ -168,7 +178,10 @@ export interface History {
   readonly minorityDown?: boolean
 }
 
-/** Assumptions that a scenario breaks. The guarantees that depend on them are not checked there. */
+/**
+ * Assumptions that a scenario breaks. The guarantees that depend on them are not checked there.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Allowances {
   /**
    * Allows two holders at once. Set if clocks drift by more than the margin, if the store's clock jumps, if the store
@@ -187,7 +200,10 @@ export interface Allowances {
   readonly forgets?: boolean
 }
 
-/** A broken guarantee: the two facts that clash. */
+/**
+ * A broken guarantee: the two facts that clash.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Violation {
   readonly guarantee: string
   readonly what: string

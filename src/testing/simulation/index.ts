@@ -19,7 +19,10 @@ export type { Histogram } from './report.js'
 export { type Scenario, type ScenarioName, scenarioNames, scenarios } from './scenarios.js'
 export { type Shrunk, shrink } from './shrink.js'
 
-/** One simulation run: the planned calls and faults, the history of what happened, and the violations found in it. */
+/**
+ * One simulation run: the planned calls and faults, the history of what happened, and the violations found in it.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Simulated {
   readonly plan: Plan
   readonly history: History
@@ -28,7 +31,10 @@ export interface Simulated {
   readonly counts: Histogram
 }
 
-/** Which run to simulate. */
+/**
+ * Which run to simulate.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface SimulationOptions {
   /** A whole number: the same seed gives the same history on every machine. */
   readonly seed: number
@@ -41,13 +47,14 @@ export interface SimulationOptions {
 }
 
 /**
- * Runs the library in a simulated world and checks the history against G1 to G10 of docs/guarantees.md.
+ * Runs the library in a simulated world and checks the history against the guarantees in docs/guarantees.md.
  *
  * @example
  * ```ts
  * const { violations } = await simulate({ seed: 42, scenario: 'pauses' })
  * violations.length // 0
  * ```
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export async function simulate(options: SimulationOptions): Promise<Simulated> {
   checkOptions(options, ['seed', 'scenario', 'keep'])
@@ -65,6 +72,7 @@ export async function simulate(options: SimulationOptions): Promise<Simulated> {
  * const { plan } = await simulate({ seed: 42 })
  * const { history } = await simulatePlan({ ...plan, parts: plan.parts.slice(0, 10) })
  * ```
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export async function simulatePlan(plan: Plan): Promise<Simulated> {
   const history = await carryOut(plan)

@@ -1,9 +1,15 @@
 // The kinds of callers and the kinds of faults in the simulation.
 
-/** The method that a simulated caller uses. */
+/**
+ * The method that a simulated caller uses.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'
 
-/** A fault or an operator's action. Faults of single messages are in `NetworkFaults`. */
+/**
+ * A fault or an operator's action. Faults of single messages are in `NetworkFaults`.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type FaultKind =
   | 'pause'
   | 'crash'

@@ -10,7 +10,10 @@ import type { SimulatedProcess } from './process.js'
 import type { Schedule } from './schedule.js'
 import type { Sender, Server } from './server.js'
 
-/** How bad the network is: probabilities for each message. */
+/**
+ * How bad the network is: probabilities for each message.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface NetworkFaults {
   readonly lost: number
   readonly replyLost: number

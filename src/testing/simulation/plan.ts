@@ -7,7 +7,10 @@ import type { NetworkFaults } from './network.js'
 import type { Rates } from './process.js'
 import { type Scenario, type ScenarioName, scenarios } from './scenarios.js'
 
-/** One or more calls that a process starts at the same time, with the same options. */
+/**
+ * One or more calls that a process starts at the same time, with the same options.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Task {
   readonly is: 'task'
   readonly name: string
@@ -44,7 +47,10 @@ export interface Task {
   readonly limit?: number
 }
 
-/** A fault, or something that an operator does. */
+/**
+ * A fault, or something that an operator does.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface PlannedFault {
   readonly is: FaultKind
   readonly name: string
@@ -61,10 +67,16 @@ export interface PlannedFault {
   readonly variant: boolean
 }
 
-/** The moments at which a fault is most likely to do harm. */
+/**
+ * The moments at which a fault is most likely to do harm.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type Moment = 'asked' | 'holds' | 'looked' | 'worked' | 'renewed'
 
-/** The calls and faults of one run. */
+/**
+ * The calls and faults of one run.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Plan {
   readonly seed: number
   readonly scenario: ScenarioName

@@ -10,7 +10,10 @@ import { sleep } from '../../core/sleep.js'
 import type { Draws } from './draws.js'
 import type { Schedule } from './schedule.js'
 
-/** The clocks of a machine: how fast they run, relative to the simulation's own time. */
+/**
+ * The clocks of a machine: how fast they run, relative to the simulation's own time.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Rates {
   readonly mono: number
   readonly wall: number

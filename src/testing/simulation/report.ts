@@ -2,7 +2,10 @@
 // lines.
 import type { Fact, History } from './history.js'
 
-/** How often each kind of fact occurred. */
+/**
+ * How often each kind of fact occurred.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type Histogram = Record<string, number>
 
 /** Counts what happened: grants, refusals, ends, faults that took effect, events. */

@@ -5,7 +5,10 @@ import type { Allowances } from './history.js'
 import type { FaultKind, Program } from './kinds.js'
 import { CALM, type NetworkFaults } from './network.js'
 
-/** The parameters from which random simulation runs are generated. */
+/**
+ * The parameters from which random simulation runs are generated.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Scenario {
   readonly about: string
   /** The number of planned calls, which are called tasks. */
@@ -147,7 +150,10 @@ const OBSERVED: Partial<Scenario> = {
 
 const scenario = (about: string, over: Partial<Scenario>): Scenario => ({ ...basic, ...over, about })
 
-/** Every scenario by its name. */
+/**
+ * Every scenario by its name.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export const scenarios = {
   calm: scenario('short pauses and a good network: the rest has to be quick', {
     blows: { pause: 60 },
@@ -339,8 +345,14 @@ export const scenarios = {
   }),
 } as const satisfies Record<string, Scenario>
 
-/** The name of a scenario. */
+/**
+ * The name of a scenario.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export type ScenarioName = keyof typeof scenarios
 
-/** The names of all scenarios. */
+/**
+ * The names of all scenarios.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export const scenarioNames = Object.keys(scenarios) as readonly ScenarioName[]

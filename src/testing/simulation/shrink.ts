@@ -9,7 +9,10 @@ import type { Violation } from './history.js'
 import type { Plan } from './plan.js'
 import { carryOut } from './world.js'
 
-/** A shorter plan that breaks the same guarantee. */
+/**
+ * A shorter plan that breaks the same guarantee.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export interface Shrunk {
   readonly plan: Plan
   readonly violation: Violation
@@ -26,6 +29,7 @@ export interface Shrunk {
  * const [violation] = violations
  * if (violation !== undefined) console.error((await shrink(plan, violation.guarantee))?.plan.parts)
  * ```
+ * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export async function shrink(plan: Plan, guarantee: string, triesMax = 300): Promise<Shrunk | undefined> {
   let tried = 0

@@ -38,7 +38,10 @@ const all = {
   limits,
 } as const
 
-/** Every checker by its name. */
+/**
+ * Every checker by its name.
+ * @deprecated The simulation is internal to Holdfast's own tests.
+ */
 export const checkers = {
   ...all,
   /** @deprecated Use `deadlines`. */
