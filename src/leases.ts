@@ -21,7 +21,7 @@ import type { Task, TaskHost } from './tasks/task.js'
 /** The client that `createLeases` returns. Code that only takes locks can ask for the smaller type `Leases`. */
 export interface LeaseClient extends LockClient {
   /**
-   * Runs `work` in one process at a time. When `work` ends, another process can take over. This process stays a
+   * Runs `work` in one process at a time. When `work` returns, another process can take over. This process stays a
    * candidate until you stop the returned `Task`. Errors are reported as the event `work-failed`.
    */
   elect(name: string, work: LeaderWork): Task

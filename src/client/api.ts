@@ -20,13 +20,12 @@ export type TryHeld<T> =
 export interface Leases {
   /**
    * Makes one attempt to take the key. Returns null if any process holds it, even this one. Rejects with `StoreError`
-   * if the store did not respond, and with `ClosedError` after `close`.
+   * if the store fails, and with `ClosedError` after `close`.
    */
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
   /**
-   * Waits for the key. Callers of one client are served in order. After `waitMs`, the call rejects with
-   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, the call rejects with the
-   * signal's reason.
+   * Waits for the key. Callers of one client are served in order. After `waitMs`, rejects with
+   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, rejects with its reason.
    */
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
   /**
@@ -50,9 +49,8 @@ export interface Leases {
    */
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
-   * Aborts the signals of all leases, waits until the leases are released, and closes the store. Renewals continue
-   * during the wait. If work is still running after `drainMs`, `close` rejects with `DrainTimeoutError`. The remaining
-   * leases count as lost, and expire after their TTL.
+   * Aborts the signals of all leases, renews the leases until they are released, and closes the store. Rejects with
+   * `DrainTimeoutError` if work is still running after `drainMs`. The remaining leases count as lost, and expire.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */

@@ -62,10 +62,10 @@ export class Context {
     const { maxLocalWaiters = 10_000, maxHandovers = 16 } = options
     const example = 'such as memoryStore() or sqliteStore({ path, Database })'
     checkMethods('store', store, STORE_METHODS, `must be a store, ${example}`)
-    checkMethods('clock', clock, ['monoMs', 'wallMs', 'setTimer'], 'must be a Clock')
-    checkMethods('random', random, ['claim', 'unit'], 'must be a Random')
+    checkMethods('clock', clock, ['monoMs', 'wallMs', 'setTimer'], 'must be a Clock, such as systemClock')
+    checkMethods('random', random, ['claim', 'unit'], 'must be a Random, such as systemRandom')
     if (store.contract !== 1)
-      throw new InvalidArgumentError('store', store.contract, 'must speak contract 1; this one has another version')
+      throw new InvalidArgumentError('store', store.contract, 'must implement version 1 of the store contract')
     if (prefix !== '') checkKey('prefix', prefix)
     if (onEvent !== undefined) checkFunction('onEvent', onEvent)
     this.store = store

@@ -18,9 +18,9 @@ export interface LeaseInfo {
   readonly waiting: readonly { readonly holder: string; readonly waitedMs: number }[] | undefined
   /** True if `revoke` has asked a holder to stop. */
   readonly stopping: boolean
-  /** The last and the next run, if the key is the name of a schedule. */
+  /** The last and the next run, if the key names a schedule. */
   readonly schedule?: ScheduleInfo
-  /** The pattern, the past runs, and any pause or `runNow` request, if the key is the name of a schedule. */
+  /** The pattern, the past runs, and any pause or `runNow` request, if the key names a schedule. */
   readonly scheduleDetails?: ScheduleDetails
 }
 
@@ -77,15 +77,15 @@ export interface RecordedRun extends LastRun {
 
 /** A process that holds a key. */
 export interface Holder {
-  /** The name of the process: `host:pid`, unless `createLeases` was given a `holder`. */
+  /** The name of the process, by default `host:pid`. */
   readonly holder: string
   /** The fencing token of its lease. */
   readonly token: number
-  /** The `meta` that the lease was acquired with, for instance an address. */
+  /** The lease's `meta` option, such as an address. */
   readonly meta: Json | null
   /** How long the process has held the key. */
   readonly heldMs: number
-  /** How long until the lease expires, unless it is renewed. */
+  /** The time until the lease expires, unless renewed. */
   readonly remainingMs: number
 }
 

@@ -54,7 +54,7 @@ export interface Lease {
    * the store did not confirm the renewal.
    */
   renew(): Promise<void>
-  /** Releases the lease. It has a timeout, never rejects, and may be called more than once. */
+  /** Releases the lease. Has a timeout, never rejects, and is safe to repeat. */
   release(): Promise<Released>
   /**
    * Returns the grant for `adopt`, and invalidates this `Lease` object. The key stays locked, but is not renewed until

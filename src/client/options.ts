@@ -17,25 +17,24 @@ export interface LeaseOptions {
   /** How long a grant lasts if it is not renewed. A fraction is rounded up. Default 30,000. */
   ttlMs?: number | undefined
   /**
-   * A safety margin: the holder treats its lease as lost this much earlier than the store does. Default: a tenth of the
+   * The holder treats its lease as lost this much earlier than the store does. Default: a tenth of the
    * TTL, at least 20.
    */
   marginMs?: number | undefined
-  /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half of the TTL. */
+  /** The interval between renewals. Jitter and batching shorten it by up to 15 %. Default: half the TTL. */
   renewEveryMs?: number | undefined
   /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for the store before a request is repeated. By default, the first request stays open meanwhile,
-   * for up to half of the TTL (at most 15 s). If you set this option, the first request is abandoned. Default: an
-   * eighth of the TTL, at most 2,000.
+   * How long to wait for a response before retrying. Unless you set this option, a late response is still accepted for
+   * half the TTL (at most 15 s). Default: an eighth of the TTL, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** How long a lease may be held. After that it is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
   /**
-   * Keeps the key locked for at least this long, even if the work finishes sooner and the process exits. If the process
-   * crashes during the work, the lease expires after its TTL. Default none.
+   * Keeps the key locked at least this long, even after the work finishes and the process exits. After a crash during
+   * the work, the TTL applies. Default none.
    */
   minHoldMs?: number | undefined
   /** Up to 4 KiB of JSON that `inspect` shows. */
@@ -49,7 +48,7 @@ export interface WaitOptions {
    * attempt can last a whole TTL if the holder has crashed. Default 10,000.
    */
   waitMs?: number | undefined
-  /** Cancels the wait. If the lease is already held when this signal aborts, `lease.signal` aborts too. */
+  /** Cancels the wait. Once the lease is held, it aborts `lease.signal`. */
   signal?: AbortSignal | undefined
   // The longer interval applies only while wake-ups work: see `watchedRetry`.
   /**
@@ -73,7 +72,7 @@ export interface AcquireOptions extends LeaseOptions, WaitOptions, Limit {}
 
 /** Options of `tryAcquire` and `tryHold`, which never wait. */
 export interface TryOptions extends LeaseOptions, Limit {
-  /** Cancels the attempt. If the lease is already held when this signal aborts, `lease.signal` aborts too. */
+  /** Cancels the attempt. Once the lease is held, it aborts `lease.signal`. */
   signal?: AbortSignal | undefined
 }
 

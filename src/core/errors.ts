@@ -242,7 +242,7 @@ export class TooManyWaitersError extends HoldfastError {
 
 /** The client was closed: it rejects new calls and the calls that were waiting. */
 export class ClosedError extends HoldfastError {
-  constructor(message = 'the client is closed; create a new one with createLeases') {
+  constructor(message = 'the client is closed; call close() only after its last use') {
     super('CLOSED', message)
   }
 }

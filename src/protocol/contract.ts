@@ -2,14 +2,14 @@
 // deadlines and renewal schedules belong to the client.
 //
 // A store has to keep these guarantees of docs/guarantees.md:
-//   G1  By the store's clock, at most one claim holds a key, or as many as `limit` allows.
-//   G2  Each new holder gets a higher token, also after release, expiry, revocation, pruning and restart.
-//   G3  If the holder repeats its acquire, it gets the same token, and the lease is never shortened.
-//   G4  An expired lease can be neither renewed nor released.
-//   G6  A withdrawn claim is refused, even if its acquire arrives later.
-//   G8  Wake-ups only shorten the wait. Waiting clients get the key without them too.
-//   G11 Two different keys never share a lease, and a key is returned exactly as it was sent.
-//   G13 The caller can tell four cases apart: key held by others, store unreachable, outcome unknown, lease lost.
+//   G1  Mutual exclusion: by the store's clock, at most one claim holds a key, or as many as `limit` allows.
+//   G2  Increasing tokens: each new holder gets a higher token, also after expiry, revocation, pruning and restart.
+//   G3  Safe retries: a repeated acquire gets the same token, and the lease is never shortened.
+//   G4  Final expiry: an expired lease can be neither renewed nor released.
+//   G6  No orphaned leases: a late acquire of a withdrawn claim is refused, within the limits stated at `withdraw`.
+//   G8  Polling fallback: wake-ups only shorten the wait. Waiting clients get the key without them too.
+//   G11 Exact keys: two different keys never share a lease, and a key is returned exactly as it was sent.
+//   G13 Distinct outcomes: the caller can tell apart key held, store unreachable, outcome unknown and lease lost.
 
 import type { CallOptions } from '../core/store-call.js'
 
@@ -18,7 +18,7 @@ export type { CallOptions }
 /** The highest allowed `limit`. A maximum is needed because most stores read all holders of a key in each operation. */
 export const LIMIT_MAX = 1_000
 
-/** A value that JSON can carry. */
+/** A value that can be serialized as JSON. */
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [name: string]: Json }
 
 /**
@@ -27,7 +27,7 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
  */
 export interface Grant {
   readonly key: string
-  /** The fencing token: a safe integer that is higher for each new holder of the key (G2). */
+  /** The fencing token: a safe integer that is higher for each new holder of the key. */
   readonly token: number
   /** Identifies this acquisition. Treat it as a secret: it is enough to renew or release the lease. */
   readonly claim: string
@@ -91,26 +91,27 @@ export interface QueueRequest {
   readonly told?: boolean
 }
 
-/** The answer to an acquire that succeeded. */
+/** The response to an acquire that succeeded. */
 export interface Granted {
   readonly is: 'granted'
   readonly token: number
-  /** The ttl of the lease: as requested, or longer if the store counts in seconds. */
+  /** The TTL of the lease: as requested, or longer if the store counts in seconds. */
   readonly ttlMs: number
   /** With `replaces`: whether the replaced claim still held the key. */
   readonly replaced?: boolean
 }
 
-/** The answer to an acquire that was refused. */
+/** The response to an acquire that was refused. */
 export interface Refused {
   readonly is: 'held'
   /**
    * - `held`: another claim holds the key.
    * - `reserved`: the key is free, but reserved for the first waiter in the queue.
-   * - `ended`: this claim was withdrawn or released, and will never be granted again.
+   * - `ended`: this claim was withdrawn or released, and the store still remembers it (see `withdraw`).
    * - `revoked`: this claim holds the key, but its lease was revoked.
    * - `new`: the store has just created the key's record, and must wait `remainingMs` before it can grant the key.
-   *   That wait would exceed the call's timeout. So the client waits and repeats the request, without counting a retry.
+   *   That wait would exceed the call's timeout. The client therefore waits and repeats the request, without counting a
+   * retry.
    */
   readonly because: 'held' | 'reserved' | 'ended' | 'revoked' | 'new'
   /** The label of the oldest holder, or of the waiter for which the key is reserved. Empty if there is neither. */
@@ -124,7 +125,7 @@ export interface Refused {
   readonly remainingMs: number
   /**
    * Set only by a store without its own clock, when wall clocks suggest that the holder has not renewed for a whole
-   * ttl. Wall clocks can be wrong, so the store does not grant the key yet. It first waits `remainingMs` to see whether
+   * TTL. Wall clocks can be wrong, so the store does not grant the key yet. It first waits `remainingMs` to see whether
    * the holder renews. Meanwhile the client repeats its request, without counting retries.
    */
   readonly looksAbandoned?: boolean
@@ -141,9 +142,9 @@ export interface RenewRequest {
   readonly claim: string
   readonly ttlMs: number
   /**
-   * The client promises to renew this claim until it releases or withdraws the claim. So the store may give several
-   * claims of the process one common expiry, as the etcd store does. Without this flag each claim expires by its own
-   * ttl.
+   * The client promises to renew this claim until it releases or withdraws the claim. The store may therefore give
+   * several claims of the process one common expiry, as the etcd store does. Without this flag each claim expires by
+   * its own TTL.
    */
   readonly shares?: boolean
   /**
@@ -161,7 +162,7 @@ export interface RenewRequest {
 /**
  * Describes a local handover. A process first passes its lease to the next waiter in the same process. Afterwards it
  * informs the store, by sending this object with a renewal. The store replaces the previous claim with the new claim in
- * one atomic step. If the previous claim has lost the key, the store answers `lost`. If the same request arrives again,
+ * one atomic step. If the previous claim has lost the key, the store returns `lost`. If the same request arrives again,
  * the store treats it as an ordinary renewal.
  */
 export interface HandoverRequest {
@@ -169,7 +170,7 @@ export interface HandoverRequest {
   readonly claim: string
   /**
    * The token of the new holder: the previous token plus one. The store never grants this value in an acquire, so no
-   * other holder can have the same token (G2).
+   * other holder can have the same token.
    */
   readonly token: number
 }
@@ -183,7 +184,7 @@ export type RenewOutcome =
   | { readonly is: 'lost'; readonly reason: StoreLostReason }
   | { readonly is: 'unknown'; readonly cause: unknown }
 
-/** The result of a release. A repeated release answers `released` again. */
+/** The result of a release. A repeated release returns `released` again. */
 export type ReleaseOutcome = { readonly is: 'released' } | { readonly is: 'lost'; readonly reason: StoreLostReason }
 
 /** The state of a key, as `inspect` and `list` show it. */
@@ -196,7 +197,7 @@ export interface LeaseRecord {
   readonly claim: string
   /** The highest token granted so far. */
   readonly token: number
-  /** The ttl of the last grant or renewal, rounded up if the store counts in seconds. */
+  /** The TTL of the last grant or renewal, rounded up if the store counts in seconds. */
   readonly ttlMs: number
   /** The time until the lease expires, by the store's clock; 0 when free. */
   readonly remainingMs: number
@@ -240,7 +241,7 @@ export interface ListOptions {
 /** The wake-ups of a watch. The client ignores their values. */
 export type WakeUps = AsyncIterable<{ readonly token: number } | undefined> | AsyncIterable<void>
 
-/** Says which waiter a watch is for, and when the watch ends. */
+/** Identifies the waiter of a watch, and lets it cancel the watch. */
 export interface WatchOptions {
   /** The claim of the waiting client. A store with a queue wakes the client only when this claim's turn has come. */
   readonly claim: string
@@ -258,7 +259,7 @@ export interface StoreCapabilities {
   readonly holdSurvives: readonly ('client restart' | 'store restart' | 'fail-over' | 'power loss')[]
   /** The events after which tokens are still higher than all earlier ones. */
   readonly tokensSurvive: readonly ('pruning' | 'store restart' | 'fail-over' | 'data loss')[]
-  /** The smallest ttl, and the resolution of ttls, in ms. */
+  /** The smallest TTL, and the resolution of TTLs, in ms. */
   readonly ttlMsMin: number
   readonly ttlMsGrain: number
   /**
@@ -301,31 +302,35 @@ export interface LeaseStore {
   /** One outcome for each request, in order. */
   renew(leases: readonly RenewRequest[], call?: CallOptions): Promise<RenewOutcome[]>
   release(grant: Grant, call?: CallOptions): Promise<ReleaseOutcome>
-  /** Ends the claim's lease if it has one, removes the claim from the queue, and refuses it from then on (G6). */
+  /**
+   * Ends the claim's lease if it has one, and removes the claim from the queue. To prevent orphaned leases, the store
+   * then refuses the claim for 60 seconds or twice the key's TTL, whichever is longer. After that, a late acquire can
+   * be granted. NATS and Kubernetes remember at most 64 such claims per key.
+   */
   withdraw(key: string, claim: string, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<LeaseRecord | null>
   list(options?: ListOptions): AsyncIterable<LeaseRecord>
   /**
-   * Makes the store refuse further renewals, so that the lease expires. With `force`, the key is free at once. The old
-   * and the new holder may then run at the same time, but fences still work. Returns the key's record from before the
-   * revocation, or null if the key was free.
+   * Makes the store refuse further renewals, so that the lease expires. With `force`, the key is freed immediately. The
+   * old and the new holder may then run at the same time, but fences still work. Returns the key's record from before
+   * the revocation, or null if the key was free.
    */
   revoke(key: string, options?: { readonly force?: boolean }, call?: CallOptions): Promise<LeaseRecord | null>
   /**
-   * Yields when the key may be free for this claim. Wake-ups may be lost or spurious (G8). A store that needs time to
+   * Yields when the key may be free for this claim. Wake-ups may be lost or spurious. A store that needs time to
    * subscribe also yields when the subscription is ready.
    */
   watch?(key: string, options: WatchOptions): WakeUps
   /**
    * Returns an id for the server and its data. Two stores return the same id if they use the same server, or if one
-   * store uses a replica of the other's server. A quorum needs independent nodes, so it refuses two nodes with the same
+   * store uses a replica of the other's server. A quorum needs independent nodes, so it rejects two nodes with the same
    * id.
    */
   serverId?(call?: CallOptions): Promise<string>
   /**
    * Returns how far back the server's data is certain to be complete, in ms. For example, 5,000 means that no write of
    * the last five seconds has been lost. A server that can lose data in a restart returns its uptime. A quorum uses the
-   * value to ignore the vote of a node that may have forgotten a lease.
+   * value to ignore the vote of a node that may have lost a lease.
    */
   keptForMs?(call?: CallOptions): Promise<number>
   /**

@@ -15,9 +15,8 @@ export interface Task {
   /** The lease while your function runs in this process. `task.lease?.held` tells whether this process leads. */
   readonly lease: Lease | undefined
   /**
-   * Aborts the signal, waits for your function to return, and releases the lease. The task does not start again. If
-   * your function is still running after `drainMs`, `stop` rejects with `DrainTimeoutError`. The lease is kept until
-   * the function returns.
+   * Aborts the signal, waits for your function to return, and releases the lease. The task does not restart.
+   * Rejects with `DrainTimeoutError` after `drainMs`, but keeps the lease until the function returns.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

@@ -119,7 +119,7 @@ describe('acquire and tryAcquire', () => {
     expect(tried.error()).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'unknown',
-      message: expect.stringContaining('too late to be of use'),
+      message: expect.stringContaining('too late to use it'),
     })
     expect(net.callsOf('acquire')).toHaveLength(1)
     expect(net.callsOf('withdraw')).toHaveLength(1)

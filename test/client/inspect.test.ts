@@ -73,7 +73,9 @@ it('list times out if the store sends no record for a minute, and ends the listi
   expect(ended).toBe(1)
   const listing = track(keysOf(leases.list()))
   await clock.advance(61_000)
-  expect(listing.error()).toMatchObject({ message: 'the store did not answer a listing within 60000 ms' })
+  expect(listing.error()).toMatchObject({
+    message: 'the store did not respond to a listing within 60000 ms; check that it is reachable and not overloaded',
+  })
 })
 
 it('inspect, list and revoke refuse wrong arguments, and a client that has closed', async () => {

@@ -34,7 +34,7 @@ it('a waiter prints a store that keeps failing', async () => {
   const [printed, { client, clock, net }] = [printedWarnings(), setUp()]
   net.always('acquire', { dropBefore: true })
   await clock.advanceUntil(client(SILENT).acquire('report', { waitMs: 30_000 }).catch(String))
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_STORE_FAILING: .*"report".*did not answer an acquire/)])
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_STORE_FAILING: .*"report".*did not respond to an acquire/)])
 })
 
 it('a loss that only the release finds is printed', async () => {

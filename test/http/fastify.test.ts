@@ -114,6 +114,6 @@ it('a handler reads a buffered body as a web stream, and another body with the s
   expect((await post('other')).status).toBe(422)
   expect(await statusAndText(await post('other', 'a b'))).toEqual([
     400,
-    expect.stringContaining('needs the double quotes'),
+    expect.stringContaining('must be in double quotes'),
   ])
 })

@@ -252,7 +252,7 @@ describe('fencedFetch', () => {
   it('refuses invalid options', async () => {
     const lease = await leases.acquire('invoice:42')
     expect(() => fencedFetch({} as never)).toThrow(/must be a lease/)
-    expect(() => fencedFetch(lease, { header: 'a b' })).toThrow(/name of a header/)
+    expect(() => fencedFetch(lease, { header: 'a b' })).toThrow(/valid header name/)
     expect(() => fencedFetch(lease, { claim: 'none' as never })).toThrow(/'digest' or 'full'/)
     await lease.release()
   })

@@ -451,7 +451,7 @@ describe('results that cannot be kept', () => {
     const codec = { encode: () => new Uint8Array() as never, decode: (text: string) => text }
     await expect(setUp().run(() => 'x', { codec })).rejects.toMatchObject({
       code: 'NOT_RECORDED',
-      cause: { option: 'codec', message: expect.stringContaining('must encode to text') },
+      cause: { option: 'codec', message: expect.stringContaining('must encode to a string') },
     })
   })
 

@@ -178,7 +178,7 @@ describe('fingerprintOf', () => {
     let deep: unknown = 1
     for (let i = 0; i < 10_000; i++) deep = [deep]
     expect(() => fingerprintOf(deep)).toThrow(/deeper/)
-    expect(() => fingerprintOf({ '\u00e9': 1, 'e\u0301': 2 })).toThrow(/spelling/)
+    expect(() => fingerprintOf({ '\u00e9': 1, 'e\u0301': 2 })).toThrow(/Unicode normalization/)
     const shared = { a: 1 }
     expect(fingerprintOf([shared, shared])).toBe(fingerprintOf([{ a: 1 }, { a: 1 }]))
   })
@@ -236,7 +236,7 @@ describe('plainCodec', () => {
   })
 
   it('refuses an undefined member, which would be missing in the repeat', () => {
-    expect(() => plainCodec.encode({ a: undefined })).toThrow(/^result\.a must be plain data, and is undefined/)
+    expect(() => plainCodec.encode({ a: undefined })).toThrow(/^result\.a must be plain data, but is undefined/)
   })
 })
 

@@ -144,7 +144,7 @@ describe('problems', () => {
     await watch(20_000)
     a.crash()
     await watch(100_000)
-    const detail = 'No owner: 4 of 4 partitions. No process takes part.'
+    const detail = 'No owner: 4 of 4 partitions. No process is running these partitions.'
     expect((await listOf(ui)).problems).toContainEqual({ name: 'No owner', key: 'orders', detail })
   })
 
@@ -192,12 +192,12 @@ describe('problems', () => {
     const details = async () => (await listOf(ui)).problems.map(({ key, detail }) => `${key}: ${detail}`)
     await watch(100_000)
     expect(await details()).toEqual([
-      expect.stringMatching(/^dies: The last run was cut off on b/),
+      expect.stringMatching(/^dies: The last run was interrupted on b/),
       'fails: The last run failed on a: Error: no',
     ])
     await watch(90_000)
     expect(await details()).toContainEqual(
-      expect.stringMatching(/^hangs: A run was due \d+ s ago, but the previous run is still going on a/),
+      expect.stringMatching(/^hangs: A run was due \d+ s ago, but the previous run is still in progress on a/),
     )
     const { task, row } = await keyOf(ui, 'fails')
     expect(row.terms).toHaveLength(3)

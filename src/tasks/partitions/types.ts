@@ -9,8 +9,7 @@ export interface PartitionOptions extends LeaseOptions {
   /** The number of partitions, from 1 to 1,024. It must be the same in every process. */
   count: number
   /**
-   * Your function that sets up a newly owned partition. It finishes before `work` starts and before `Partitions.run`
-   * accepts calls. Default none.
+   * Sets up a newly owned partition before `work` starts and `Partitions.run` accepts calls. Default none.
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
@@ -39,7 +38,7 @@ export interface Partitions {
   partitionOf(id: string | number): number
   /**
    * The lease of the id's partition, or undefined if `run` would reject or have to wait.
-   * No I/O. You get the same lease object until this process loses the partition.
+   * No I/O. Returns the same object until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**

@@ -12,8 +12,8 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * If true, a run that crashed or was aborted starts again. A run gets three attempts. An attempt ended by `stop` or
-   * `close` is not counted. Default false.
+   * Restarts a run that crashed or was aborted. A run gets three attempts, not counting those interrupted by `stop` or
+   * `close`. Default false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */

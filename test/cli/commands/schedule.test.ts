@@ -43,7 +43,7 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
   expect((await nthRun(at, 1)).time).toBeGreaterThan(untilMs)
   await expect
     .poll(job.stderr, { timeout: 30_000 })
-    .toMatch(quiet ? /^$/ : /skipped the run of \S+Z: the previous run was still going/)
+    .toMatch(quiet ? /^$/ : /skipped the run of \S+Z: the previous run was still in progress/)
 })
 
 it('a run that exits with an error is reported and not repeated, even with --restart-interrupted', async () => {

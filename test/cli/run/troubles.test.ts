@@ -104,7 +104,7 @@ it("the library's warning for a run that was given up is printed once", async ()
   const job = at.start('schedule', 'k', '--every', '500ms', '--restart-interrupted', '--', 'sh', '-c', script)
   await started(at, 4)
   await expect
-    .poll(() => job.stderr().match(/was given up.*\[HOLDFAST_RUN_GIVEN_UP\]/g), { timeout: 30_000 })
+    .poll(() => job.stderr().match(/was abandoned.*\[HOLDFAST_RUN_GIVEN_UP\]/g), { timeout: 30_000 })
     .toHaveLength(1)
 })
 

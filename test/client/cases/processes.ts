@@ -92,7 +92,7 @@ export const processCases: ProcessCase[] = [
   ...(['store down', 'replies lost', 'key deleted', 'listener throws', 'listener rejects'] as const).map(
     (fault): ProcessCase => ({
       title: `a background failure (${fault}) aborts the signal and does not crash the process`,
-      naive: /it ended with 1, and said: .*(down|the reply was lost|the lock was lost|the listener failed)/s,
+      naive: /it ended with 1, and said: .*(down|the response was lost|the lock was lost|the listener failed)/s,
       async run(kind) {
         const lines = await quietly(start(kind, 'outage', fault), LOSS_WARNINGS)
         check(lines.filter((line) => line === 'lost').length >= 1, 'the signal did not abort')

@@ -43,11 +43,11 @@ describe('a schedule', () => {
     const node = world.start({ holder: 'a' })
     node.leases.schedule('job', MINUTE, () => new Promise(() => {}))
     await world.advanceTo(3.5 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run missed: .* still going on a\.$/)])
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Run missed: .* still in progress on a\.$/)])
     node.process.crash()
     await world.advance(MINUTE)
     expect(await world.problems()).toEqual([
-      expect.stringMatching(/^Run failed: The last run was cut off on a: its process died/),
+      expect.stringMatching(/^Run failed: The last run was interrupted on a: its process died/),
       expect.stringMatching(/^Run missed: .* no process has started it\.$/),
     ])
   })
@@ -59,7 +59,7 @@ describe('a schedule', () => {
     await close(node)
     expect(await world.watch(4 * MINUTE, 30 * SECOND)).toEqual([''])
     await world.advance(2 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* cut off by a shutdown/)])
+    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
   })
 })
 

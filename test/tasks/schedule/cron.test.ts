@@ -54,7 +54,7 @@ it.each([
   ['0 0 12 ? * 2', /Quartz/],
   ['0 0 */2 * 1', /crontab requires both/],
   [{ cron: '@daily', timezone: 'Berlin' }, /timezone must be a name such as/],
-  [{ cron: 'CRON_TZ=UTC @daily', timezone: 'Europe/Berlin' }, /must not differ/],
+  [{ cron: 'CRON_TZ=UTC @daily', timezone: 'Europe/Berlin' }, /must match the pattern/],
   [{ cron: '@daily', tz: 'UTC' }, /tz is not an option/],
   [{ cron: 5 }, /cron must be a string/],
 ])('schedule throws at once for %j', (when, message) => {

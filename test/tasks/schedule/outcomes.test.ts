@@ -268,7 +268,7 @@ it('each time that passes during a hung run is reported when it passes, and prin
   const printed = printedWarnings()
   silent().leases.schedule('other', MINUTE, () => new Promise(() => {}))
   await advanceTo(6.01)
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_RUN_SKIPPED: the run of "other" .* still going/)])
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_RUN_SKIPPED: the run of "other" .* still in progress/)])
 })
 
 it('with maxHoldMs, a hung run is reported, and its process goes on with later runs', async () => {

@@ -174,7 +174,7 @@ describe.concurrent('etcd: batches of operations', () => {
     proxy.hang()
     const patient = reported(store.acquire(ask(long), { timeoutMs: 60_000 }))
     const hasty = await reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
-    expect(hasty).toMatchObject({ outcome: 'unknown', message: expect.stringMatching(/did not answer/) })
+    expect(hasty).toMatchObject({ outcome: 'unknown', message: expect.stringMatching(/did not respond/) })
     expect(await store.acquire(ask(fresh()), { timeoutMs: 20_000 })).toMatchObject({ is: 'granted' })
     proxy.heal()
     expect(await patient).toMatchObject({ is: 'granted' })
