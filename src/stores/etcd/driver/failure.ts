@@ -152,7 +152,7 @@ export function connectionError(error: unknown, what: string, endpoint: string):
   const causes = causesOf(error)
   const code: unknown = causes.map((cause) => Object(cause).code).find((one) => typeof one === 'string')
   const text = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
-  const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text}); check that etcd is running, and the options endpoints and fetch`
+  const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text}); check that etcd is running and that the endpoints and fetch options are correct`
   if (NO_TLS.test(text)) return new SetupError(unsent, { outcome: 'none', cause: error })
   if (wasNeverSent(error)) return new StoreError(unsent, { outcome: 'none', cause: error })
   return new StoreError(
