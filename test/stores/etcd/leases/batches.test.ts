@@ -247,7 +247,7 @@ describe.concurrent('etcd: batches of operations', () => {
     const refused = await Promise.all(many.map((key) => reported(elsewhere.acquire(ask(key)))))
     expect(refused).toEqual(
       many.map(() =>
-        expect.objectContaining({ outcome: 'none', message: expect.stringMatching(/readwrite on the prefix/) }),
+        expect.objectContaining({ outcome: 'none', message: expect.stringMatching(/readwrite on the key prefix/) }),
       ),
     )
     const { store, sent } = await open(user)
