@@ -53,11 +53,6 @@ export class Epoch {
     return status
   }
 
-  /** Returns the last status if it is still trusted. Otherwise fetches the status from the store. */
-  async current(): Promise<Status> {
-    return this.known(this.#context.time.now()) ?? this.ask()
-  }
-
   /** Fetches the status from the store. Shares a running request if that request is recent enough to be trusted. */
   ask(): Promise<Status> {
     const askedMs = this.#context.time.now()

@@ -6,6 +6,7 @@ import { type Entry, startOf } from '../backend/entry.js'
 import type { Context } from '../context.js'
 import { epochName, tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
+import type { Status } from './epoch.js'
 import { Failures } from './failures.js'
 import { Flights, type Miss, type Starter } from './flights.js'
 import { type Found, type Hit, Lookup } from './lookup.js'
@@ -104,7 +105,7 @@ export class Reader<Key extends CacheKey, Value> {
   }
 
   /** Answers a read for which the store lacks a fresh value. `found` is undefined if the store is not used. */
-  async #complete(
+  #complete(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
     number: number,
@@ -138,25 +139,33 @@ export class Reader<Key extends CacheKey, Value> {
     stats.staleHits += expired.length
     stats.misses += misses.length
     if (expired.length > 0) this.#revalidate(expired, read)
-    for (const part of perRound(loader, misses)) await this.#resolve(part, read)
-    return read.answers
+    return this.#resolve(misses, read)
   }
 
-  async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<void> {
-    // If a flight began before this read, its value may be outdated, and the read tries again with the next flight. The
-    // next flight begins after the read began, so its value is recent enough and the loop ends.
-    read.isRetry = false
-    for (let left = misses; left.length > 0; left = left.filter(({ index }) => read.answers[index] === undefined)) {
-      const outcomes = this.#flights.join(left, read)
-      await Promise.all(
-        left.map(async (miss, i, all) => {
-          const batch = read.loader.takesMany ? all : [miss]
-          const answer = await this.#answer(outcomes[i] as Promise<Outcome>, miss, batch, read)
-          if (answer !== undefined) read.answers[miss.index] = answer
-        }),
-      )
-      read.isRetry = true
+  /**
+   * Completes the read's answers with the outcomes of flights. Thousands of reads can wait here for one cold key, and
+   * their promises are most of the cost, so this path has as few async functions as possible.
+   */
+  async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<Answer<Value>[]> {
+    const { answers, loader } = read
+    for (const part of perRound(loader, misses)) {
+      // If a flight began before this read, its value may be outdated, and the read tries again with the next flight.
+      // The next flight begins after the read began, so its value is recent enough and the loop ends.
+      read.isRetry = false
+      for (let left = part; left.length > 0; left = left.filter(({ index }) => answers[index] === undefined)) {
+        const outcomes = this.#flights.join(left, read)
+        const pending = left.map((miss, i, all) =>
+          this.#answer(outcomes[i] as Promise<Outcome>, miss, loader.takesMany ? all : [miss], read),
+        )
+        const results = pending.length === 1 ? [await pending[0]] : await Promise.all(pending)
+        left.forEach(({ index }, i) => {
+          const answer = results[i]
+          if (answer !== undefined) answers[index] = answer
+        })
+        read.isRetry = true
+      }
     }
+    return answers
   }
 
   /** Returns undefined if the read needs another flight. */
@@ -201,14 +210,18 @@ export class Reader<Key extends CacheKey, Value> {
    * Turns a flight's value into the read's answer. Returns undefined if the value may be outdated: a write may have
    * ended after the value was loaded and before this read began.
    */
-  async #accept({ payload, loadedAfter, stored }: Success, read: Read<Key, Value>): Promise<Answer<Value> | undefined> {
+  #accept(
+    { payload, loadedAfter, stored }: Success,
+    read: Read<Key, Value>,
+  ): Answer<Value> | undefined | Promise<Answer<Value> | undefined> {
     const entry = stored !== undefined && read.number <= stored.confirmedAfter ? stored.entry : undefined
     if (read.number <= loadedAfter) return this.#answerOf(payload, entry)
     // While a follower is behind, the store lacks invalidations, so its confirmation proves nothing.
     if (entry === undefined || (!read.hasStore && this.#context.freshness.isBehind())) return undefined
     const epoch = this.#context.epochOf(this.#source.namespace)
-    const status = await epoch.current().catch(() => undefined)
-    return entry.epoch === status?.epoch ? this.#answerOf(payload, entry) : undefined
+    const ifCurrent = (status?: Status) => (entry.epoch === status?.epoch ? this.#answerOf(payload, entry) : undefined)
+    const known = epoch.known(this.#context.time.now())
+    return known === undefined ? epoch.ask().then(ifCurrent, () => undefined) : ifCurrent(known)
   }
 
   #answerOf(payload: Payload, entry?: Entry): Answer<Value> {
