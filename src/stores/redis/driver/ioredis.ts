@@ -1,4 +1,5 @@
 // Sends commands through the clients of ioredis 5 and 6. The interfaces list only the methods that are called.
+import { messageOf } from '../../../core/causes.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
@@ -56,7 +57,9 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
       `must have no keyPrefix, which is not applied to every command: give it none, and ${store}(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
     )
   }
-  const call = (command: Command) => client.call(...command)
+  const isPipelined = cluster && (client.options as { enableAutoPipelining?: boolean }).enableAutoPipelining
+  const call = (command: Command) =>
+    isPipelined ? callInAutoPipeline(client as IoredisCluster, command) : client.call(...command)
   const breaks = breaksOf(client, cluster ? '-node' : 'close')
   return {
     client: cluster ? 'the ioredis Cluster' : 'the ioredis client',
@@ -104,6 +107,25 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
   }
 }
 
+/** The errors of a command that did not run, and that may succeed outside its pipeline. */
+const NEEDS_OWN_PIPELINE = /^(MOVED|ASK|TRYAGAIN) |^All (the )?keys in (a|the) pipeline/
+
+/**
+ * Sends a command through a Cluster with `enableAutoPipelining`. If another write in the same pipeline succeeds,
+ * ioredis neither follows a redirection nor updates its map of slots, so a moved key would fail again and again. It
+ * also rejects a whole pipeline for the keys of one command. In both cases the command is resent in its own pipeline.
+ */
+async function callInAutoPipeline(client: IoredisCluster, command: Command): Promise<unknown> {
+  try {
+    return await client.call(...command)
+  } catch (error) {
+    if (!NEEDS_OWN_PIPELINE.test(messageOf(error))) throw error
+    const [failure, reply] = (await (client as unknown as Piped).pipeline([command]).exec())?.[0] ?? [error]
+    if (failure) throw failure
+    return reply
+  }
+}
+
 function confirmer(
   client: IoredisClient | IoredisCluster,
   cluster: boolean,
@@ -112,7 +134,7 @@ function confirmer(
 ): Confirmer {
   const own = (
     cluster
-      ? (client as IoredisCluster).duplicate([], { lazyConnect: false })
+      ? (client as IoredisCluster).duplicate([], { lazyConnect: false, enableAutoPipelining: false })
       : (client as IoredisClient).duplicate({ lazyConnect: false, ...(database !== undefined && { db: database }) })
   ) as IoredisClient & Listener
   own.on('error', () => {}) // The client reconnects by itself.

@@ -1,0 +1,80 @@
+// An ioredis Cluster with `enableAutoPipelining` puts unrelated commands into one pipeline, and then follows no
+// redirection of a single command.
+import { Cluster as Cluster6 } from 'ioredis'
+import { Cluster as Cluster5 } from 'ioredis5'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { createCache } from '../../../../src/cache/index.js'
+import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { redisCacheStore, redisStore } from '../../../../src/stores/redis/index.js'
+import { RedisCluster } from '../../../servers/redis.js'
+import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+
+let cluster: RedisCluster
+beforeAll(async () => {
+  cluster = await RedisCluster.start()
+})
+afterAll(() => cluster?.stop())
+
+describe.each([
+  ['ioredis 6', Cluster6],
+  ['ioredis 5', Cluster5 as unknown as typeof Cluster6],
+])('%s', (_, Cluster) => {
+  function connect(): Cluster6 {
+    const nodes = cluster.ports.map((port) => ({ host: '127.0.0.1', port }))
+    const client = new Cluster(nodes, { enableAutoPipelining: true }).on('error', () => {})
+    onTestFinished(() => client.disconnect())
+    return client
+  }
+  /** So many keys that every node gets several. */
+  const manyKeys = () => Array.from({ length: 40 }, () => fresh())
+
+  it('with auto-pipelining, leases are acquired and released during and after the move of a slot', async () => {
+    const store = redisStore(connect())
+    const keys = manyKeys()
+    const useAll = async () => {
+      const claim = fresh()
+      await Promise.all(keys.map((key) => granted(store, key, claim)))
+      const results = await Promise.all(keys.map((key) => store.release(grantOf(key, claim))))
+      expect(results).toEqual(keys.map(() => ({ is: 'released' })))
+    }
+    await useAll()
+    await cluster.moveSlot(slotOf(`holdfast:${keys[0]}`), useAll)
+    await useAll()
+    await store.close()
+  })
+
+  it('with auto-pipelining, the cache finds an entry while its slot moves, and invalidates it afterwards', async () => {
+    const client = connect()
+    const cache = createCache({ store: redisCacheStore(client), storeTimeoutMs: HOUR_MS })
+    const rows = cache.namespace('rows', { ttlMs: HOUR_MS, load: async (key: string) => key })
+    const keys = manyKeys()
+    const readAll = async () => expect(await Promise.all(keys.map((key) => rows.get(key)))).toEqual(keys)
+    await readAll()
+    await cluster.moveSlot(slotOf(`{rows:${keys[0]}}`), readAll)
+    expect(rows.stats.loads).toBe(keys.length)
+    await Promise.all(keys.map((key) => rows.invalidate(key)))
+    await readAll()
+    await readAll()
+    expect(rows.stats.loads).toBe(2 * keys.length)
+    await cache.close()
+  })
+
+  it('with auto-pipelining, a rejected command fails alone, and its neighbors run exactly once', async () => {
+    const client = connect()
+    const driver = driverOf(client)
+    const key = fresh()
+    await client.set(key, '0')
+    const results = await Promise.allSettled([
+      driver.send(key, ['incr', key]),
+      driver.send(key, ['mget', key, '{a}', '{b}']),
+      driver.send(key, ['evalsha', '0'.repeat(40), '1', key]),
+    ])
+    expect(results).toMatchObject([
+      { value: 1 },
+      { reason: { message: expect.stringContaining('same slot') } },
+      { reason: { message: expect.stringContaining('NOSCRIPT') } },
+    ])
+    expect(await client.get(key)).toBe('1')
+  })
+})
