@@ -6,9 +6,14 @@ const read = (path: string) => readFileSync(new URL(`../${path}`, import.meta.ur
 const codesIn = (text: string, pattern: RegExp) =>
   [...new Set([...text.matchAll(pattern)].map(([, code]) => code))].sort()
 
+const files = readdirSync(new URL('../src', import.meta.url), { recursive: true, encoding: 'utf8' })
+const sources = files.filter((path) => path.endsWith('.ts')).map((path) => read(`src/${path}`))
+
+it('no warning code is computed, because the check of the page would miss it', () => {
+  expect(sources.join('\n').match(/HOLDFAST_\w*\$\{(?!string\}).*|\bcode: (?!['`]).*'HOLDFAST_.*/g)).toBeNull()
+})
+
 it('every warning code has a row on the troubleshooting page, and every row has a warning', () => {
-  const files = readdirSync(new URL('../src', import.meta.url), { recursive: true, encoding: 'utf8' })
-  const sources = files.filter((path) => path.endsWith('.ts')).map((path) => read(`src/${path}`))
   expect(codesIn(read('docs/troubleshooting.md'), /^\| `(HOLDFAST_\w+)`/gm)).toEqual(
     codesIn(sources.join('\n'), /code: '(HOLDFAST_\w+)'/g),
   )
