@@ -54,7 +54,7 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     throw new InvalidArgumentError(
       'client',
       client,
-      `must have no keyPrefix, which is not applied to every command: give it none, and ${store}(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
+      `must have no keyPrefix, which is not applied to every command: remove it, and use ${store}(client, { prefix: '${keyPrefix || redisOptions?.keyPrefix}' })`,
     )
   }
   const isPipelined = cluster && (client.options as { enableAutoPipelining?: boolean }).enableAutoPipelining
@@ -102,7 +102,7 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     unusable() {
       const { manuallyClosing } = client as { manuallyClosing?: boolean }
       if (client.status !== 'end' && manuallyClosing !== true) return undefined
-      return 'the ioredis client has been closed: give the store one that is open, and close the store before the client'
+      return 'the ioredis client has been closed: pass an open client, and close the store before the client'
     },
   }
 }
@@ -205,6 +205,7 @@ async function callPrimary(client: IoredisCluster, key: string, command: Command
     const { options } = one as { options?: Partial<Place> }
     return `${options?.host}:${options?.port}` === address
   })
-  if (node === undefined) throw new Error(`the client has no connection to the primary at ${address}`)
+  if (node === undefined)
+    throw new Error(`the client has no connection to the primary at ${address}: check that server`)
   return node.call(...command)
 }
