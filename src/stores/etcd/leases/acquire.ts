@@ -25,7 +25,7 @@ import {
   type TxnAnswer,
   tokenOf,
 } from '../driver/wire.js'
-import { type Context, etcdLeaseFor, forgetClaim, retentionOf, retireLeaseOf } from './context.js'
+import { type Context, etcdLeaseFor, forgetClaim, forgetWaiter, retentionOf, retireLeaseOf } from './context.js'
 import { asHeld, read, type Snapshot, snapshotOf, snapshotReads, wasReleasedBy } from './key.js'
 import { type EtcdLease, isConfirmed, LONG_TTL_MS } from './lease-pool.js'
 import { type Names, namesOf } from './names.js'
@@ -210,7 +210,7 @@ class Acquisition {
     const token = tokenOf(answer.header?.revision)
     const etcdLease = this.#etcdLease
     if (etcdLease !== undefined) this.#context.held.set(key, claim, { etcdLease, ttlMs })
-    this.#context.places.delete(key, claim)
+    forgetWaiter(this.#context, key, claim)
     this.#context.refused.delete(key, '')
     const remainingMs = etcdLease === undefined ? ttlMs : this.#context.pool.remainingMs(etcdLease)
     const granted: Granted = { is: 'granted', token, ttlMs: Math.max(ttlMs, remainingMs), ...this.#replaced }
@@ -267,9 +267,15 @@ class Acquisition {
       because,
       holder: snapshot.held === undefined ? '' : (snapshot.grant?.value.holder ?? ''),
       token: snapshot.grant?.token ?? 0,
-      remainingMs: lease === undefined ? 0 : await this.#context.pool.left(lease, this.#deadline),
+      remainingMs: lease === undefined ? 0 : await this.#remainingMs(lease, snapshot),
       ...this.#replaced,
     }
+  }
+
+  #remainingMs(lease: string, { own }: Snapshot): Promise<number> {
+    const { pool } = this.#context
+    if (this.#request.queue === undefined) return pool.left(lease, this.#deadline)
+    return pool.leftForWaiter(lease, own !== undefined, this.#deadline)
   }
 
   /** Returns the unused etcd lease to the pool. */

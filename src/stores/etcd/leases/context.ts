@@ -11,13 +11,15 @@ import type { Deadline } from '../driver/deadline.js'
 import type { Gateway } from '../driver/gateway.js'
 import type { TxnBatcher } from './batches.js'
 import { type EtcdLease, type LeasePool, LONG_TTL_MS } from './lease-pool.js'
-import { leave, retire, type SharedLeases } from './shared-leases.js'
+import { leave, retire, type SharedLease, type SharedLeases } from './shared-leases.js'
 
 export interface Context {
   readonly gateway: Gateway
   readonly batcher: TxnBatcher
   readonly pool: LeasePool
   readonly sharedLeases: SharedLeases
+  /** The etcd leases of queue entries. */
+  readonly queueLeases: SharedLeases
   readonly prefix: string
   readonly clock: Clock
   /** Measures elapsed time, including the sleep of the machine. */
@@ -27,6 +29,8 @@ export interface Context {
   readonly held: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
   readonly places: ClaimCache<string>
+  /** The etcd lease of each waiting claim's queue entry. */
+  readonly queued: ClaimCache<SharedLease>
   /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
   readonly refused: ClaimCache<true>
   /** The longest ttl requested through this store. */
@@ -56,13 +60,24 @@ export function forgetClaim(
   return mine
 }
 
+/** Forgets a claim whose queue entry has certainly been deleted. */
+export function forgetWaiter({ places, queued }: Context, key: string, claim: string): void {
+  const etcdLease = queued.get(key, claim)
+  if (etcdLease !== undefined) leave(etcdLease, key, claim)
+  queued.delete(key, claim)
+  places.delete(key, claim)
+}
+
 /**
  * Called after a failed attempt to end a claim. The key may still be attached to an etcd lease that other keys share,
- * and their keep-alives would keep the key locked. So that etcd lease is retired: it gets no more keep-alives.
+ * and their keep-alives would keep the key locked. So that etcd lease is retired: it gets no more keep-alives. The
+ * same applies to the claim's queue entry.
  */
-export function retireLeaseOf({ held }: Context, key: string, claim: string): void {
+export function retireLeaseOf({ held, queued }: Context, key: string, claim: string): void {
   const mine = held.get(key, claim)
   if (mine !== undefined) retire(mine.etcdLease)
+  const ofEntry = queued.get(key, claim)
+  if (ofEntry !== undefined) retire(ofEntry)
 }
 
 /**

@@ -9,6 +9,7 @@
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
 import { DAY_MS } from '../../shared/common.js'
+import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import type { Deadline } from '../driver/deadline.js'
 import { refused, withOutcome } from '../driver/failure.js'
 import type { Gateway } from '../driver/gateway.js'
@@ -76,11 +77,15 @@ export const LONG_TTL_MS = 30 * DAY_MS
 const IDLE_MAX = 1_024
 /** The most keep-alives in one request. */
 const ALIVE_AT_ONCE = 500
+/** How long polls reuse a read of the remaining ttl. etcd reports only whole seconds anyway. */
+const READING_MS = 1_000
+const READINGS_MAX = 10_000
 
 export class LeasePool {
   readonly #gateway: Gateway
   readonly #timeline: Timeline
   readonly #idle = new Map<number, EtcdLease[]>()
+  readonly #readings = new BoundedMap<{ readonly sentMs: number; readonly call: SharedCall<number> }>(READINGS_MAX)
   #retained: SharedCall<EtcdLease> | undefined
 
   constructor(gateway: Gateway, timeline: Timeline) {
@@ -242,6 +247,21 @@ export class LeasePool {
    */
   async left(id: string, deadline: Deadline): Promise<number> {
     return (await this.timeToLive(id, deadline)).leftMs
+  }
+
+  /**
+   * Like `left`, but waiters share the request, because etcd cannot batch it and one holder's keys share an etcd lease.
+   * A poll (a repeated request of a queued waiter) also accepts a recent result. The result must never decide expiry.
+   */
+  async leftForWaiter(id: string, isPoll: boolean, deadline: Deadline): Promise<number> {
+    const nowMs = this.#timeline.now()
+    let reading = this.#readings.get(id)
+    const isStale = reading?.call.value !== undefined && (!isPoll || nowMs - reading.sentMs >= READING_MS)
+    if (reading === undefined || reading.call.hasFailed || isStale) {
+      reading = { sentMs: nowMs, call: this.#gateway.sharedCall(deadline, (all) => this.left(id, all)) }
+      this.#readings.set(id, reading)
+    }
+    return reading.call.value ?? (await this.#gateway.join('a read of the remaining ttl', reading.call, deadline))
   }
 
   async timeToLive(id: string, deadline: Deadline): Promise<TimeLeft> {

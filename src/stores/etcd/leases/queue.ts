@@ -1,17 +1,21 @@
 // The queue of waiters for a key. Each waiter has an entry in etcd, and the entries are ordered by create revision. An
 // entry is attached to an etcd lease that lasts two poll intervals. Each poll of the waiter keeps the etcd lease alive.
+// The entries of one process share their etcd leases (shared-leases.ts), so many polls need only one keep-alive.
 //
 // If a client finds the key free but another waiter is first in the queue, the client reserves the key for that waiter.
 // It does so by moving the waiter's entry to an etcd lease of only one poll interval. If the waiter does not come for
 // the key in that time, etcd removes the entry and the next waiter is first.
 
+import { mayHaveBeenApplied } from '../../../core/store-call.js'
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
+import { isLeaseGone } from '../driver/failure.js'
 import { get, isAbsent, isCreatedAt, isModifiedAt, put } from '../driver/wire.js'
 import type { Context } from './context.js'
 import { type QueueEntry, run } from './key.js'
 import { secondsOf } from './lease-pool.js'
 import type { Names, WaiterValue } from './names.js'
+import { leave, retire } from './shared-leases.js'
 
 /** Queues the claim, or keeps its entry alive. Returns `again` if the key may have become free meanwhile. */
 export async function joinQueue(
@@ -24,27 +28,29 @@ export async function joinQueue(
 ): Promise<'waiting' | 'again'> {
   const { key, claim, holder } = request
   const name = names.waiting(claim)
-  if (own !== undefined) {
-    const lease = own.kv.lease ?? '0'
-    const longEnough = own.value.pollMs >= pollMs || own.value.reserved === true
-    const isOfCurrentLeader = own.value.raftTerm === context.gateway.raftTerm
-    if (longEnough && isOfCurrentLeader && ((await context.pool.keepAlive([lease], deadline)).get(lease) ?? 0) > 0)
-      return 'waiting'
+  const { queueLeases, queued } = context
+  const known = queued.get(key, claim)
+  if (known !== undefined && own?.kv.lease === known.id && own.value.pollMs >= pollMs) {
+    if (await queueLeases.extend(known, 2 * pollMs, key, claim, deadline)) return 'waiting'
   }
-  const etcdLease = await context.pool.grant(secondsOf(2 * pollMs), deadline)
+  const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
+  queued.set(key, claim, etcdLease)
   const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
   const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
-  const answer = await run(
-    context.gateway,
-    'a place in the queue',
-    {
-      compare: [there, isAbsent({ key: names.ended(claim) })],
-      success: [put(name, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
-    },
-    deadline,
-  )
-  if (answer.succeeded !== true) return 'again'
+  const txn = {
+    compare: [there, isAbsent({ key: names.ended(claim) })],
+    success: [put(name, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
+  }
+  const answer = await context.batcher.ask('a place in the queue', names.held, txn, deadline).catch((error) => {
+    // The write may still arrive after the wait has ended. Keep-alives for other waiters must not preserve that entry.
+    if (mayHaveBeenApplied(error) || isLeaseGone(error)) retire(etcdLease)
+    if (!isLeaseGone(error)) throw error
+  })
+  if (answer?.succeeded !== true) return 'again'
+  if (known !== undefined) leave(known, key, claim)
+  // A concurrent request may have granted the key and unregistered the claim. The entry exists, so it must be tracked.
+  queueLeases.touch(etcdLease, key, claim)
   context.places.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
   return (answer.responses?.[1]?.response_range?.kvs ?? []).length > 0 || own !== undefined ? 'waiting' : 'again'
 }

@@ -4,6 +4,8 @@
 // A keep-alive extends every attached key, even a key whose holder has stopped renewing. Such a key would stay locked
 // as long as the other keys are renewed. So as soon as an etcd lease might have such a key, the etcd lease is
 // "retired": it gets no more keep-alives and expires. The other keys move to a new etcd lease at their next renewal.
+//
+// Queue entries share etcd leases in the same way. For a queue entry, each poll of the waiter is a renewal.
 
 import type { Timeline } from '../../../core/timeline.js'
 import type { Deadline } from '../driver/deadline.js'
@@ -18,18 +20,47 @@ export interface SharedLease extends EtcdLease {
 /** Limits how many keys the server must delete in one step when the etcd lease expires. */
 const CLAIMS_MAX = 1_000
 
+/** The timing of one kind of shared etcd lease. */
+export interface Sharing {
+  /** The length of a new etcd lease for a ttl of `seconds`. */
+  secondsFor(seconds: number): number
+  /** A claim is abandoned after this long without a renewal. */
+  abandonedMs(etcdLease: EtcdLease): number
+  /** Whether the etcd lease can serve a renewal without a keep-alive. */
+  isFresh(etcdLease: EtcdLease, ttlMs: number, nowMs: number): boolean
+}
+
+/** A held key must last for its whole ttl (G1). */
+export const HELD_KEYS: Sharing = {
+  secondsFor: (seconds) => seconds + spareSeconds(seconds),
+  abandonedMs: ({ seconds }) => seconds * 1_000,
+  isFresh: (etcdLease, ttlMs, nowMs) => endOf(etcdLease) >= nowMs + ttlMs,
+}
+
+/**
+ * A queue entry lasts two poll intervals. It gets no spare seconds, because a dead waiter delays the others. Instead,
+ * one keep-alive serves the polls of the next 100 ms. A waiter that misses one poll interval retires the etcd lease.
+ */
+export const QUEUE_ENTRIES: Sharing = {
+  secondsFor: (seconds) => seconds,
+  abandonedMs: ({ seconds }) => (seconds * 1_000) / 2,
+  isFresh: ({ answeredMs }, _ttlMs, nowMs) => nowMs - answeredMs < 100,
+}
+
 export class SharedLeases {
   readonly #gateway: Gateway
   readonly #pool: LeasePool
   readonly #timeline: Timeline
+  readonly #sharing: Sharing
   /** The etcd lease for new claims, by ttl in seconds. */
   readonly #current = new Map<number, SharedCall<SharedLease>>()
   readonly #keeping = new Map<SharedLease, SharedCall<boolean>>()
 
-  constructor(gateway: Gateway, pool: LeasePool, timeline: Timeline) {
+  constructor(gateway: Gateway, pool: LeasePool, timeline: Timeline, sharing: Sharing) {
     this.#gateway = gateway
     this.#pool = pool
     this.#timeline = timeline
+    this.#sharing = sharing
   }
 
   /** Returns an etcd lease that lasts for at least `ttlMs` from now, and registers the claim with it. */
@@ -43,12 +74,24 @@ export class SharedLeases {
         this.isUsable(etcdLease) &&
         etcdLease.usage.renewedMs.size < CLAIMS_MAX &&
         endOf(etcdLease) > this.#timeline.now()
-      if (isUsable && (endOf(etcdLease) >= this.#timeline.now() + ttlMs || (await this.#keep(etcdLease, deadline)))) {
+      if (isUsable && (this.#isFresh(etcdLease, ttlMs) || (await this.#keep(etcdLease, deadline)))) {
         this.touch(etcdLease, key, claim)
         return etcdLease
       }
       if (this.#current.get(seconds) === made) this.#current.delete(seconds)
     }
+  }
+
+  /** Renews a claim on its etcd lease. Returns false if the claim must move to another etcd lease. */
+  async extend(
+    etcdLease: SharedLease,
+    ttlMs: number,
+    key: string,
+    claim: string,
+    deadline: Deadline,
+  ): Promise<boolean> {
+    this.touch(etcdLease, key, claim)
+    return this.isUsable(etcdLease) && (this.#isFresh(etcdLease, ttlMs) || (await this.#keep(etcdLease, deadline)))
   }
 
   /** Whether the etcd lease may be kept alive. Retires it if it is too old or has an abandoned claim. */
@@ -57,10 +100,11 @@ export class SharedLeases {
     const nowMs = this.#timeline.now()
     if (nowMs - madeMs > Math.max(AGE_MS_MAX, 10_000 * seconds)) usage.retired = true
     if (usage.retired || !this.#pool.isOfCurrentLeader(etcdLease)) return false
-    // If a claim has gone a whole ttl without a renewal, its holder has stopped, or its release may have failed. The
-    // key may still be attached, and must be allowed to expire.
+    // If a claim has gone too long without a renewal, its holder has stopped, or its release may have failed. The key
+    // may still be attached, and must be allowed to expire.
+    const abandonedMs = this.#sharing.abandonedMs(etcdLease)
     for (const renewedMs of usage.renewedMs.values()) {
-      if (nowMs - renewedMs > seconds * 1_000) usage.retired = true
+      if (nowMs - renewedMs > abandonedMs) usage.retired = true
     }
     return !usage.retired
   }
@@ -68,6 +112,10 @@ export class SharedLeases {
   /** Notes that the claim still uses the etcd lease. */
   touch(etcdLease: SharedLease, key: string, claim: string): void {
     etcdLease.usage.renewedMs.set(`${key}\0${claim}`, this.#timeline.now())
+  }
+
+  #isFresh(etcdLease: SharedLease, ttlMs: number): boolean {
+    return this.#sharing.isFresh(etcdLease, ttlMs, this.#timeline.now())
   }
 
   /** Concurrent callers share one keep-alive. */
@@ -87,7 +135,7 @@ export class SharedLeases {
 
   #make(seconds: number, deadline: Deadline): SharedCall<SharedLease> {
     const made = this.#gateway.sharedCall(deadline, async (all): Promise<SharedLease> => {
-      const etcdLease = await this.#pool.grant(seconds + spareSeconds(seconds), all)
+      const etcdLease = await this.#pool.grant(this.#sharing.secondsFor(seconds), all)
       return { ...etcdLease, usage: { renewedMs: new Map(), retired: false } }
     })
     this.#current.set(seconds, made)

@@ -16,7 +16,7 @@ import { Gateway } from '../driver/gateway.js'
 import { encode } from '../driver/wire.js'
 import { acquire } from './acquire.js'
 import { TxnBatcher } from './batches.js'
-import { ClaimCache, type Context, forgetClaim, retentionOf, retireLeaseOf } from './context.js'
+import { ClaimCache, type Context, forgetClaim, forgetWaiter, retentionOf, retireLeaseOf } from './context.js'
 import { read, recordOf, wasReleasedBy, whyLost } from './key.js'
 import { LeasePool } from './lease-pool.js'
 import { list, prune } from './list.js'
@@ -24,7 +24,8 @@ import { namesOf } from './names.js'
 import { releaseIfHeld, withdraw } from './release.js'
 import { renew } from './renew.js'
 import { revoke } from './revoke.js'
-import { SharedLeases } from './shared-leases.js'
+import { HELD_KEYS, QUEUE_ENTRIES, SharedLeases } from './shared-leases.js'
+import { SharedWatch } from './streams.js'
 import { follow } from './watch.js'
 
 /** Options of `etcdStore`. */
@@ -96,17 +97,20 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     gateway,
     batcher: new TxnBatcher(gateway, clock, prefix),
     pool,
-    sharedLeases: new SharedLeases(gateway, pool, timeline),
+    sharedLeases: new SharedLeases(gateway, pool, timeline, HELD_KEYS),
+    queueLeases: new SharedLeases(gateway, pool, timeline, QUEUE_ENTRIES),
     prefix,
     clock,
     timeline,
     endedRetentionMs: checkInteger('endedRetentionMs', options.endedRetentionMs ?? 60_000),
     held: new ClaimCache(),
     places: new ClaimCache(),
+    queued: new ClaimCache(),
     refused: new ClaimCache(),
     longestTtlMs: 0,
   }
   const watchers = new Set<Watcher>()
+  const sharedWatch = new SharedWatch(gateway, clock, prefix, () => watchers.size)
 
   function check(): void {
     if (gateway.closed) throw closedError('etcd')
@@ -157,6 +161,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
         throw error
       })
       forgetClaim(context, key, claim)
+      forgetWaiter(context, key, claim)
     },
 
     async inspect(key, call) {
@@ -188,9 +193,9 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
       if (signal.aborted || gateway.closed) return watcher
       watchers.add(watcher)
       const names = namesOf(prefix, key)
-      follow({ gateway, clock, random, names, claim, signal: ending.signal, wake: () => watcher.wake() }).then(
-        watcher.end,
-        (error) => watcher.fail(error),
+      const parts = { gateway, batcher: context.batcher, sharedWatch, clock, random, names, claim }
+      follow({ ...parts, signal: ending.signal, wake: () => watcher.wake() }).then(watcher.end, (error) =>
+        watcher.fail(error),
       )
       return watcher
     },
