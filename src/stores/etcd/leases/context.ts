@@ -3,7 +3,7 @@
 //
 // An "etcd lease" is the server's own ttl object. When an etcd lease expires, etcd deletes the keys attached to it.
 
-import type { Clock } from '../../../core/clock.js'
+import type { Clock, Timer } from '../../../core/clock.js'
 import type { Timeline } from '../../../core/timeline.js'
 import type { RenewRequest } from '../../../protocol/contract.js'
 import { BoundedMap } from '../../shared/versioned/bounded-map.js'
@@ -29,8 +29,8 @@ export interface Context {
   readonly held: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
   readonly places: ClaimCache<string>
-  /** The etcd lease of each waiting claim's queue entry. */
-  readonly queued: ClaimCache<SharedLease>
+  /** The etcd lease of each waiting claim's queue entry, and the timer that deletes the entry if polls stop. */
+  readonly queued: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry: Timer }>
   /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
   readonly refused: ClaimCache<true>
   /** The longest ttl requested through this store. */
@@ -62,8 +62,9 @@ export function forgetClaim(
 
 /** Forgets a claim whose queue entry has certainly been deleted. */
 export function forgetWaiter({ places, queued }: Context, key: string, claim: string): void {
-  const etcdLease = queued.get(key, claim)
-  if (etcdLease !== undefined) leave(etcdLease, key, claim)
+  const entry = queued.get(key, claim)
+  entry?.expiry.cancel()
+  if (entry !== undefined) leave(entry.etcdLease, key, claim)
   queued.delete(key, claim)
   places.delete(key, claim)
 }
@@ -76,8 +77,8 @@ export function forgetWaiter({ places, queued }: Context, key: string, claim: st
 export function retireLeaseOf({ held, queued }: Context, key: string, claim: string): void {
   const mine = held.get(key, claim)
   if (mine !== undefined) retire(mine.etcdLease)
-  const ofEntry = queued.get(key, claim)
-  if (ofEntry !== undefined) retire(ofEntry)
+  const entry = queued.get(key, claim)
+  if (entry !== undefined) retire(entry.etcdLease)
 }
 
 /**

@@ -10,12 +10,12 @@ import { mayHaveBeenApplied } from '../../../core/store-call.js'
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
 import { isLeaseGone } from '../driver/failure.js'
-import { get, isAbsent, isCreatedAt, isModifiedAt, put } from '../driver/wire.js'
+import { del, get, isAbsent, isCreatedAt, isModifiedAt, isOnLease, put } from '../driver/wire.js'
 import type { Context } from './context.js'
 import { type QueueEntry, run } from './key.js'
 import { secondsOf } from './lease-pool.js'
 import type { Names, WaiterValue } from './names.js'
-import { leave, retire } from './shared-leases.js'
+import { leave, retire, type SharedLease } from './shared-leases.js'
 
 /** Queues the claim, or keeps its entry alive. Returns `again` if the key may have become free meanwhile. */
 export async function joinQueue(
@@ -29,12 +29,13 @@ export async function joinQueue(
   const { key, claim, holder } = request
   const name = names.waiting(claim)
   const { queueLeases, queued } = context
-  const known = queued.get(key, claim)
+  const known = queued.get(key, claim)?.etcdLease
   if (known !== undefined && own?.kv.lease === known.id && own.value.pollMs >= pollMs) {
+    track(context, names, request, known)
     if (await queueLeases.extend(known, 2 * pollMs, key, claim, deadline)) return 'waiting'
   }
   const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
-  queued.set(key, claim, etcdLease)
+  track(context, names, request, etcdLease)
   const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
   const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
@@ -53,6 +54,23 @@ export async function joinQueue(
   queueLeases.touch(etcdLease, key, claim)
   context.places.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
   return (answer.responses?.[1]?.response_range?.kvs ?? []).length > 0 || own !== undefined ? 'waiting' : 'again'
+}
+
+/**
+ * Notes a poll. If the waiter stops polling, the other waiters of this process still keep its etcd lease alive. So a
+ * timer deletes the entry when an etcd lease of its own would have expired. If the deletion fails, the entry expires
+ * later, because a claim without polls retires the etcd lease.
+ */
+function track(context: Context, names: Names, { key, claim }: AcquireRequest, etcdLease: SharedLease): void {
+  const { queued, clock, batcher, gateway } = context
+  queued.get(key, claim)?.expiry.cancel()
+  const expiry = clock.setTimer(etcdLease.seconds * 1_000, () => {
+    const name = names.waiting(claim)
+    const txn = { compare: [isOnLease(name, etcdLease.id)], success: [del({ key: name })] }
+    if (!gateway.closed) batcher.ask('an expiry', names.held, txn, gateway.deadline(undefined)).catch(() => {})
+  })
+  expiry.keepAlive(false)
+  queued.set(key, claim, { etcdLease, expiry })
 }
 
 /** Reserves a free key for the first waiter. Returns the remaining ms, or undefined if the state has changed. */

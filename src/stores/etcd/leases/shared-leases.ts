@@ -24,8 +24,6 @@ const CLAIMS_MAX = 1_000
 export interface Sharing {
   /** The length of a new etcd lease for a ttl of `seconds`. */
   secondsFor(seconds: number): number
-  /** A claim is abandoned after this long without a renewal. */
-  abandonedMs(etcdLease: EtcdLease): number
   /** Whether the etcd lease can serve a renewal without a keep-alive. */
   isFresh(etcdLease: EtcdLease, ttlMs: number, nowMs: number): boolean
 }
@@ -33,17 +31,15 @@ export interface Sharing {
 /** A held key must last for its whole ttl (G1). */
 export const HELD_KEYS: Sharing = {
   secondsFor: (seconds) => seconds + spareSeconds(seconds),
-  abandonedMs: ({ seconds }) => seconds * 1_000,
   isFresh: (etcdLease, ttlMs, nowMs) => endOf(etcdLease) >= nowMs + ttlMs,
 }
 
 /**
  * A queue entry lasts two poll intervals. It gets no spare seconds, because a dead waiter delays the others. Instead,
- * one keep-alive serves the polls of the next 100 ms. A waiter that misses one poll interval retires the etcd lease.
+ * one keep-alive serves the polls of the next 100 ms.
  */
 export const QUEUE_ENTRIES: Sharing = {
   secondsFor: (seconds) => seconds,
-  abandonedMs: ({ seconds }) => (seconds * 1_000) / 2,
   isFresh: ({ answeredMs }, _ttlMs, nowMs) => nowMs - answeredMs < 100,
 }
 
@@ -100,11 +96,10 @@ export class SharedLeases {
     const nowMs = this.#timeline.now()
     if (nowMs - madeMs > Math.max(AGE_MS_MAX, 10_000 * seconds)) usage.retired = true
     if (usage.retired || !this.#pool.isOfCurrentLeader(etcdLease)) return false
-    // If a claim has gone too long without a renewal, its holder has stopped, or its release may have failed. The key
-    // may still be attached, and must be allowed to expire.
-    const abandonedMs = this.#sharing.abandonedMs(etcdLease)
+    // If a claim has gone a whole ttl without a renewal, its holder has stopped, or its release may have failed. The
+    // key may still be attached, and must be allowed to expire.
     for (const renewedMs of usage.renewedMs.values()) {
-      if (nowMs - renewedMs > abandonedMs) usage.retired = true
+      if (nowMs - renewedMs > seconds * 1_000) usage.retired = true
     }
     return !usage.retired
   }

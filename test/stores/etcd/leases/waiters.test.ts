@@ -23,12 +23,21 @@ async function queued(count: number) {
   const prefix = `${prefixes++}/`
   const clock = lenientClock()
   const paths: string[] = []
+  /** The pending timers that last two poll intervals, oldest first. */
+  const expiries = new Set<() => void>()
   let interfere: Interference = (send) => send()
   const holder = etcdStore({ endpoints: [server.url], prefix, clock: lenientClock() })
   const store = etcdStore({
     endpoints: [server.url],
     prefix,
-    clock,
+    clock: {
+      ...clock,
+      setTimer(delayMs, fn) {
+        if (delayMs !== 2 * POLL_MS) return clock.setTimer(delayMs, fn)
+        expiries.add(fn)
+        return { cancel: () => void expiries.delete(fn), keepAlive() {} }
+      },
+    },
     fetch(url, init) {
       const path = url.slice(`${server.url}/v3`.length)
       paths.push(path)
@@ -47,6 +56,7 @@ async function queued(count: number) {
     keys,
     poll,
     woken,
+    expiries,
     skip: clock.skip,
     on: (interference: Interference) => (interfere = interference),
     sent: (path: string) => paths.filter((one) => one === path).length,
@@ -123,11 +133,21 @@ it('a shared etcd watch that breaks is reopened, and loses no release', async ()
   await waitUntil('the next wake-up', () => woken.includes('k19 b'))
 }, 60_000)
 
-it('an etcd waiter that stops polling loses its place, while the others keep theirs', async () => {
+it('the entry of an etcd waiter is deleted two poll intervals after its last poll', async () => {
+  const { poll, expiries, etcdLeaseOf } = await queued(2)
+  await poll('k0')
+  expect(expiries.size).toBe(2)
+  const [oldest] = expiries
+  oldest?.()
+  await waitUntil('the deletion', async () => (await etcdLeaseOf('k1')) === undefined)
+  expect(await etcdLeaseOf('k0')).toBeDefined()
+}, 60_000)
+
+it('an etcd waiter that stops polling is left behind on its etcd lease, while the others keep their order', async () => {
   const { poll, skip, etcdLeaseOf, store } = await queued(2)
   await poll('k0', 'c')
   const shared = await etcdLeaseOf('k1')
-  skip(POLL_MS + 1)
+  skip(2 * POLL_MS + 1)
   await poll('k0')
   await poll('k0', 'c')
   await post(server.url, '/v3/lease/revoke', { ID: shared }) // It gets no more keep-alives, so it would expire.
@@ -136,12 +156,13 @@ it('an etcd waiter that stops polling loses its place, while the others keep the
 }, 60_000)
 
 it('etcd waiters that are granted or withdrawn leave the shared etcd lease usable', async () => {
-  const { poll, skip, etcdLeaseOf, store, release } = await queued(3)
+  const { poll, skip, etcdLeaseOf, store, release, expiries } = await queued(3)
   const shared = await etcdLeaseOf('k0')
   await store.withdraw('k1', 'b')
   await release('k2')
   expect(await poll('k2')).toMatchObject({ is: 'granted' })
-  skip(POLL_MS + 1)
+  expect(expiries.size).toBe(1)
+  skip(2 * POLL_MS + 1)
   await poll('k0')
   expect(await etcdLeaseOf('k0')).toBe(shared)
 }, 60_000)
