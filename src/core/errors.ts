@@ -85,7 +85,7 @@ export class InvalidArgumentError extends HoldfastError {
 
 const OBSERVED_EXPIRY_ADVICE = ', as far as this process has seen'
 
-const RETRY_ADVICE = '. Try again later, or wait longer with waitMs'
+const RETRY_ADVICE = '. Try again later, or allow a longer wait'
 
 const NESTED_HOLD_ADVICE =
   '. This client holds the key itself: check for a hold nested in a hold of the same key, which cannot succeed'

@@ -15,7 +15,7 @@ it('the error says how long another process has had the key', async () => {
   await cluster.finish(cluster.start().leases.acquire('k'))
   await cluster.advance(300_000)
   const { message, heldMs } = await refusal(cluster.start())
-  expect(message).toMatch(/has had it for 5 min; the lease expires in \d+ ms unless renewed\. Try again later.*waitMs$/)
+  expect(message).toMatch(/has had it for 5 min; the lease expires in \d+ ms unless renewed\. Try again later.*longer wait$/)
   expect(heldMs).toBeCloseTo(300_000, -2)
 })
 
@@ -29,7 +29,7 @@ it.each(['this client', 'another client'])('the error names a semaphore that %s 
   const node = cluster.start()
   for (let i = 0; i < 2; i++) await cluster.finish(node.leases.acquire('k', { limit: 2 }))
   const { message } = await refusal(holder === 'this client' ? node : cluster.start(), { limit: 2 })
-  expect(message).toMatch(/The semaphore is full: all 2 permits are taken\. Try again later.*waitMs$/)
+  expect(message).toMatch(/The semaphore is full: all 2 permits are taken\. Try again later.*longer wait$/)
 })
 
 it('a store that does not tell the details delays the error by a quarter of a second at most', async () => {

@@ -216,7 +216,7 @@ it('a lock on a key of partitions or of a schedule is refused with the reason, i
     expect(await refusal('orders#1', client)).toMatch(/This key belongs to the partitions "orders": give your lock/)
   expect(await refusal('report#last')).toMatch('This key belongs to the schedule "report"')
   for (const key of ['orders#2', 'user#1', 'user#last'])
-    expect(await refusal(key)).toMatch(/unless renewed\. Try again later.*waitMs$/)
+    expect(await refusal(key)).toMatch(/unless renewed\. Try again later.*longer wait$/)
 })
 
 it('there can be 1,024 partitions, and a whole number is the same id as its text', async () => {
