@@ -96,9 +96,12 @@ class Acquisition {
       const result = await this.#resultOf(snapshot)
       if (result !== undefined) return result
     }
-    throw new StoreError(`others changed "${this.#request.key}" ${TRIES} times at the same moment: try again later`, {
-      outcome: 'none',
-    })
+    throw new StoreError(
+      `"${this.#request.key}" was changed concurrently by other clients ${TRIES} times: try again later`,
+      {
+        outcome: 'none',
+      },
+    )
   }
 
   /** Returns the state of the key after a failed transaction, from the response or else by a read. */
@@ -219,7 +222,7 @@ class Acquisition {
     this.hasWritten = true
     const outcome = await renewOne(this.#context, this.#request, this.#deadline)
     if (outcome.is === 'renewed') return { ...granted, ttlMs: outcome.ttlMs }
-    throw new StoreError(`"${key}" was lost as soon as it was granted`, { outcome: 'unknown' })
+    throw new StoreError(`"${key}" was lost as soon as it was granted: try again`, { outcome: 'unknown' })
   }
 
   /** The result of a failed transaction. Returns undefined if the acquire must be tried again. */

@@ -157,9 +157,12 @@ export class LeasePool {
       })
     const granted = Number(answer.TTL ?? 0)
     if (answer.ID === undefined || !(granted >= seconds)) {
-      throw new StoreError(`etcd granted no lease of ${seconds} s: ${answer.error ?? JSON.stringify(answer)}`, {
-        outcome: 'none',
-      })
+      throw new StoreError(
+        `etcd did not grant a lease of ${seconds} s (${answer.error ?? JSON.stringify(answer)}): check its log`,
+        {
+          outcome: 'none',
+        },
+      )
     }
     const answeredMs = this.#timeline.now()
     // One leader may create the etcd lease, and a new leader may be elected just before the response. The response
@@ -235,7 +238,10 @@ export class LeasePool {
       }
       const left = open.filter((id) => !alive.has(id))
       idle = left.length === open.length ? idle + 1 : 0
-      if (idle === 3) throw new StoreError('etcd leaves out the answers to keep-alives', { outcome: 'unknown' })
+      if (idle === 3)
+        throw new StoreError('etcd did not respond to every keep-alive: check any proxy in front of etcd', {
+          outcome: 'unknown',
+        })
       open = left
     }
     return alive
@@ -261,12 +267,12 @@ export class LeasePool {
       reading = { sentMs: nowMs, call: this.#gateway.sharedCall(deadline, (all) => this.left(id, all)) }
       this.#readings.set(id, reading)
     }
-    return reading.call.value ?? (await this.#gateway.join('a read of the remaining ttl', reading.call, deadline))
+    return reading.call.value ?? (await this.#gateway.join('a read of the remaining TTL', reading.call, deadline))
   }
 
   async timeToLive(id: string, deadline: Deadline): Promise<TimeLeft> {
     const answer = await this.#gateway.read<{ TTL?: string; grantedTTL?: string }>(
-      'a read of the remaining ttl',
+      'a read of the remaining TTL',
       '/lease/timetolive',
       { ID: id },
       deadline,

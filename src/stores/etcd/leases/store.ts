@@ -34,10 +34,10 @@ export interface EtcdStoreOptions extends EtcdConnection {
   readonly prefix?: string
   /**
    * The minimum time for which an ended claim is remembered, in ms. Default 60,000. The store extends this time to
-   * twice the longest ttl that it has been asked for, up to 12 hours.
+   * twice the longest TTL requested, up to 12 hours.
    */
   readonly endedRetentionMs?: number
-  /** The clocks and timers. Default: this machine's. */
+  /** The clock for timeouts and timers. Default: the system clock. */
   readonly clock?: Clock
   /** The source of jitter. Default: the platform's generator. */
   readonly random?: Random
@@ -54,7 +54,7 @@ export interface EtcdStore extends LeaseStore {
   prune(options?: { olderThanMs?: number }): Promise<number>
   /** The id of the cluster: the same for all its members. */
   serverId(): Promise<string>
-  /** Yields when the key may be free for this claim. The server pushes these wake-ups (G8). */
+  /** Yields when the key may be free for this claim. The server pushes these wake-ups. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
 }
 
@@ -74,7 +74,7 @@ export const etcdCapabilities: StoreCapabilities = {
 }
 
 /**
- * Creates a store that keeps leases in etcd 3.4 to 3.6, using only `fetch`. A ttl is rounded up to whole seconds and to
+ * Creates a store that keeps leases in etcd 3.4 to 3.6, using only `fetch`. TTLs are rounded up to whole seconds and to
  * the minimum of the cluster (2 s with the default election timeout).
  *
  * Throws InvalidArgumentError for invalid options.
