@@ -250,7 +250,7 @@ describe('forget', () => {
 it.each(['runNow', 'pause', 'resume'] as const)(
   '%s rejects a name that is no schedule, and writes nothing',
   async (action) => {
-    await expect(world.act(action, 'typo')).rejects.toThrow(/^name must be a schedule .*"typo"/)
+    await expect(world.act(action, 'typo')).rejects.toThrow(/^name must be the name of a schedule .*"typo"/)
     await expect(world.act(action, '')).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
     expect(await world.keys()).toEqual([])
   },
