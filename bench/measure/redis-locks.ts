@@ -13,10 +13,10 @@ import { type Unlocking, withUnlock } from './unlock.js'
 /** On one server, redlock-universal has a faster mode than its default. */
 const fastest = peers.map((peer) => (peer === redlockUniversal ? redlockUniversalLean : peer))
 
-export function redisLocks(connect: Connect): Comparison {
+export function redisLocks(connect: Connect, columns = [ONE, MANY]): Comparison {
   const openStore = async (defer: Defer) => redisStore(await connect(defer))
   return {
-    columns: [ONE, MANY],
+    columns,
     baseline: { name: 'SET NX, delete', open: async (defer) => setNx(withUnlock(await connect(defer))) },
     subjects: [
       acquiring(openStore),
