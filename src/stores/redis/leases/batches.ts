@@ -10,6 +10,11 @@ export const BATCH_MAX = 128
 /** Urgent batches are small, so that the server can execute one batch while this process writes the next. */
 const URGENT_BATCH_MAX = 16
 /**
+ * With more operations than this in flight, the server has work anyway, so urgent batches grow to this size. With 512
+ * callers, that adds 10 % of throughput.
+ */
+const BUSY_BATCH_MAX = 64
+/**
  * If a Cluster refuses a batch, the slot is probably migrating, and the next batch would be refused too. So batching
  * pauses for that group of operations (same slot, same `ScriptCall`), and they are sent one by one. The pause lasts for
  * this many flushes. Only flushes that contain an operation of the group are counted.
@@ -55,6 +60,8 @@ const sharedArgs = ({ args, argOfSlot }: ScriptCall, key: string): string[] =>
 export class Batcher {
   readonly #server: BatchServer
   #waiting: Operation[] = []
+  /** The number of operations in the batches that are in flight. */
+  #inFlight = 0
   /** Counts down from `UNBATCHED_TIMES` for each group (slot and call id) whose batch a Cluster has refused. */
   readonly #unbatched = new Map<string, number>()
 
@@ -78,10 +85,11 @@ export class Batcher {
   #flush(): void {
     const { clustered } = this.#server
     const groups = groupBy(this.#waiting, ({ call, key }) => (clustered ? `${slotOf(key)} ${call.id}` : call.id))
+    const urgentMax = this.#inFlight + this.#waiting.length > BUSY_BATCH_MAX ? BUSY_BATCH_MAX : URGENT_BATCH_MAX
     this.#waiting = []
     for (const [group, operations] of groups) {
       const { call } = operations[0] as Operation
-      const size = this.#isUnbatched(group) ? 1 : call.urgent ? URGENT_BATCH_MAX : BATCH_MAX
+      const size = this.#isUnbatched(group) ? 1 : call.urgent ? urgentMax : BATCH_MAX
       for (const batch of chunks(operations, size)) void this.#send(call, batch, group)
     }
   }
@@ -96,6 +104,7 @@ export class Batcher {
 
   async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
     const keys = batch.map(({ key }) => key)
+    this.#inFlight += batch.length
     try {
       // `argOfSlot` must know whether the server is a Cluster, which is known only after `ready`.
       const checking = call.argOfSlot === undefined ? undefined : this.#server.ready()
@@ -113,6 +122,8 @@ export class Batcher {
         this.#unbatched.set(group, UNBATCHED_TIMES)
         for (const operation of batch) void this.#send(call, [operation], group)
       } else for (const { reject } of batch) reject(error)
+    } finally {
+      this.#inFlight -= batch.length
     }
   }
 }

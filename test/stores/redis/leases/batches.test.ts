@@ -1,5 +1,5 @@
 // How operations are grouped into calls of their script. The calls are recorded instead of being sent.
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { BATCH_MAX, Batcher, type ScriptCall } from '../../../../src/stores/redis/leases/batches.js'
 
 function setUp(more: Partial<ScriptCall> = {}) {
@@ -52,6 +52,16 @@ it('an urgent operation is sent at once on an idle connection, and the next ones
   const { server, sizesFor } = setUp({ urgent: true })
   server.idle = true
   expect(await sizesFor(20)).toEqual([1, 16, 3])
+})
+
+it('urgent operations go in batches of 64 while more than 64 operations are queued or in flight', async () => {
+  const { server, one, sizesFor } = setUp({ urgent: true })
+  expect(await sizesFor(130)).toEqual([64, 64, 2])
+  expect(await sizesFor(64)).toEqual([16, 16, 16, 16])
+  vi.spyOn(server, 'run').mockReturnValueOnce(new Promise(() => {}))
+  void one('b')
+  await Promise.resolve()
+  expect(await sizesFor(64)).toEqual([64])
 })
 
 it('rare arguments are sent only if an operation of the batch has one', async () => {
