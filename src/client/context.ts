@@ -81,8 +81,8 @@ export class Context {
     this.newClaim = claims(random, this.timeline)
     this.#health = new StoreHealth(store.name, this.events, this.timeline)
     this.caller = new Caller(this.alarms, this.timeline, this.#health)
-    this.acquires = new RequestLimit(this.timeline)
-    this.releases = new RequestLimit(this.timeline)
+    this.acquires = new RequestLimit(this.timeline, store.capabilities?.batches)
+    this.releases = new RequestLimit(this.timeline, store.capabilities?.batches)
     this.reads = new RequestLimit(this.timeline)
     addReadable(this)
   }

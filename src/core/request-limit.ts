@@ -1,12 +1,21 @@
 // Limits the number of requests in flight, and queues the rest. If thousands were sent together, most of them would
 // time out while the store works through the others.
+//
+// A store that batches needs more requests in flight to fill its batches. Its limit is the number of requests that it
+// has answered within the last short period, so the requests in flight take about one period, far less than their
+// timeout. If the store slows down, for whatever reason, the limit falls back.
 
 import { StoreError } from './errors.js'
 import { Fifo } from './fifo.js'
 import type { Timeline } from './timeline.js'
 
 /** High enough to keep any kind of store busy, and low enough for each request to be answered in time. */
-const IN_FLIGHT_MAX = 64
+const IN_FLIGHT = 64
+/** The highest limit for a store that batches. With 512 callers, it doubles the throughput of Postgres 1 ms away. */
+const IN_FLIGHT_BATCHED = 512
+/** The period is a twentieth of the request's timeout. The maximum protects renewals, whose timeouts may be shorter. */
+const PERIODS_PER_TIMEOUT = 20
+const PERIOD_MS_MAX = 100
 
 /** A request that may have to wait before it is sent. */
 export interface LimitedRequest {
@@ -21,6 +30,7 @@ export interface LimitedRequest {
 
 export class RequestLimit {
   readonly #timeline: Timeline
+  readonly #batches: boolean
   readonly #waiting = new Fifo<LimitedRequest>()
   #inFlight = 0
   #isSending = false
@@ -29,14 +39,25 @@ export class RequestLimit {
    * enters the empty queue, so that an idle period does not count as silence.
    */
   #answeredMs = 0
+  #periodStartMs = Number.NEGATIVE_INFINITY
+  #countedFromMs = Number.NEGATIVE_INFINITY
+  /**
+   * The answers of the current period. Requests sent before `#countedFromMs` are left out, because a large batch that
+   * took long delivers all its answers at the same moment, and would look like a fast store.
+   */
+  #answers = 0
+  /** The store's throughput in the previous period. */
+  #answersPerMs = 0
 
-  constructor(timeline: Timeline) {
+  /** `batches` is the store's capability of that name. */
+  constructor(timeline: Timeline, batches = false) {
     this.#timeline = timeline
+    this.#batches = batches
   }
 
   /** Sends a request, now or when others have ended. */
   start(request: LimitedRequest, nowMs: number): void {
-    if (this.#inFlight < IN_FLIGHT_MAX) {
+    if (this.#inFlight < this.#limitFor(request, nowMs)) {
       this.#inFlight++
       request.send(nowMs)
       return
@@ -45,9 +66,10 @@ export class RequestLimit {
     this.#waiting.push(request)
   }
 
-  /** The store has answered a request. */
-  answered(): void {
+  /** The store has answered a request that was sent at `sentMs`. */
+  answered(sentMs: number): void {
     this.#inFlight--
+    if (sentMs >= this.#countedFromMs) this.#answers++
     this.answeredLate()
   }
 
@@ -96,14 +118,28 @@ export class RequestLimit {
   #sendNext(nowMs: number): void {
     if (this.#isSending) return
     this.#isSending = true
-    while (this.#inFlight < IN_FLIGHT_MAX) {
-      const next = this.#waiting.shift()
-      if (next === undefined) break
+    for (let next = this.#waiting.first; next !== undefined; next = this.#waiting.first) {
+      if (this.#inFlight >= this.#limitFor(next, nowMs)) break
+      this.#waiting.shift()
       if (next.isWanted) {
         this.#inFlight++
         next.send(nowMs)
       } else next.reject(new StoreError('the request was not sent: its caller gave up', { outcome: 'none' }))
     }
     this.#isSending = false
+  }
+
+  /** Returns the current limit. Starts a new period if the current one has ended. */
+  #limitFor({ timeoutMs }: LimitedRequest, nowMs: number): number {
+    if (!this.#batches) return IN_FLIGHT
+    const periodMs = Math.min(timeoutMs / PERIODS_PER_TIMEOUT, PERIOD_MS_MAX)
+    const elapsedMs = nowMs - this.#periodStartMs
+    if (elapsedMs >= periodMs) {
+      this.#answersPerMs = this.#answers / elapsedMs
+      this.#answers = 0
+      this.#periodStartMs = nowMs
+      this.#countedFromMs = nowMs - periodMs
+    }
+    return Math.min(Math.max(IN_FLIGHT, this.#answers, this.#answersPerMs * periodMs), IN_FLIGHT_BATCHED)
   }
 }

@@ -196,7 +196,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     if (this.#timeout === undefined) {
       if (this.#waitMs > this.timeoutMs) this.#markSlowIfLate(this.atMs - this.lateMs)
       this.#resolve(answer)
-      this.#options.limit?.answered()
+      this.#options.limit?.answered(this.atMs - this.#waitMs)
     } else {
       this.#shared.alarms.cancel(this.#lateAlarm)
       this.#markSlowIfLate(this.atMs)

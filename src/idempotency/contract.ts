@@ -83,6 +83,8 @@ export interface RecordsCapabilities {
   readonly survives: readonly ('client restart' | 'store restart' | 'fail-over' | 'power loss')[]
   /** The longest key, in bytes of UTF-8. */
   readonly keyBytesMax: number
+  /** Whether concurrent calls share a command, as in `StoreCapabilities.batches`. Default false. */
+  readonly batches?: boolean
 }
 
 /**

@@ -38,7 +38,7 @@ export interface RequestLimits {
 const limits = new WeakMap<Records, RequestLimits>()
 
 export function limitsOf(records: Records, { timeline }: CallContext): RequestLimits {
-  const limit = (): RequestLimit => new RequestLimit(timeline)
+  const limit = (): RequestLimit => new RequestLimit(timeline, records.capabilities?.batches)
   return getOrInsert(limits, records, () => ({ claims: limit(), renewals: limit(), ends: limit() }))
 }
 

@@ -282,6 +282,11 @@ export interface StoreCapabilities {
   readonly lastRenewal?: boolean
   /** Whether `limit` is honoured. Default false. */
   readonly limit?: boolean
+  /**
+   * Whether concurrent acquires, and concurrent releases, share a command. While such a store responds quickly, a
+   * client keeps up to 512 of each in flight instead of 64. Default false.
+   */
+  readonly batches?: boolean
   /** Whether `tokenFloor` is honoured. */
   readonly tokenFloor: boolean
   /** The longest key, in bytes of UTF-8. */

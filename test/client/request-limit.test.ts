@@ -1,36 +1,41 @@
 // With thousands of keys, requests go out as fast as the store answers. Each timeout counts from when it is sent.
 import { describe, expect, it } from 'vitest'
 import { type LeaseStore, StoreError } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { setUp, type Tracked, track } from './world.js'
 
 const KEYS = Array.from({ length: 2_000 }, (_, i) => `k${i}`)
 
-/** A store that serves one request at a time, in `eachMs`. `most` is the peak number of requests in flight. */
-function slow(world: ReturnType<typeof setUp>, eachMs: number) {
+/**
+ * A store that serves one request at a time, in `pace.eachMs`, and is `pace.roundTripMs` away. `most` is the peak
+ * number of requests in flight.
+ */
+function slow(world: ReturnType<typeof setUp>, eachMs: number, { batches = false, roundTripMs = 0 } = {}) {
   const { clock, net } = world
+  const pace = { eachMs, roundTripMs }
   const seen = { most: 0, requests: [] as string[] }
   let [underWay, freeAtMs] = [0, 0]
   const served = async <Answer>(request: string, answer: () => Promise<Answer>) => {
     seen.requests.push(request)
     seen.most = Math.max(seen.most, ++underWay)
-    freeAtMs = Math.max(freeAtMs, clock.monoMs()) + eachMs
-    await new Promise<void>((resolve) => clock.setTimer(freeAtMs - clock.monoMs(), resolve))
+    freeAtMs = Math.max(freeAtMs, clock.monoMs()) + pace.eachMs
+    await world.sleep(freeAtMs - clock.monoMs() + pace.roundTripMs)
     underWay--
     return await answer()
   }
   const store: LeaseStore = {
     ...net,
+    capabilities: batches ? { ...net.capabilities, batches } : net.capabilities,
     acquire: (request, call) => served(`acquire ${request.key}`, () => net.acquire(request, call)),
     release: (grant, call) => served(`release ${grant.key}`, () => net.release(grant, call)),
   }
-  return { store, seen }
+  return { store, seen, pace }
 }
 
-describe('2,000 acquires at once on a store that needs ten seconds for them', () => {
+describe.each([false, true])('2,000 acquires at once on a store that needs ten seconds (batches: %s)', (batches) => {
   it('all keys are granted and released, although the call timeout is two seconds', async () => {
     const world = setUp()
     const { clock, client, eventsOf } = world
-    const { store, seen } = slow(world, 5)
+    const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store })
     const waits = KEYS.map((key) => track(leases.acquire(key)))
     await clock.advance(5 * KEYS.length)
@@ -51,7 +56,7 @@ describe('2,000 acquires at once on a store that needs ten seconds for them', ()
   it('queued acquires delay neither the release nor the renewal of another lease', async () => {
     const world = setUp()
     const { clock, net, client } = world
-    const { store, seen } = slow(world, 5)
+    const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store, ttlMs: 4_000 })
     const lease = await clock.advanceUntil(leases.acquire('mine'))
     for (const key of KEYS) void leases.acquire(key).catch(() => {})
@@ -66,7 +71,7 @@ describe('2,000 acquires at once on a store that needs ten seconds for them', ()
   it('queued acquires are dropped if their callers have given up', async () => {
     const world = setUp()
     const { clock, client, net } = world
-    const { store, seen } = slow(world, 5)
+    const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store })
     const controller = new AbortController()
     const waits = KEYS.map((key, i) => track(leases.acquire(key, i < 1_000 ? {} : { signal: controller.signal })))
@@ -75,6 +80,80 @@ describe('2,000 acquires at once on a store that needs ten seconds for them', ()
     expect(waits.filter(({ is }) => is() === 'resolved')).toHaveLength(1_000)
     expect(seen.requests).toHaveLength(1_000)
     expect(net.callsOf('withdraw')).toEqual([])
+  })
+})
+
+describe('the limit of requests in flight', () => {
+  const countResolved = (calls: Tracked<unknown>[]) => calls.filter(({ is }) => is() === 'resolved').length
+
+  it.each([
+    [512, 'batches, 1 ms away', { batches: true, roundTripMs: 1 }, 2_000],
+    [512, 'batches, 30 ms away', { batches: true, roundTripMs: 30 }, 2_000],
+    [64, 'does not batch', { batches: false, roundTripMs: 1 }, 2_000],
+    [64, 'batches, but needs a tenth of the timeout', { batches: true, roundTripMs: 30 }, 300],
+    [64, 'batches, but needs 200 ms, however long the timeout is', { batches: true, roundTripMs: 200 }, 10_000],
+  ])('is %i for acquires and for releases on a store that %s', async (most, _, options, callTimeoutMs) => {
+    const world = setUp()
+    const { store, seen } = slow(world, 0, options)
+    const leases = world.client({ store, callTimeoutMs, ttlMs: 60_000 })
+    const held = await world.clock.advanceUntil(Promise.all(KEYS.map((key) => leases.acquire(key))))
+    expect(seen.most).toBe(most)
+    seen.most = 0
+    await world.clock.advanceUntil(Promise.all(held.map((lease) => lease.release())))
+    expect(seen.most).toBe(most)
+  })
+
+  it('falls back to 64 when a store that batches slows down, and all 2,000 acquires succeed', async () => {
+    const world = setUp({ givesUp: false })
+    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
+    const leases = world.client({ store })
+    const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
+    await world.clock.advance(4)
+    expect(seen.most).toBe(512)
+    pace.eachMs = 5
+    await world.clock.advance(4_000)
+    seen.most = 0
+    await world.clock.advance(6_000)
+    expect(seen.most).toBe(64)
+    expect(waits.filter(({ is, value }) => is() === 'resolved' && value() !== null)).toHaveLength(KEYS.length)
+  })
+
+  it('falls back to 64 when a store takes half a second for each batch, and answers it all at once', async () => {
+    const world = setUp()
+    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
+    const leases = world.client({ store })
+    for (const key of KEYS) track(leases.acquire(key))
+    await world.clock.advance(3)
+    pace.roundTripMs = 500
+    await world.clock.advance(700)
+    expect(seen.most).toBe(512)
+    await world.clock.advance(500)
+    seen.most = 0
+    await world.clock.advance(1_000)
+    expect(seen.most).toBe(64)
+  })
+
+  it('starts at 64 again after an idle second', async () => {
+    const world = setUp()
+    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
+    const leases = world.client({ store })
+    await world.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(`warm ${key}`))))
+    await world.clock.advance(1_000)
+    seen.most = 0
+    pace.eachMs = 5
+    await world.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(key))))
+    expect(seen.most).toBe(64)
+  })
+
+  it('rises only as far as a store that four clients share responds in time', async () => {
+    const world = setUp()
+    const { store, seen } = slow(world, 0.25, { batches: true })
+    const clients = Array.from({ length: 4 }, () => world.client({ store }))
+    const waits = clients.flatMap((leases, n) => KEYS.slice(0, 600).map((key) => track(leases.acquire(n + key))))
+    await world.clock.advance(600)
+    expect(countResolved(waits)).toBe(2_400)
+    expect(seen.most).toBeGreaterThan(4 * 64)
+    expect(seen.most).toBeLessThan(800) // The store needs 200 ms for 800 requests.
   })
 })
 

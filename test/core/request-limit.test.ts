@@ -19,6 +19,26 @@ it('50,000 queued requests that each fail at once are all sent, without a stack 
   for (let i = 0; i < 64; i++) limit.start(pending, timeline.now())
   for (let i = 0; i < 50_000; i++) limit.start(failing, timeline.now())
   expect(sent).toBe(0)
-  limit.answered()
+  limit.answered(0)
   expect(sent).toBe(50_000)
+})
+
+it.each([
+  ['in time', 300],
+  ['late', 64],
+])('after 300 answers that came %s, the limit of the next period is %i', (when, expected) => {
+  const limit = new RequestLimit(new Timeline(new VirtualClock()), true)
+  let sent = 0
+  const request: LimitedRequest = { timeoutMs: 2_000, isWanted: true, send: () => void sent++, reject() {} }
+  for (let i = 0; i < 300; i++) {
+    limit.start(request, 0)
+    if (when === 'in time') limit.answered(0)
+    else {
+      limit.overdue(request)
+      limit.answeredLate()
+    }
+  }
+  sent = 0
+  for (let i = 0; i < 1_000; i++) limit.start(request, 100)
+  expect(sent).toBe(expected)
 })

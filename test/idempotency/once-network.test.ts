@@ -31,6 +31,27 @@ it('1,000 keys at once run once each on records that need five seconds to claim 
   expect(runs).toBe(1_000)
 })
 
+it.each([
+  [64, false],
+  [512, true],
+])('at most %i claims are in flight on fast records (batches: %s)', async (expected, batches) => {
+  const { clock, memory } = setUp()
+  let [inFlight, most] = [0, 0]
+  const records: Records = {
+    ...memory,
+    capabilities: { ...memory.capabilities, batches },
+    async begin(request) {
+      most = Math.max(most, ++inFlight)
+      await new Promise<void>((resolve) => clock.setTimer(1, resolve))
+      inFlight--
+      return await memory.begin(request)
+    },
+  }
+  const run = (_: unknown, i: number) => once(records, { key: `k${i}`, fingerprint: FINGERPRINT, clock }, () => i)
+  await clock.advanceUntil(Promise.all(Array.from({ length: 1_200 }, run)))
+  expect(most).toBe(expected)
+})
+
 it.each([2_300, 9_000])(
   'with answers %i ms late, a run is claimed, kept beyond its ttl and recorded',
   async (lateMs) => {

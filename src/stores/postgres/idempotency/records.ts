@@ -74,6 +74,7 @@ export const postgresRecordsCapabilities: RecordsCapabilities = {
   clock: 'server',
   survives: ['client restart', 'store restart', 'power loss'],
   keyBytesMax: KEY_BYTES_MAX,
+  batches: true,
 }
 
 /**

@@ -32,6 +32,7 @@ export const redisRecordsCapabilities: RecordsCapabilities = {
   clock: 'server',
   survives: ['client restart'],
   keyBytesMax: KEY_BYTES_MAX,
+  batches: true,
 }
 
 type Kind = keyof typeof recordScripts

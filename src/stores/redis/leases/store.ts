@@ -77,6 +77,7 @@ export const redisCapabilities: StoreCapabilities = {
   lastRenewal: true,
   tokenFloor: true,
   limit: true,
+  batches: true,
   keyBytesMax: KEY_BYTES_MAX,
 }
 

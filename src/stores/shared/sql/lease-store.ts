@@ -32,6 +32,7 @@ export const sqlCapabilities = (wakeUp: StoreCapabilities['wakeUp']): StoreCapab
   fair: true,
   limit: true,
   lastRenewal: true,
+  batches: true,
   tokenFloor: true,
   keyBytesMax: KEY_BYTES_MAX,
 })
