@@ -105,7 +105,7 @@ export class RequestLimit {
     if (silentMs >= timeoutMs) {
       const waiting = [...this.#waiting]
       while (this.#waiting.size > 0) this.#waiting.shift()
-      const message = `the request was not sent: the store has answered nothing for ${Math.round(silentMs)} ms`
+      const message = `the request was not sent: the store has not responded for ${Math.round(silentMs)} ms; check that it is reachable`
       for (const request of waiting) request.reject(new StoreError(message, { outcome: 'none' }))
     }
     this.#sendNext(nowMs)
@@ -124,7 +124,7 @@ export class RequestLimit {
       if (next.isWanted) {
         this.#inFlight++
         next.send(nowMs)
-      } else next.reject(new StoreError('the request was not sent: its caller gave up', { outcome: 'none' }))
+      } else next.reject(new StoreError('the request was not sent: its caller cancelled it', { outcome: 'none' }))
     }
     this.#isSending = false
   }
