@@ -14,6 +14,7 @@ groups:
         annotations:
           summary: "Store down: {{ $labels.holdfast_store }}"
           runbook: docs/guides/operations.md#store-down
+          description: Calls to the store are failing. Check the server and the credentials with `holdfast doctor`.
 
       # A process reported the task in the last day, and none does now. A schedule that was last seen paused is left out.
       # After a rollback to Holdfast 0.3, a process reports its tasks only in holdfast_lease_held.
@@ -29,6 +30,7 @@ groups:
         annotations:
           summary: "No worker: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#no-worker
+          description: No process reports this task any more. Check that its worker is running and is being scraped.
 
       - alert: HoldfastNoLeader
         expr: |
@@ -43,6 +45,7 @@ groups:
         annotations:
           summary: "No leader: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#no-leader
+          description: No process leads this election. Start a candidate, or find the error with `holdfast show NAME`.
 
       - alert: HoldfastNoOwner
         expr: |
@@ -53,6 +56,7 @@ groups:
         annotations:
           summary: "No owner: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#no-owner
+          description: Some partitions have no owner. Start a process, or find the error with `holdfast check`.
 
       # A lock is over five minutes old while callers of its group are refused or keep waiting. If the holder has no
       # metrics: more than 5 % of the callers give up, or callers wait and none is served.
@@ -80,6 +84,7 @@ groups:
         annotations:
           summary: "Key stuck: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#key-stuck
+          description: Callers cannot get a lock. Find its holder with `holdfast ls`, and check that process's log.
 
       - alert: HoldfastRunFailed
         expr: |
@@ -90,6 +95,7 @@ groups:
         annotations:
           summary: "Run failed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-failed
+          description: The last run failed. See the error with `holdfast show NAME`, fix it, then use `holdfast run-now NAME`.
 
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
       - alert: HoldfastRunMissed
@@ -106,6 +112,7 @@ groups:
         annotations:
           summary: "Run missed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-missed
+          description: A scheduled run did not start. Check for a stopped worker or a hung run with `holdfast show NAME`.
 
       - alert: HoldfastPauseIgnored
         expr: |
@@ -115,6 +122,7 @@ groups:
         annotations:
           summary: "Pause ignored: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#pause-ignored
+          description: A run started while its schedule was paused. Find the process with `holdfast check`, and stop or upgrade it.
 
       - alert: HoldfastLeaderKeepsChanging
         expr: |
@@ -128,6 +136,7 @@ groups:
         annotations:
           summary: "Leader keeps changing: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#leader-keeps-changing
+          description: The leader changed more than five times in 15 minutes. See why with `holdfast show NAME`.
 
       - alert: HoldfastRenewalsLate
         expr: |
@@ -137,6 +146,7 @@ groups:
         annotations:
           summary: "Renewals late: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#renewals-late
+          description: Leases are renewed close to expiry. Check the event loop delay and the store's response time.
 
       - alert: HoldfastCacheDown
         expr: |
@@ -148,6 +158,7 @@ groups:
         annotations:
           summary: "Cache down"
           runbook: docs/guides/operations.md#cache-down
+          description: The cache's Redis is unreachable or full. Search the log for HOLDFAST_CACHE_DOWN and HOLDFAST_CACHE_FULL.
 
       # Write-behind cannot save, or a follower does not get the changes of the database.
       - alert: HoldfastCacheBehind
@@ -160,3 +171,4 @@ groups:
         annotations:
           summary: "Cache behind"
           runbook: docs/guides/operations.md#cache-behind
+          description: The cache and the database are out of sync. Search the log for HOLDFAST_SAVE_FAILED and HOLDFAST_FOLLOW_FAILING.

@@ -8,10 +8,10 @@ import { act, messageOf } from './server.js'
 
 type Action = LeaseAction | TaskAction
 
-const CHANGED_HANDS = 'Nothing was done: the key has changed hands meanwhile.'
+const CHANGED_HANDS = 'Nothing was done, because the holder has changed. Check the current holder and try again.'
 
 const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
-  stop: ['The holder is asked to stop. It learns of that at its next renewal.', CHANGED_HANDS],
+  stop: ['The holder is asked to stop. It will notice at its next renewal.', CHANGED_HANDS],
   free: ['The key was freed.', CHANGED_HANDS],
   runNow: [
     'A run is requested. A process starts it within 30 seconds, or after the current run.',
@@ -71,7 +71,7 @@ export function Actions({ view: { row, lease }, onResult }: { view: KeyView; onR
       )}
       {question?.action === 'forget' && (
         <Confirm {...dialog} title={`Forget ${shown(key)}?`} verb="Delete its records" onYes={() => run('forget')}>
-          Do this after you have removed it from the code. Its history is deleted, and so is a pause. Nothing is deleted
+          Do this after you have removed it from the code. This deletes its history and any pause. Nothing is deleted
           while a process still uses it.
         </Confirm>
       )}

@@ -56,15 +56,15 @@ function ageText(polledMs: number | undefined, nowMs: number): string {
 export const Process = ({ name }: { name: string }) => <span class={`process ${colourOf(name)}`}>{shown(name)}</span>
 
 const ADVICE: Record<ProblemName, string> = {
-  'Store down': 'The page shows what it read last. Check the server and the credentials with "holdfast doctor".',
+  'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
   'Key stuck':
-    'The holder is alive and does not finish. Its log tells what it waits for. Ask it to stop, here or with ' +
+    'The holder is alive but has not finished. Check its log for the cause. Ask it to stop, here or with ' +
     '"holdfast revoke", and restart it if it keeps working. The option maxHoldMs prevents this.',
   'No leader':
     'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
     'removed the election from the code, forget it, here or with "holdfast forget".',
   'No owner':
-    'No process takes part, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
+    'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
     'removed the partitions from the code, forget them, here or with "holdfast forget".',
   'Run failed':
     'Fix the error, and then run the job again, here or with "holdfast run-now". The log of the process has the stack ' +
@@ -74,11 +74,12 @@ const ADVICE: Record<ProblemName, string> = {
     'have removed the schedule from the code, forget it, here or with "holdfast forget".',
   'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
   'Leader keeps changing':
-    'The last terms say why. Returned or failed: the function ends too early. Died or lost its lease: the process ' +
-    'crashed, was frozen, or lost the store. The changes of a deploy are not counted.',
+    'Check the last terms. "Returned" or "failed" means that the function exits too early. "Died" or "lost its lease" ' +
+    'means that the process ' +
+    'crashed, froze, or could not reach the store. Clean shutdowns are not counted.',
   'Renewals late':
     'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
-    'store. Until that is fixed, a longer ttlMs avoids losses.',
+    'store. Until that is fixed, raise ttlMs to avoid losing leases.',
 }
 
 /** In the list each problem leads to its key. There it comes with advice. */

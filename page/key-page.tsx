@@ -17,10 +17,10 @@ const GAP_MS_MIN = 1_000
 
 const ENDINGS: Record<Ending, [text: string, explanation: string]> = {
   released: ['released', ''],
-  'stopped-renewing': ['stopped renewing', 'it crashed, was frozen, or lost the store'],
-  expired: ['ran out', 'it ended before its first renewal, or was not meant to renew'],
+  'stopped-renewing': ['stopped renewing', 'it crashed, froze, or could not reach the store'],
+  expired: ['expired', 'the holder stopped before its first renewal, or renewal was turned off'],
   revoked: ['asked to stop', ''],
-  unknown: ['not known', 'the store was not read at that time'],
+  unknown: ['not known', 'the page was not polling at that time'],
 }
 
 export function KeyPage({ name }: { name: string }) {

@@ -67,7 +67,7 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
             {search
               ? 'No key or process with this name was seen. '
               : view.error
-                ? 'No key is known.'
+                ? 'No keys found.'
                 : 'No key is held at the moment.'}
             {search && <a href={linkTo(search)}>Look up {shown(search)} in the store</a>}
           </p>

@@ -16,11 +16,13 @@ async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}
   const type = response.headers.get('content-type') ?? ''
   if (response.ok && type.startsWith('application/json')) return response.json()
   if (type.startsWith('text/plain')) throw new Error(await response.text())
-  throw new Error(`The server answered with status ${response.status} and no data. You may have to log in again.`)
+  throw new Error(`The server responded with status ${response.status} and no data. You may have to log in again.`)
 }
 
 export const messageOf = (error: unknown): string =>
-  error instanceof Error && error.name === 'Error' ? error.message : 'The server does not respond.'
+  error instanceof Error && error.name === 'Error'
+    ? error.message
+    : 'The server does not respond. Check that it is still running.'
 
 /** Returns false if there was nothing to do. */
 export async function act(action: LeaseAction | TaskAction, key: string, token = 0): Promise<boolean> {

@@ -73,16 +73,20 @@ export async function importClient<Name extends keyof Packages>(
   }
   if (failure !== undefined) {
     const why = messageOf(failure.error).split('\n')[0]
-    throw new CliError(EXIT.unavailable, `${purpose} needs ${failure.name}, which cannot be loaded: ${why}`, {
-      cause: failure.error,
-    })
+    throw new CliError(
+      EXIT.unavailable,
+      `${purpose} needs ${failure.name}, which cannot be loaded: ${why}; reinstall it`,
+      {
+        cause: failure.error,
+      },
+    )
   }
   const packages = names
     .filter((name) => !name.startsWith('node:'))
     .map((name) => name.replace(/(?<=\w)\/promise$/, ''))
   throw new CliError(
     EXIT.unavailable,
-    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: npm install ${toInstall(packages[0])} (with --global if holdfast is installed globally)`,
+    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: run npm install ${toInstall(packages[0])} (with --global if holdfast is installed globally)`,
   )
 }
 

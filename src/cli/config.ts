@@ -26,9 +26,9 @@ export function readConfig(files: readonly string[]): { url: string; file: strin
   const [unknown] = Object.keys(others)
   if (unknown !== undefined) throw usageError(`${file} has the unknown setting ${quote(unknown)}; expected ${EXAMPLE}`)
   const url = typeof store === 'string' ? store.trim() : ''
-  if (url === '') throw usageError(`${file} names no store; expected ${EXAMPLE}`)
+  if (url === '') throw usageError(`${file} has no "store" URL; expected ${EXAMPLE}`)
   if (/(^|^quorum:|,)(sqlite|file):(?![/~]|[a-z]:)/i.test(url))
-    throw usageError(`${file} needs an absolute sqlite: path, or each working directory would have its own store`)
+    throw usageError(`${file} needs an absolute sqlite: path, because a relative one depends on the working directory`)
   return { url, file }
 }
 
@@ -51,7 +51,9 @@ function readText(file: string): string {
     // Windows tools write a byte order mark, which TextDecoder removes, and PowerShell writes UTF-16.
     return new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? 'utf-16le' : 'utf-8').decode(bytes)
   } catch (error) {
-    throw usageError(`${file} cannot be read (${(error as NodeJS.ErrnoException).code})`)
+    throw usageError(
+      `${file} cannot be read (${(error as NodeJS.ErrnoException).code}): check the file and its permissions`,
+    )
   }
 }
 

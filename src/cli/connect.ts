@@ -74,7 +74,8 @@ export async function connectAs(
   if (flags.quiet) silenceUrlAdvice()
   const choice = chooseStore(flags.store)
   const connection = await connect(choice, options)
-  if (choice.isDefault && !flags.quiet) log(`using ${connection.shown} (name another with --store or HOLDFAST_STORE)`)
+  if (choice.isDefault && !flags.quiet)
+    log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
   return connection
 }
 
@@ -82,7 +83,7 @@ function makeFolder(folder: string): void {
   try {
     mkdirSync(folder, { recursive: true, mode: 0o700 })
   } catch (cause) {
-    const message = `cannot create the folder ${folder} for leases (${(cause as NodeJS.ErrnoException).code}): name a store with --store or HOLDFAST_STORE`
+    const message = `cannot create the directory ${folder} for leases (${(cause as NodeJS.ErrnoException).code}): choose a store with --store or HOLDFAST_STORE`
     throw new CliError(EXIT.unavailable, message, { cause })
   }
 }

@@ -30,9 +30,9 @@ export function parseDuration(option: string, text: string): number {
   let previousMs = Number.POSITIVE_INFINITY
   for (const [, digits, unit = ''] of parts) {
     const unitMs = UNITS.find(([names]) => names.test(unit))?.[1]
-    if (unitMs === undefined) throw usageError(`${option} has the unit ${quote(unit)}: use ms, s, m, h, d or w`)
+    if (unitMs === undefined) throw usageError(`${option} has the unknown unit ${quote(unit)}: use ms, s, m, h, d or w`)
     if (unitMs >= previousMs)
-      throw usageError(`${option} must name each unit once, the largest first, as in 1h30m; got ${quote(text)}`)
+      throw usageError(`${option} must use each unit once, largest first, as in 1h30m; got ${quote(text)}`)
     previousMs = unitMs
     // Rounding removes the error of binary fractions: 1.1 * 3_600_000 is not a whole number.
     sum += Number((Number(digits) * unitMs).toFixed(6))

@@ -23,8 +23,8 @@ import { SCHEMES } from './stores/index.js'
 import { log } from './text.js'
 
 const HELP = `
-The store is the first of: --store URL, the variable HOLDFAST_STORE, { "store": "URL" } in ~/.config/holdfast.json or
-/etc/holdfast.json, and a SQLite file in this user's state directory. URLs:
+The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in ~/.config/holdfast.json or
+/etc/holdfast.json. The default is a SQLite file in this user's state directory. Store URLs:
   ${SCHEMES.flatMap(({ forms }) => forms).join('\n  ')}
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
 
@@ -82,7 +82,7 @@ export async function holdfast({ clientsBeside }: { readonly clientsBeside?: str
   // A closed pipe, as in `holdfast ls | head`, is not a failure.
   process.stdout.on('error', (error: NodeJS.ErrnoException) => {
     if (error.code === 'EPIPE') process.exit(EXIT.ok)
-    process.exit(report(new Error(`the output cannot be written: ${error.message}`)))
+    process.exit(report(new Error(`the output cannot be written: ${error.message}; check where stdout is redirected`)))
   })
   process.stderr.on('error', () => {})
   try {
@@ -112,7 +112,8 @@ function checkOptionValues(command: Command): void {
     const option = args[place] ?? ''
     if (!withValue.includes(option)) continue
     const value = args[++place] ?? ''
-    if (value === '--' || names.includes(value)) throw usageError(`${option} needs a value, and ${value} follows it`)
+    if (value === '--' || names.includes(value))
+      throw usageError(`${option} needs a value, but is followed by ${value}`)
   }
 }
 

@@ -11,23 +11,23 @@ const SHARES = [0.1, 0.25, 0.4]
 /** The observable metrics, whose values the SDK requests at each collection. Columns: name, type, unit, description. */
 const OBSERVED = {
   held: ['lease.held', 'UpDownCounter', '{lease}', 'Leases that this process holds'],
-  waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers that wait for a key'],
+  waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers waiting for a key'],
   oldestAge: ['lease.oldest.age', 'Gauge', 's', 'Age of the oldest lock that this process holds'],
-  refusals: ['lease.refusals', 'Counter', '{call}', 'Calls that ended without a lock because its key was held'],
+  refusals: ['lease.refusals', 'Counter', '{call}', 'Calls that did not get a lock because the key was held'],
   storeUp: ['store.up', 'Gauge', '{store}', 'Whether the store responds'],
-  troubles: ['troubles', 'Counter', '{event}', 'Events that mean trouble, by type'],
+  troubles: ['troubles', 'Counter', '{event}', 'Failure and warning events, by type'],
   active: ['task.active', 'UpDownCounter', '{task}', 'Elections, schedules and partition sets of this process'],
   problem: ['task.problem', 'Gauge', '{problem}', 'Whether the store shows this problem for a task of this process'],
   partitions: ['partition.count', 'Gauge', '{partition}', 'Number of partitions in a set'],
-  lastSuccess: ['schedule.last_success', 'Gauge', 's', 'When the last successful run ended, since 1970'],
+  lastSuccess: ['schedule.last_success', 'Gauge', 's', 'Unix time at which the last successful run finished'],
   failures: ['schedule.failures', 'Gauge', '{run}', 'Runs that have failed in a row'],
   paused: ['schedule.paused', 'Gauge', '{schedule}', 'Whether a schedule is paused'],
-  rejections: ['fence.rejections', 'Counter', '{write}', 'Late writes that a fence refused'],
+  rejections: ['fence.rejections', 'Counter', '{write}', 'Stale writes rejected by a fence'],
   skips: ['schedule.skips', 'Counter', '{run}', 'Scheduled times that passed without a run'],
-  requests: ['cache.requests', 'Counter', '{request}', 'Reads of the cache, by where the answer came from'],
+  requests: ['cache.requests', 'Counter', '{request}', 'Reads of the cache, by where the value came from'],
   loads: ['cache.loads', 'Counter', '{load}', 'Calls of a loader'],
   loadTime: ['cache.load.time', 'Counter', 's', 'Time spent in loaders'],
-  staleEntries: ['cache.stale_entries', 'Counter', '{entry}', 'Outdated entries that verifyRate found'],
+  staleEntries: ['cache.stale_entries', 'Counter', '{entry}', 'Stale entries found by verifyRate'],
   followLag: ['cache.follow.lag', 'Gauge', 's', 'How far a follower is behind the database'],
   unsavedAge: ['cache.unsaved.age', 'Gauge', 's', 'Age of the oldest write that write-behind has not saved'],
 } as const
@@ -64,6 +64,6 @@ export function createInstruments(provider: MeterProvider, collect: () => Iterab
   return {
     wait: histogram('wait.duration', 's', SECONDS, 'How long callers waited for a key'),
     hold: histogram('hold.duration', 's', SECONDS, 'How long keys were held'),
-    renewal: histogram('renewal.remaining', '1', SHARES, 'Share of the ttl that was left at a renewal'),
+    renewal: histogram('renewal.remaining', '1', SHARES, 'Fraction of the TTL that was left at a renewal'),
   }
 }

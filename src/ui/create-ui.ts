@@ -40,8 +40,8 @@ export interface Ui {
 }
 
 /**
- * Makes a page that shows locks, leaders, schedules and partitions, with their problems on top. The page has no login,
- * so put it behind your application's authentication. It starts to poll the store at the first visit.
+ * Creates a request handler for a web page that shows problems, locks, leaders, schedules and partitions. The page has
+ * no login, so put it behind your application's authentication. It starts polling the store at the first visit.
  *
  * @example
  * ```ts
@@ -82,7 +82,7 @@ export function uiOf(dashboard: Dashboard): Ui {
 }
 
 export function send({ status, headers, body }: Answer, response: UiResponse): void {
-  // Other code, such as a timeout middleware, may have answered the request while the page waited for the store.
+  // Other code, such as a timeout middleware, may have sent a response while the page waited for the store.
   if (response.headersSent) return
   response.statusCode = status
   for (const [name, value] of Object.entries(headers)) response.setHeader(name, value)

@@ -110,7 +110,7 @@ export class Poller {
     const { alarms, timeline } = this.#context
     alarms.cancel(this.#alarm)
     if (this.#context.closing) {
-      this.facts = factsOfFailure('the client is closed', this.now())
+      this.facts = factsOfFailure('the client is closed: pass an open client to createUi', this.now())
       return
     }
     const startMs = timeline.now()

@@ -59,7 +59,7 @@ export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
     // Start a poll early, so that the store is read while the browser loads the script.
     if (!query.has('file') && !isFromOtherSite(call)) void dashboard.poller.visit()
     const file = FILES.get(query.get('file'))
-    return file === undefined ? refusal(404, 'There is no such file.') : answer(200, ...file)
+    return file === undefined ? refusal(404, 'Unknown file. Reload the page.') : answer(200, ...file)
   } catch (error) {
     const status = error instanceof InvalidArgumentError ? 400 : error instanceof LeaseHeldError ? 409 : 503
     return refusal(status, hidePasswords(describeCauses(error)))
@@ -67,24 +67,29 @@ export async function route(dashboard: Dashboard, call: Call): Promise<Answer> {
 }
 
 async function read(dashboard: Dashboard, call: Call, query: URLSearchParams): Promise<Answer> {
-  if (isFromOtherSite(call)) return refusal(403, 'Other sites may not read this page.')
+  if (isFromOtherSite(call))
+    return refusal(
+      403,
+      'Cross-site requests are not allowed. Open the page directly. A proxy must forward Host or set X-Forwarded-Host.',
+    )
   const text = (name: string): string => query.get(name) ?? ''
   if (text('data') === 'list') return json(200, await dashboard.list(text('search'), text('kind')))
   if (text('data') === 'key') return json(200, await dashboard.key(text('key')))
-  return refusal(404, 'There is no such data.')
+  return refusal(404, 'Unknown data request. Reload the page.')
 }
 
 async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Promise<Answer> {
-  if (!dashboard.options.hasActions) return refusal(403, 'This page only shows. Its actions are switched off.')
+  if (!dashboard.options.hasActions)
+    return refusal(403, 'This page is read-only. Enable actions with --actions, or with actions: true in createUi.')
   const action = call.header(ACTION_HEADER)
   if (action === undefined || isFromOtherSite(call))
     return refusal(
       403,
-      'The request comes from another site, or a proxy has changed its Host header and has set no X-Forwarded-Host.',
+      'Cross-site requests are not allowed. Use the buttons on the page. A proxy must forward Host or set X-Forwarded-Host.',
     )
   const key = query.get('key') ?? ''
   if (isTaskAction(action)) return json(200, { isDone: await dashboard.act(action, key) })
-  if (action !== 'stop' && action !== 'free') return refusal(400, 'There is no such action.')
+  if (action !== 'stop' && action !== 'free') return refusal(400, 'Unknown action. Reload the page.')
   const isDone = await dashboard.revoke(key, Number(query.get('token')), action === 'free')
   return json(200, { isDone })
 }

@@ -70,7 +70,7 @@ describe('a client', () => {
     write(at.file('project/node_modules/pg/index.js'), `throw new Error('compiled for another Node\\nmore')`)
     await expect(search(at, 'pg', 'postgres')).rejects.toMatchObject({
       exitCode: 69,
-      message: 'a postgres: URL needs pg, which cannot be loaded: compiled for another Node',
+      message: 'a postgres: URL needs pg, which cannot be loaded: compiled for another Node; reinstall it',
     })
     install(at, 'beside', 'postgres', { type: 'module', main: 'index.js' })
     expect(await search(at, 'pg', 'postgres')).toBe('postgres of beside')
@@ -80,7 +80,7 @@ describe('a client', () => {
     await expect(search(place(), 'pg', 'postgres')).rejects.toMatchObject({
       exitCode: 69,
       message:
-        'a postgres: URL needs the package pg or postgres, which is not installed: npm install pg (with --global if holdfast is installed globally)',
+        'a postgres: URL needs the package pg or postgres, which is not installed: run npm install pg (with --global if holdfast is installed globally)',
     })
   })
 })
@@ -100,7 +100,7 @@ describe('the installed command', () => {
     const url = `postgres://127.0.0.1:${await freePort()}/x`
     const { code, stderr } = await at.spawn(process.execPath, [at.file(script), 'ls', '--store', url]).ended
     expect(code).toBe(69)
-    return /nothing listens there/.test(stderr) ? 'found' : stderr
+    return /check the host and port, and that/.test(stderr) ? 'found' : stderr
   }
   const link = (at: Place, from: string, to: string) => {
     mkdirSync(dirname(at.file(from)), { recursive: true })
@@ -112,7 +112,7 @@ describe('the installed command', () => {
     installHoldfast(at.file('node_modules'))
     const main = 'node_modules/holdfast/dist/cli/main.js'
     expect(await look(at, main)).toMatch(
-      /^holdfast: a postgres: URL needs the package pg or postgres, which is not installed: npm install pg .*\n$/,
+      /^holdfast: a postgres: URL needs the package pg or postgres, which is not installed: run npm install pg .*\n$/,
     )
     link(at, 'node_modules/postgres', join(ROOT, 'node_modules/postgres'))
     expect(await look(at, main)).toBe('found')

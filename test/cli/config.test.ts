@@ -31,9 +31,9 @@ it.each(['utf8', 'utf16le'] as const)('a file in %s with a byte order mark and C
 it.each([
   ['{\n"store": "redis://:secret@db",\n}', 'is not valid JSON (line 3)'],
   ['redis://:secret@db', 'is not valid JSON'],
-  ['"redis://:secret@db"', 'names no store'],
-  ['{"store": 5}', 'names no store'],
-  ['null', 'names no store'],
+  ['"redis://:secret@db"', 'has no "store" URL'],
+  ['{"store": 5}', 'has no "store" URL'],
+  ['null', 'has no "store" URL'],
   ['\n', 'is empty'],
   ['{"Store": "redis://:secret@db"}', 'has the unknown setting "Store"'],
   ['{"store": "file:leases.db"}', 'needs an absolute sqlite: path'],

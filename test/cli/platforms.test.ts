@@ -13,7 +13,7 @@ it.each([
   preload(at, "Object.defineProperty(process, 'platform', { value: 'win32' })")
   expect(await at.holdfast(...words.split(' '))).toMatchObject({
     code: 70,
-    stderr: `holdfast: ${message}, which Windows does not have\n`,
+    stderr: `holdfast: ${message}, which Windows does not have: use WSL\n`,
   })
 })
 
@@ -27,12 +27,12 @@ it.each([
   expect(path).toBe(join(homedir(), folder, 'holdfast/leases.db'))
 })
 
-it('a user without a home directory is asked to name a store', async () => {
+it('a user without a home directory is asked to choose a store', async () => {
   const at = place()
   delete at.env.HOLDFAST_STORE
   preload(at, "require('node:os').homedir = () => { throw new Error('ENOENT') }")
   expect(await at.holdfast('ls')).toMatchObject({
     code: 69,
-    stderr: 'holdfast: this user has no home directory for leases: name a store with --store or HOLDFAST_STORE\n',
+    stderr: 'holdfast: this user has no home directory for leases: choose a store with --store or HOLDFAST_STORE\n',
   })
 })

@@ -75,7 +75,7 @@ describe('bad usage', () => {
     [['show', 'a', 'b'], /too many arguments/],
     [['show', ''], /KEY must not be empty/],
     [['ls', '--store'], /argument missing/],
-    [['ls', '--store', '--json'], /--store needs a value, and --json follows it/],
+    [['ls', '--store', '--json'], /--store needs a value, but is followed by --json/],
     [['list'], /unknown command 'list' \(Did you mean ls\?\)/],
     [['ls', '--store', './leases.db'], /for a SQLite file write sqlite:\.\/leases\.db/],
   ])('%j exits with 64, in one line', async (args, message) => {

@@ -187,6 +187,45 @@ it('tasks report 0 while they stand by, count their partitions and skipped runs,
   expect(spans.getFinishedSpans().map(({ name }) => name)).toEqual(['hold mailer', 'run report'])
 })
 
+it("a failed job is reported without the client's prefix, until a requested run succeeds", async () => {
+  const { clock, store } = world()
+  const leases = createLeases({ store, clock, prefix: 'shop/', onEvent() {} })
+  let isBroken = true
+  leases.schedule('billing', 3_600_000, () => (isBroken ? Promise.reject(new Error('no')) : undefined))
+  /** A scrape starts the read of the store whose result the next scrape reports. */
+  const scrape = async () => {
+    await clock.advance(60_000)
+    await read('billing')
+    await clock.advance(1_000)
+    return read('billing')
+  }
+  const FAILED = 'task.problem schedule Run failed'
+  await clock.advance(3_600_000)
+  expect(await scrape()).toMatchObject({ [FAILED]: 1, 'schedule.failures schedule': 1, 'schedule.paused schedule': 0 })
+
+  isBroken = false
+  const requestedMs = clock.wallMs()
+  await clock.advanceUntil(leases.runNow('billing'))
+  const fixed = await scrape()
+  expect(fixed).toMatchObject({ [FAILED]: 0, 'schedule.failures schedule': 0 })
+  expect(fixed['schedule.last_success schedule']).toSatisfy(
+    (s) => s >= requestedMs / 1_000 && s <= requestedMs / 1_000 + 30,
+  )
+
+  await clock.advanceUntil(leases.pause('billing'))
+  expect(await scrape()).toMatchObject({ 'schedule.paused schedule': 1 })
+  await leases.hold('refund:1', () => {})
+  expect(await read('refund')).toMatchObject({ 'lease.hold.duration': 1 })
+  await clock.advanceUntil(leases.close())
+})
+
+it('the time spent in a loader is counted in seconds', async () => {
+  const clock = new VirtualClock()
+  const load = (id: number) => new Promise<number>((resolve) => clock.setTimer(1_500, () => resolve(id)))
+  await clock.advanceUntil(createCache({ clock }).namespace('slow', { load }).get(1))
+  expect(await read('slow')).toMatchObject({ 'cache.load.time': 1.5 })
+})
+
 it('with 50 requests at once, each wait and each hold is a child of its own request', async () => {
   const store = memoryStore()
   const clients = ['a', 'b'].map((holder) => createLeases({ store, holder }))

@@ -166,6 +166,9 @@ describe('a pause', () => {
       expect.stringMatching(/^Run failed: .* broken$/),
       expect.stringMatching(/^Pause ignored: old started a run/),
     ])
+    await world.act('resume')
+    await world.act('pause')
+    expect(await world.problems()).toEqual([])
   })
 
   it('shows the pattern of the latest deploy', async () => {

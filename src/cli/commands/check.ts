@@ -9,14 +9,14 @@ import { asCliError, type StoreOptions, withOpenStore, withStore } from './optio
 import { problemsTable, readerOf } from './problems.js'
 
 const HELP = `
-Exits with ${EXIT.nothing} if there is a problem. A store that does not respond is a problem too.
-A stuck key shows only while a caller waits for it, so keys that have been held for five minutes are watched for --look.`
+Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
+A key counts as stuck only while a caller waits for it, so check watches keys held for over five minutes for up to --look.`
 
 export function addCheck(program: Command): void {
   const command = program
     .command('check')
-    .description('print the problems of locks, elections, schedules and partitions')
-    .option('--prefix <text>', 'only keys that start with this', '')
+    .description('report problems with locks, elections, schedules and partitions')
+    .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--look <duration>', 'how long to watch keys that may be stuck', exactDuration(LOOK_MS))
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)

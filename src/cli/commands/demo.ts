@@ -8,19 +8,19 @@ import { CliError, EXIT } from '../exit.js'
 const HELP = `
 Processes a and b each want to write a report. A third process, db, stores the leases and the report.
 By default the store's clock is simulated, so the demo takes a second. With --store it runs in real time on your
-store, with a temporary key and a ttl of 3s. --store without a URL selects the store that the other commands use.`
+store, with a temporary key and a TTL of 3s. --store without a URL selects the store that the other commands use.`
 
 export function addDemo(program: Command): void {
   program
     .command('demo')
     .description('watch what happens when the holder of a lease is frozen')
     .option('--store [url]', 'run it in real time on this store, such as sqlite:./leases.db')
-    .option('--json', 'print one JSON object a line')
-    .option('--no-color', 'no colours (as with NO_COLOR)')
+    .option('--json', 'print one JSON object per line')
+    .option('--no-color', 'disable colours (same as NO_COLOR)')
     .addHelpText('after', HELP)
     .action(async (options: { store?: string | true; json?: boolean; color: boolean }) => {
       if (process.platform === 'win32')
-        throw new CliError(EXIT.internal, 'demo needs SIGSTOP, which Windows does not have')
+        throw new CliError(EXIT.internal, 'demo needs SIGSTOP, which Windows does not have: use WSL')
       const target = options.store === undefined ? { storeUrl: null, fenced: true } : await checkStore(options.store)
       await runDemo(target, narrator(options.json === true, wantsColours(options.color)))
     })

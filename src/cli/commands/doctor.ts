@@ -12,7 +12,7 @@ Levels:
   warning  a guarantee breaks in a realistic case, such as a failover
   problem  a guarantee is broken, or the store cannot work; doctor exits with ${EXIT.problem}
 TOUCHES lists the affected guarantees (G1 to G13) and assumptions (A1 to A3) of docs/guarantees.md.
-doctor also tests this user's permissions, and leaves the store unchanged.`
+doctor also tests this user's privileges, and leaves the store unchanged.`
 
 export function addDoctor(program: Command): void {
   const command = program

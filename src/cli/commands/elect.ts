@@ -15,12 +15,12 @@ const HELP = `
 Example, on every machine:
   holdfast elect mailer -- ./mailer.sh
 
-One machine runs COMMAND and the others stand by. When COMMAND ends, a waiting machine starts it at once. If none
-waits, this machine restarts it after a second. That pause grows to a minute while COMMAND keeps failing. If the leader
+One machine runs COMMAND and the others stand by. When COMMAND exits, a standby starts it immediately. If there is no
+standby, this machine restarts it after a second. The delay grows to a minute if COMMAND keeps failing. If the leader
 crashes or freezes, another machine takes over within --ttl. COMMAND must stay in the foreground.
 
-SIGINT and SIGTERM are passed on to COMMAND. When it has ended, holdfast releases the lease and exits with 0.
-The environment and the watchdog are those of run: see holdfast run --help.`
+SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast releases the lease and exits with 0.
+Environment variables and the watchdog work as in run: see holdfast run --help.`
 
 export function addElect(program: Command): void {
   const command = program
@@ -40,7 +40,7 @@ export function addElect(program: Command): void {
         if (isShutdown) return
         if (code !== 0) throw new Error(`COMMAND exited with ${code}`)
         if (performance.now() - startedMs < SHORTEST_TERM_MS)
-          throw new Error('COMMAND ended within a second, but must keep running in the foreground')
+          throw new Error('COMMAND exited within a second, but must keep running in the foreground')
       }),
     )
   })

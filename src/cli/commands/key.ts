@@ -12,11 +12,11 @@ export function checkKey(key: string, suffix = ''): void {
   if (key === '') throw usageError('KEY must not be empty')
   const bytes = Buffer.byteLength(key)
   const bytesMax = KEY_BYTES_MAX - suffix.length
-  if (bytes > bytesMax) throw usageError(`KEY must be at most ${bytesMax} bytes of UTF-8 (it is ${bytes})`)
+  if (bytes > bytesMax) throw usageError(`KEY must be at most ${bytesMax} bytes of UTF-8; got ${bytes}`)
 }
 
 export function checkHolder(holder: string): void {
   if (holder === '') throw usageError('--holder must not be empty')
   if (holder.length > HOLDER_LENGTH_MAX)
-    throw usageError(`--holder must be at most ${HOLDER_LENGTH_MAX} characters (it is ${holder.length})`)
+    throw usageError(`--holder must be at most ${HOLDER_LENGTH_MAX} characters; got ${holder.length}`)
 }

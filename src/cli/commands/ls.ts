@@ -10,7 +10,7 @@ import { leftOf, recordAsJson, waitingOf } from './records.js'
 import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 const HELP = `
-Problems come first, as in holdfast check. Then the columns are: the key, its holder (or last holder), the fencing
+Problems are listed first, as in holdfast check. The columns show the key, its holder (or last holder), the fencing
 token, the time until the lease expires, how often the key was acquired, the waiting clients in queue order, and how
 long the holder has had the key. A key with several holders has a row for each.`
 
@@ -18,8 +18,8 @@ export function addLs(program: Command): void {
   const command = program
     .command('ls')
     .description('list the leases that are held or waited for, and the schedules')
-    .option('--prefix <text>', 'only keys that start with this', '')
-    .option('--all', 'also free keys, and the # keys of partitions')
+    .option('--prefix <text>', 'only keys with this prefix', '')
+    .option('--all', 'include free keys and partition keys, such as orders#7')
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
   withStore(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
@@ -39,7 +39,7 @@ export function addLs(program: Command): void {
     if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
     process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, facts.nowMs))
     if (listed.length === 0) log('no leases are held')
-    if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more, of partitions`)
+    if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more (partition keys)`)
   })
 }
 

@@ -13,8 +13,8 @@ import { holderNames, holdersOf, recordAsJson } from './records.js'
 const POLL_MS = 250
 
 const HELP = `
-The holder is asked to stop at its next renewal. The key stays taken until the holder releases it or the lease expires.
-With --force the key is free at once, while the old holder may work on until its next renewal. Only a fence stops it.
+The holder is asked to stop at its next renewal. The key stays held until the holder releases it or the lease expires.
+--force frees the key immediately, but the old holder may keep working until its next renewal. Only a fence stops it.
 Exits with ${EXIT.nothing} if the key is not held. --json prints the lease as it was before.`
 
 export function addRevoke(program: Command): void {
@@ -23,8 +23,8 @@ export function addRevoke(program: Command): void {
     .usage('[options] KEY')
     .argument('<key>')
     .description('ask the holders of a key to stop')
-    .addOption(new Option('--wait', 'return only when their leases are released or have expired').conflicts('force'))
-    .option('--force', 'free the key at once, although its holder may still act (breaks exclusion)')
+    .addOption(new Option('--wait', 'wait until their leases are released or have expired').conflicts('force'))
+    .option('--force', 'free the key immediately, even if its holder is still working (breaks mutual exclusion)')
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
   withStore(command).action(
@@ -35,9 +35,13 @@ export function addRevoke(program: Command): void {
         // On an empty database, `store.revoke` would create the store's tables. So `inspect` first checks that the key
         // exists.
         const before = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
-        if (before === null) throw new CliError(EXIT.nothing, `${quote(key)} is not held`)
+        if (before === null)
+          throw new CliError(EXIT.nothing, `${quote(key)} is not held: list the held keys with holdfast ls`)
         process.stdout.write(options.json ? jsonText(recordAsJson(before)) : asText(before, force))
-        if (force) log('warning: exclusion is broken: until its next renewal only a fence stops the old holder')
+        if (force)
+          log(
+            'warning: mutual exclusion is broken until the old holder tries to renew: stop that process, unless its writes are fenced',
+          )
         if (!options.wait) return
         await untilEnded(store, before)
         if (!options.json) process.stdout.write(`${shownName(key)} is not held by ${holderNames(before)} any more\n`)

@@ -23,25 +23,25 @@ Examples:
   holdfast run cron/cleanup --wait 0s --min-hold 1m --quiet -- ./cleanup
   holdfast run pdf-export --limit 5 --wait forever -- ./export.sh
 
-COMMAND gets HOLDFAST_KEY, HOLDFAST_TOKEN and HOLDFAST_HOLDER in its environment, and the signals sent to holdfast.
-The lease is held until all processes of its group have ended. Durations are written 500ms, 30s, 1h30m or 1d.
+COMMAND gets HOLDFAST_KEY, HOLDFAST_TOKEN and HOLDFAST_HOLDER in its environment. Signals are forwarded to it.
+The lease is held until its whole process group has exited. Durations are written 500ms, 30s, 1h30m or 1d.
 
-If the lease is revoked or cannot be renewed, a watchdog process sends the group SIGTERM, and after --grace SIGKILL,
+If the lease is revoked or cannot be renewed, a watchdog process sends the group SIGTERM, then SIGKILL after --grace,
 before the lease expires. This also works if holdfast is killed or stopped: the watchdog is not stopped with it.
 
 Limits:
-  - If the whole machine is suspended past the ttl, COMMAND is killed within a second after it resumes. Until then only
+  - If the whole machine is suspended past the TTL, COMMAND is killed within a second after it resumes. Until then only
     a fence that checks HOLDFAST_TOKEN protects your data.
-  - Processes that leave the group of COMMAND (setsid, daemons) or change their user escape.
+  - Processes that leave the group of COMMAND (setsid, daemons) or change their user escape the watchdog.
   - COMMAND runs without a controlling terminal, so the password prompts of ssh and sudo do not work.
 
-Exit codes: that of COMMAND (128 + n if signal n ended it), or
-  ${EXIT.usage}   bad usage
+holdfast exits with COMMAND's exit code (128 + n if signal n killed it), or with:
+  ${EXIT.usage}   invalid usage
   ${EXIT.unavailable}   the store is unreachable; COMMAND was not started
-  ${EXIT.internal}   internal error, or the watchdog was killed; COMMAND was ended
+  ${EXIT.internal}   internal error, or the watchdog was killed; COMMAND was terminated
   ${EXIT.held}   the key was still held after --wait; COMMAND was not started
-  ${EXIT.lost}   the lease was lost or revoked; COMMAND was ended
-  ${EXIT.timedOut}  COMMAND was ended after --timeout
+  ${EXIT.lost}   the lease was lost or revoked; COMMAND was terminated
+  ${EXIT.timedOut}  COMMAND was terminated after --timeout
   ${EXIT.notExecutable}  COMMAND cannot be executed
   ${EXIT.notFound}  COMMAND was not found`
 
@@ -58,9 +58,9 @@ export function addRun(program: Command): void {
     .argument('[key]', 'the key to hold')
     .argument('[command...]', 'the program and its arguments, after --')
     .description('hold a lease while a command runs')
-    .option('--wait <duration>', 'how long to wait for the key: 0s to skip at once, or forever (default: 10s)')
-    .option('--min-hold <duration>', 'keep the key taken this long, even if COMMAND ends earlier (default: 0s)')
-    .option('--limit <count>', `how many may hold the key at the same time, up to ${LIMIT_MAX} (default: 1)`)
+    .option('--wait <duration>', 'how long to wait for the key: 0s to skip if it is held, or forever (default: 10s)')
+    .option('--min-hold <duration>', 'hold the key at least this long, even if COMMAND exits earlier (default: 0s)')
+    .option('--limit <count>', `the maximum number of concurrent holders, up to ${LIMIT_MAX} (default: 1)`)
     .addHelpText('after', HELP)
   withJobOptions(command).action(async () => {
     const options = command.opts<RunOptions>()
@@ -94,8 +94,12 @@ async function run(job: Job, options: RunOptions): Promise<number> {
     const code = await runner.run(lease)
     const released = await lease.release()
     if (released.is === 'lost')
-      throw new CliError(EXIT.lost, `the lease on ${quote(key)} had ended at the store before COMMAND did`)
-    if (released.is === 'unknown') log(`could not release the lease (${messageOf(released.cause)}); it will expire`)
+      throw new CliError(
+        EXIT.lost,
+        `the lease on ${quote(key)} expired or was revoked before COMMAND exited: check whether another holder ran at the same time`,
+      )
+    if (released.is === 'unknown')
+      log(`could not release the lease (${messageOf(released.cause)}); it will expire by itself`)
     return code
   } catch (error) {
     await lease?.release()

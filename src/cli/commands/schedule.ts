@@ -26,11 +26,11 @@ Examples, on every machine:
   holdfast schedule nightly-report "0 3 * * *" --timezone Europe/Berlin -- ./report.sh
   holdfast schedule cleanup --every 5m -- ./cleanup
 
-holdfast keeps running, and each scheduled time starts COMMAND on one machine. A time that passes during a run is
-skipped. A run that exits with an error is reported, and is not repeated.
+holdfast keeps running, and each scheduled time starts COMMAND on one machine. If the previous run is still in
+progress, the new one is skipped. A failed run is reported and not retried: run it again with holdfast run-now KEY.
 
-SIGINT and SIGTERM are passed on to COMMAND. When it has ended, holdfast exits with 0. COMMAND gets the scheduled time
-in HOLDFAST_SCHEDULED_FOR. The other variables and the watchdog are those of run: see holdfast run --help.`
+SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast exits with 0. COMMAND gets the scheduled time
+in HOLDFAST_SCHEDULED_FOR. The other variables and the watchdog work as in run: see holdfast run --help.`
 
 interface ScheduleFlags extends JobOptions {
   every?: string
@@ -54,11 +54,11 @@ export function addSchedule(program: Command): void {
         'every',
       ),
     )
-    .option('--max-late <duration>', 'how late a run may start if no machine was up at its time (default: 1h)')
+    .option('--max-late <duration>', 'how late a run may start if no machine was up when it was due (default: 1h)')
     .option('--restart-interrupted', 'start a run again if it was killed or stopped, unless it exited with 0')
     .option(
       '--finish-on-shutdown',
-      'let a run finish: pass on SIGINT or SIGTERM only if it comes again over a second later',
+      'let a run finish: forward SIGINT or SIGTERM only if it is repeated more than a second later',
     )
     .addHelpText('after', HELP)
   withJobOptions(command).action(async () => {
@@ -99,7 +99,7 @@ const nextTime = (when: Schedule): Date | null =>
 function readSchedule(words: readonly string[], { every, timezone }: ScheduleFlags): Schedule {
   const [pattern] = words
   if (words.length > 1) throw usageError(`put CRON in quotes, or the shell splits it and expands its *: ${USAGE}`)
-  if (pattern !== undefined && every !== undefined) throw usageError('give either CRON or --every, not both')
+  if (pattern !== undefined && every !== undefined) throw usageError('use either CRON or --every, not both')
   if (pattern !== undefined) return readCron(pattern.trim(), timezone)
   if (every === undefined) throw usageError(`KEY must be followed by CRON or --every: ${USAGE}`)
   const everyMs = parseDuration('--every', every)

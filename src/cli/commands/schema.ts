@@ -4,7 +4,7 @@ import { InvalidArgumentError } from '../../index.js'
 import { usageError } from '../exit.js'
 
 const HELP = `
-If your application may not create tables, run this SQL as an administrator and set migrate: false. It is idempotent.
+If your application cannot create tables, run this SQL as an administrator and set migrate: false. It is idempotent.
   holdfast schema postgres | psql "$DATABASE_URL"
   holdfast schema mysql | mariadb DATABASE`
 
@@ -41,16 +41,18 @@ export function addSchema(program: Command): void {
     .command('schema')
     .description("print the SQL that creates a store's tables and functions")
     .argument('<database>', Object.keys(PRINT).join(' or '))
-    .addOption(new Option('--schema <name>', 'the schema of the tables: default public, in MySQL the database in use'))
-    .option('--table <name>', 'the name of the table: default holdfast_lease, holdfast_fence or holdfast_record')
-    .option('--fence', 'print the SQL of the fence instead')
-    .addOption(new Option('--records', 'print the SQL of the idempotency records instead').conflicts('fence'))
+    .addOption(
+      new Option('--schema <name>', 'the schema of the tables (default: public; in MySQL, the current database)'),
+    )
+    .option('--table <name>', 'the table name (default: holdfast_lease, holdfast_fence or holdfast_record)')
+    .option('--fence', 'print the SQL for the fence instead')
+    .addOption(new Option('--records', 'print the SQL for the idempotency records instead').conflicts('fence'))
     .addHelpText('after', HELP)
     .action(async (database: string, given: Given) => {
       const name = OTHER_NAMES.get(database) ?? database
       const print = Object.hasOwn(PRINT, name) ? PRINT[name] : undefined
       if (print === undefined) {
-        throw usageError(`schema knows ${Object.keys(PRINT).join(' and ')}; got ${JSON.stringify(database)}`)
+        throw usageError(`the database must be ${Object.keys(PRINT).join(' or ')}; got ${JSON.stringify(database)}`)
       }
       try {
         process.stdout.write(await print(given))

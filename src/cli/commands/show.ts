@@ -21,7 +21,7 @@ export function addShow(program: Command): void {
     .argument('<key>')
     .description('show the holders of a key, the runs of a schedule, or the owners of partitions')
     .option('--json', 'print one JSON object')
-    .addHelpText('after', `\nExits with ${EXIT.nothing} when the store knows nothing of the key.`)
+    .addHelpText('after', `\nExits with ${EXIT.nothing} if the store has no record of the key.`)
   withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
     const [records, owners] = await withOpenStore(options, (store) =>
@@ -33,7 +33,10 @@ export function addShow(program: Command): void {
     const task = taskFactsOf(key, records, nowMs)
     const terms = task?.kind === 'leader' ? task.terms : undefined
     if (!record && !owners && !schedule && !terms)
-      throw new CliError(EXIT.nothing, `the store knows nothing of the key ${quote(key)}`)
+      throw new CliError(
+        EXIT.nothing,
+        `the store has no record of the key ${quote(key)}: check the name with holdfast ls --all`,
+      )
     if (options.json) {
       process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, ...schedule, terms }))
       return

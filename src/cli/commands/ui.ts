@@ -11,11 +11,11 @@ import { listen } from '../ui/server.js'
 import { type StoreOptions, withStore } from './options.js'
 
 const HELP = `
-Only this computer can open the page. For a store that only a server can reach:
+Only this computer can open the page. If the store is reachable only from a server, use a tunnel:
   ssh -t -L 4680:localhost:4680 SERVER holdfast ui
-To share the page with your team, add it to your application with createUi of holdfast/ui.
-The page shows up to 24 hours of history. The history is lost when this command ends.
-With --demo, the page has buttons to stop holders and to free keys, even without --actions.`
+To share the page with your team, mount it in your application with createUi from holdfast/ui.
+The page shows up to 24 hours of history. The history is lost when this command exits.
+--demo implies --actions.`
 
 interface UiOptions extends StoreOptions {
   port: string
@@ -26,15 +26,15 @@ interface UiOptions extends StoreOptions {
 export function addUi(program: Command): void {
   const command = program
     .command('ui')
-    .description('show holders, waiting callers and problems as a page in your browser')
-    .option('--port <number>', 'the port on this computer; 0 takes a free one', '4680')
-    .option('--actions', 'add buttons to stop holders and to free keys')
-    .option('--demo', 'show a few processes that are in trouble, on a temporary SQLite file')
+    .description('show holders, waiting callers and problems in your browser')
+    .option('--port <number>', 'the local port; 0 picks a free one', '4680')
+    .option('--actions', 'add buttons to stop holders, free keys, and run, pause or forget tasks')
+    .option('--demo', 'show sample processes with problems, using a temporary SQLite file')
     .addHelpText('after', HELP)
   withStore(command).action(async (options: UiOptions) => {
     if (!/^\d+$/.test(options.port) || Number(options.port) > 65_535)
       throw usageError(`--port must be a number from 0 to 65535; got ${quote(options.port)}`)
-    if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: leave out --store')
+    if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: remove --store')
     const stopped = new Promise<void>(onStopRequest)
     const demo = options.demo ? new Demo() : undefined
     try {

@@ -23,8 +23,8 @@ export function addWatch(program: Command): void {
     .command('watch')
     .usage('[options] KEY')
     .argument('<key>')
-    .description('print a line at each change of one lease, until Ctrl-C')
-    .option('--json', 'print one JSON object a line')
+    .description('print a line whenever a lease changes, until Ctrl-C')
+    .option('--json', 'print one JSON object per line')
     .addHelpText('after', HELP)
   withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)

@@ -30,7 +30,12 @@ export class Child {
     this.#process.on('error', () => {})
     this.#process.on('message', (reply: Reply) => this.#answer?.resolve(reply))
     this.#process.on('exit', () =>
-      this.#answer?.reject(new CliError(EXIT.internal, `the process ${name} of the demo exited unexpectedly`)),
+      this.#answer?.reject(
+        new CliError(
+          EXIT.internal,
+          `demo process ${name} exited unexpectedly: run the demo again, and report a bug if this repeats`,
+        ),
+      ),
     )
   }
 
@@ -43,7 +48,8 @@ export class Child {
     instruction: Instruction | DatabaseInstruction,
     timeoutMs = START_MS,
   ): Promise<Exclude<Reply, { is: 'failed' }>> {
-    const timedOut = (): Error => new CliError(EXIT.internal, `the process ${this.name} of the demo does not answer`)
+    const timedOut = (): Error =>
+      new CliError(EXIT.internal, `demo process ${this.name} does not respond: run the demo again`)
     const reply = await withTimeLimit(systemClock, { ms: timeoutMs, timedOut }, () => this.#exchange(instruction))
     if (reply.is === 'failed') throw new CliError(EXIT.unavailable, `${this.name}: ${reply.message}`)
     return reply

@@ -64,6 +64,6 @@ async function acquire(waitMs: number): Promise<Reply> {
 const mine = () => need(lease)
 
 function need<Value>(value: Value | undefined): Value {
-  if (value === undefined) throw new Error('the instructions of the demo are out of order')
+  if (value === undefined) throw new Error('the steps of the demo ran out of order: please report this as a bug')
   return value
 }

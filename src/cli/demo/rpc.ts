@@ -30,7 +30,8 @@ export function answer(socket: Socket, operations: Operations): void {
     let reply: Answer
     try {
       const run = operations[operation]
-      if (run === undefined) throw new StoreError(`no such operation: ${operation}`, { outcome: 'none' })
+      if (run === undefined)
+        throw new StoreError(`no such operation: ${operation}; please report this as a bug`, { outcome: 'none' })
       reply = { id, value: await run(...(args as never[])) }
     } catch (error) {
       reply = {
@@ -48,7 +49,8 @@ export function rpcClient(socket: Socket): <Value>(operation: string, ...args: r
   const open = new Map<number, (answer: Answer) => void>()
   let lastId = 0
   socket.on('close', () => {
-    for (const [id, settle] of open) settle({ id, failed: 'the connection ended', outcome: 'unknown' })
+    for (const [id, settle] of open)
+      settle({ id, failed: 'the connection to the demo store was closed: run the demo again', outcome: 'unknown' })
   })
   linesOf(socket).on('line', (line) => {
     const reply = JSON.parse(line) as Answer

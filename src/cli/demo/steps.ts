@@ -91,12 +91,12 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
 
   if (!real) {
     await call('advance', PASS_MS)
-    step('db', `${roughDuration(PASS_MS)} pass on the clock of the store: the lease of a has expired`, {
+    step('db', `${roughDuration(PASS_MS)} pass on the store's clock: a's lease has expired`, {
       did: 'waited',
       ms: PASS_MS,
     })
   } else {
-    step('db', `the lease of a is not renewed and expires; b waits for it`, { did: 'waited' })
+    step('db', `a's lease is not renewed and expires; b waits for it`, { did: 'waited' })
   }
 
   const second = await acquire(b, 'granted', real ? REAL_WAIT_MS : 0)
@@ -108,15 +108,13 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   // Send the instruction while `a` is frozen, so that the write is the first thing it does when it resumes.
   const late = a.request({ do: 'write', register: 'plain' })
   a.resume()
-  const state = real
-    ? 'continues after its last step: it has just checked its lease'
-    : 'still considers itself the holder'
+  const state = real ? 'resumes where it stopped, right after checking its lease' : 'still considers itself the holder'
   step('demo', `a is resumed (SIGCONT) and ${state}`, { did: 'thawed', process: 'a' })
   await writeLate(late, 'plain', first.token, call, narrator)
   if (target.fenced)
     await writeLate(a.request({ do: 'write', register: 'fenced' }), 'fenced', first.token, call, narrator)
   else
-    step('demo', 'the demo has no fence for this store, so nothing refuses the late write', {
+    step('demo', 'the demo has no fence for this store, so nothing rejects the late write', {
       did: 'skipped',
       register: 'fenced',
     })
@@ -142,7 +140,10 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
 async function write(who: Child, register: Register, token: number, call: Call, narrator: Narrator): Promise<void> {
   const reply = await who.request({ do: 'write', register })
   if (reply.is !== 'written')
-    throw new CliError(EXIT.internal, 'the demo went wrong: the write of the holder was refused')
+    throw new CliError(
+      EXIT.internal,
+      "the demo went wrong: the holder's write was rejected; please report this as a bug",
+    )
   const text = await call<string>('read', register)
   const carried = register === 'fenced' ? ` with token ${token}` : ''
   narrator.step('b', `writes to the ${register} register${carried}: it now has ${text}`, {
@@ -180,7 +181,10 @@ async function writeLate(
       facts,
     )
   }
-  throw new CliError(EXIT.internal, `the demo went wrong: the ${register} register answered ${reply.is}`)
+  throw new CliError(
+    EXIT.internal,
+    `the demo went wrong: the ${register} register returned ${reply.is}; please report this as a bug`,
+  )
 }
 
 /**
@@ -198,7 +202,7 @@ async function checkAfterResume(a: Child, real: boolean, narrator: Narrator): Pr
   if (!real && !isHeld)
     throw new CliError(
       EXIT.internal,
-      'this machine is so busy that the demo took longer than a lease; please try again',
+      'this machine is so busy that a lease expired too early for the demo; please try again',
     )
 }
 
@@ -212,5 +216,8 @@ async function acquire<Is extends keyof typeof REPLY_NAMES>(
 ): Promise<Extract<Reply, { is: Is }>> {
   const reply = await who.request({ do: 'acquire', waitMs }, waitMs > 0 ? 2 * waitMs : undefined)
   if (reply.is === expected) return reply as Extract<Reply, { is: Is }>
-  throw new CliError(EXIT.internal, `the demo went wrong: expected ${REPLY_NAMES[expected]}, got ${reply.is}`)
+  throw new CliError(
+    EXIT.internal,
+    `the demo went wrong: expected ${REPLY_NAMES[expected]}, got ${reply.is}; please report this as a bug`,
+  )
 }

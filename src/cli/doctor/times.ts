@@ -18,7 +18,7 @@ const [SHORTEST_MS, USUAL_MS] = [3_000, 30_000]
 export function clockFinding({ offsetMs, errorMs }: ClockReading): Finding {
   const shown = `${Math.abs(offsetMs).toFixed(1)} ms ${offsetMs < 0 ? 'behind' : 'ahead of'} this machine, give or take ${errorMs.toFixed(1)} ms`
   const advice =
-    "correcting the server's clock in one step can expire leases early, and new tokens are based on it: use NTP everywhere"
+    "a sudden correction of the server's clock can expire leases early, and new tokens are based on that clock: use NTP on all machines"
   return finding('clock', shown, ['A2', 'G2'], Math.abs(offsetMs) - errorMs > APART_MS && warning(advice))
 }
 
@@ -27,6 +27,6 @@ export function roundTripFinding({ roundTripsMs }: ClockReading): Finding {
   const slowest = roundTripsMs.at(-1) ?? 0
   const ttlMs = Math.max(100, slowest * TTL_PER_ROUND_TRIP)
   const read = `median ${median.toFixed(1)} ms, slowest of ${roundTripsMs.length} ${slowest.toFixed(1)} ms`
-  const advice = `calls time out after an eighth of the ttl: use a ttl of ${roughDuration(ttlMs)} or more`
+  const advice = `calls time out after an eighth of the TTL: use a TTL of ${roughDuration(ttlMs)} or more`
   return finding('round trip', read, ['G5'], ttlMs > USUAL_MS && warning(advice), ttlMs > SHORTEST_MS && note(advice))
 }

@@ -31,7 +31,7 @@ export function durations(ttlMs: number, graceMs: number | undefined): Durations
   if (graceMs !== undefined && graceMs > graceMsMax) {
     throw usageError(
       `--grace must be at most ${exactDuration(graceMsMax)} with --ttl ${exactDuration(ttlMs)} (the margin of ` +
-        `${exactDuration(marginMs)}, less ${SPARE_MS} ms), got ${exactDuration(graceMs)}; raise --ttl or lower --grace`,
+        `${exactDuration(marginMs)} minus ${SPARE_MS} ms), got ${exactDuration(graceMs)}; raise --ttl or lower --grace`,
     )
   }
   return { ttlMs, marginMs, graceMs: graceMs ?? Math.min(Math.floor(marginMs / 2), GRACE_MS_DEFAULT_MAX) }

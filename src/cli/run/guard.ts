@@ -67,7 +67,10 @@ export class Guard {
     const ready = await guard.#receive((message) => (message.is === 'ready' ? message : undefined), START_MS)
     if (ready === undefined) {
       guard.abandon()
-      throw new CliError(EXIT.internal, 'the watchdog process did not start; the command was not run')
+      throw new CliError(
+        EXIT.internal,
+        'the watchdog process did not start, so the command was not run: check the memory and process limits of this machine',
+      )
     }
     // Deadlines are sent as clock readings, so both processes must see the same clocks. If they do, the watchdog's
     // reading lies between `from` and now. The tolerance of 1 ms allows for the rounding of `Date.now`.
@@ -76,7 +79,7 @@ export class Guard {
       guard.abandon()
       throw new CliError(
         EXIT.internal,
-        'the clocks of two processes of this machine do not agree; the command was not run',
+        'the clocks of holdfast and its watchdog do not agree, so the command was not run: try again, and report a bug if this repeats',
       )
     }
     return guard
@@ -95,7 +98,10 @@ export class Guard {
     this.#send({ is: 'start', command, key: this.#options.key, deadline, graceMs: this.#options.graceMs })
     const started = await answer
     if (started === undefined)
-      throw new CliError(EXIT.internal, 'the watchdog process died before it started the command')
+      throw new CliError(
+        EXIT.internal,
+        'the watchdog process died before it started the command: check the system log for what killed it',
+      )
     if (started.is === 'not started') {
       this.abandon()
       return started

@@ -29,9 +29,9 @@ export const withJobOptions = (command: Command): Command =>
   withStore(command)
     .option('--ttl <duration>', 'how long the lease lasts without a renewal, at least 3s (default: 30s)')
     .option('--grace <duration>', 'the time from SIGTERM to SIGKILL (default: a tenth of --ttl, from 500ms to 10s)')
-    .option('--timeout <duration>', 'end COMMAND when it has run this long (default: none)')
+    .option('--timeout <duration>', 'terminate COMMAND after this time (default: none)')
     .option('--holder <name>', 'the name of this process in ls and in messages (default: host:pid)')
-    .option('--quiet', 'print nothing while waiting, for a skipped run, or about the URL; errors are still printed')
+    .option('--quiet', 'hide messages about waiting, skipped runs and the URL; errors are still printed')
 
 /** Splits the positional arguments at the first `--`, which Commander has removed from them. */
 export function splitWords(words: readonly string[], usage: string): [before: string[], after: string[]] {
@@ -57,6 +57,6 @@ export function readJob([before, after]: [string[], string[]], options: JobOptio
   if (timeoutMs === 0) throw usageError('--timeout must be longer than 0s')
   const job = { key, file, args, holder, timeoutMs, ...durations(parseDuration('--ttl', ttl), graceMs) }
   if (process.platform === 'win32')
-    throw new CliError(EXIT.internal, 'running a command needs process groups, which Windows does not have')
+    throw new CliError(EXIT.internal, 'running a command needs process groups, which Windows does not have: use WSL')
   return job
 }

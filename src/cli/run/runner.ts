@@ -36,7 +36,7 @@ export class Runner {
   onEvent(event: LeaseEvent): void {
     if (event.type === 'renewed') this.#onRenewed?.()
     if (event.type === 'renewal-failed')
-      log(`cannot renew the lease: ${messageOf(event.cause)}; ${roughDuration(event.remainingMs)} are left`)
+      log(`cannot renew the lease: ${messageOf(event.cause)}; retrying, with ${roughDuration(event.remainingMs)} left`)
   }
 
   /**
@@ -45,7 +45,7 @@ export class Runner {
    */
   async run(lease: Lease, variables: Readonly<Record<string, string>> = {}): Promise<number> {
     const { key, file, args, graceMs, holder, timeoutMs } = this.#job
-    const onExited = () => log('COMMAND has ended; the lease is kept until the processes that it left behind end')
+    const onExited = () => log('COMMAND has exited; the lease is kept until its background processes exit too')
     const guard = await Guard.start({ key, graceMs, files: FILES, onExited })
     if (this.signals.ended.aborted && !this.signals.letsCommandFinish) {
       guard.abandon()
@@ -77,18 +77,30 @@ export class Runner {
     timer?.cancel()
     this.signals.groupGone()
     if (hasTimedOut && exit.endedBy === 'request')
-      throw new CliError(EXIT.timedOut, `COMMAND was ended after its --timeout of ${exactDuration(timeoutMs ?? 0)}`)
+      throw new CliError(
+        EXIT.timedOut,
+        `COMMAND was terminated after its --timeout of ${exactDuration(timeoutMs ?? 0)}: raise the timeout if it needs longer`,
+      )
     return codeOf(exit, lease)
   }
 }
 
 export function startError({ why, message }: NotStarted, { key, file }: Job): CliError {
-  if (why === 'late') return new CliError(EXIT.lost, `the lease on ${quote(key)} was lost before COMMAND could start`)
+  if (why === 'late')
+    return new CliError(
+      EXIT.lost,
+      `the lease on ${quote(key)} was lost before COMMAND could start: try again, or raise --ttl`,
+    )
   // The search for a missing command also fails with EACCES if a folder of the PATH cannot be read.
   const isMissing = message === 'EACCES' && !file.includes('/') && !pathsOf(file).some(existsSync)
   if (why === 'not executable' && !isMissing)
-    return new CliError(EXIT.notExecutable, `${quote(file)} cannot be executed: ${message}`)
-  const suggestion = /\s/.test(file) ? `; for a line of shell write sh -c ${quote(file)}` : ''
+    return new CliError(
+      EXIT.notExecutable,
+      `${quote(file)} cannot be executed: ${message}; check that it is an executable file`,
+    )
+  const suggestion = /\s/.test(file)
+    ? `; to run a shell command, write sh -c ${quote(file)}`
+    : ': check its name and PATH'
   return new CliError(EXIT.notFound, `${quote(file)} was not found${suggestion}`)
 }
 
@@ -99,11 +111,18 @@ export function pathsOf(file: string): string[] {
 }
 
 function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
-  if (endedBy === 'watchdog') throw new CliError(EXIT.internal, 'the watchdog process was killed, so COMMAND was ended')
+  if (endedBy === 'watchdog')
+    throw new CliError(
+      EXIT.internal,
+      'the watchdog process was killed, so COMMAND was terminated: check the system log for what killed it',
+    )
   // Reading `held` checks the deadline. If the deadline has passed, this also sets `lease.signal.reason`.
   if (!lease.held || endedBy !== null) {
     const why = messageOf(lease.signal.reason ?? `the lease on ${quote(lease.key)} was not renewed in time`)
-    throw new CliError(EXIT.lost, `${why}; COMMAND ${endedBy === null ? 'has exited' : 'was ended'}`)
+    throw new CliError(
+      EXIT.lost,
+      `${why}; COMMAND ${endedBy === null ? 'has exited' : 'was terminated'}, so check whether its work is complete`,
+    )
   }
   return signal === null ? (code ?? EXIT.internal) : exitCodeOf(signal)
 }

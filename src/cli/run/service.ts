@@ -46,12 +46,16 @@ export async function serve(
     }
     if (event.type === 'run-interrupted') {
       const [why] = INTERRUPT_REASONS[event.because]
-      log(`the run of ${event.scheduledFor.toISOString()} was cut off in ${event.holder}: ${why}`)
+      log(
+        `the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}; see holdfast show ${quote(job.key)}`,
+      )
     }
     if (options.quiet) return
     waitingLine.onEvent(event)
     if (event.type === 'run-skipped')
-      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}`)
+      log(
+        `skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}; see holdfast show ${quote(job.key)}`,
+      )
   })
   const { holder, ttlMs, marginMs } = job
   const leases = createLeases({ store, holder, ttlMs, marginMs, drainMs: CLOSE_MS })

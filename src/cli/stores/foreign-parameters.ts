@@ -30,19 +30,24 @@ export interface ForeignParameters {
    * parameter is refused.
    */
   readonly guarded: readonly string[]
+  /** The parameter that turns on TLS. It is suggested in place of other drivers' spellings, such as `tls=true`. */
+  readonly tls?: string
 }
 
 /**
  * Decides about a parameter that the command does not read. Returns true to skip the parameter, and false to refuse the
  * URL. Prints a warning when it skips a parameter that is not listed in `ignored`.
  */
-export function skipParameter(name: string, scheme: string, { ignored, guarded }: ForeignParameters): boolean {
+export function skipParameter(name: string, scheme: string, { ignored, guarded, tls }: ForeignParameters): boolean {
   if (ignored.includes(name)) return true
   if (mostSimilar(name, guarded) !== undefined) return false
+  const isAboutTls = tls !== undefined && /^(use|require)?(tls|ssl)$/i.test(name)
   adviseOnUrl({
     key: name,
     summary: `the command ignores the parameter ${quote(name)} of the ${scheme}: URL`,
-    nextStep: 'Check that it does not select another server or database, and remove it',
+    nextStep: isAboutTls
+      ? `To connect with TLS, replace it with ${tls}`
+      : 'Check that it does not select another server or database, then remove it',
   })
   return true
 }
@@ -67,7 +72,7 @@ export function placeParameter(
   adviseOnUrl({
     key: name,
     summary: `the command uses the ${name} ${quote(value)} from the URL, but an application with the same URL uses ${quote(usual)} unless its store has the option ${name}`,
-    nextStep: `Add holdfast.${name}=… to the URL, with the ${name} of the application's store`,
+    nextStep: `Add holdfast.${name}=… to the URL, with the ${name} that your application uses`,
   })
   return value
 }

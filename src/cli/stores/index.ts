@@ -63,7 +63,7 @@ export async function openUrl(given: string, options: OpenOptions = {}): Promise
   const url = ALIASES.reduce((text, [alias, meaning]) => text.replace(alias, meaning), given)
   const name = schemeOf(url)
   if (name === undefined) {
-    throw usageError(`the store must be named by a URL such as sqlite:./leases.db${suggestionFor(url)}`)
+    throw usageError(`the store must be a URL such as sqlite:./leases.db${suggestionFor(url)}`)
   }
   const kind = SCHEMES.find(({ names }) => names.includes(name))
   if (kind !== undefined) return (await kind.load()).open(url, (other) => openUrl(other, options), options)
@@ -71,15 +71,13 @@ export async function openUrl(given: string, options: OpenOptions = {}): Promise
   // In a text such as `user:password@host`, the user name looks like a scheme. So the scheme is printed only if `://`
   // follows it.
   const scheme = url.slice(name.length).startsWith('://') ? ` ${name}:` : ''
-  throw usageError(
-    `unknown store scheme${scheme}; the URL of a store begins with one of ${known} (see holdfast --help)`,
-  )
+  throw usageError(`unknown store scheme${scheme}; a store URL must start with one of ${known} (see holdfast --help)`)
 }
 
 function suggestionFor(text: string): string {
   const scheme = SCHEMES.find(({ names }) => names.includes(text.toLowerCase()))
   if (scheme !== undefined) return `; for ${text} write ${scheme.forms[0]}`
-  if (/^["']/.test(text)) return '; leave out the quotes'
+  if (/^["']/.test(text)) return '; remove the quotes'
   return looksLikePath(text) ? `; for a SQLite file write sqlite:${text}` : ''
 }
 

@@ -28,10 +28,14 @@ export function readSqlUrl(url: string, rules: ServerUrlRules & { readonly forei
     ...rules,
     hostMayBeMissing: true,
     parameters: [...new Set([...rules.parameters, ...own, 'user', 'password', ...TLS_PARAMETERS])],
-    foreign: { ignored: [...rules.foreign.ignored, ...PRISMA_POOL], guarded: [...rules.foreign.guarded, ...own] },
+    foreign: {
+      ...rules.foreign,
+      ignored: [...rules.foreign.ignored, ...PRISMA_POOL],
+      guarded: [...rules.foreign.guarded, ...own],
+    },
   })
   const { scheme, query, path } = given
-  const wrongPath = (): Error => usageError(`a ${scheme}: URL ends with the name of one database: ${rules.example}`)
+  const wrongPath = (): Error => usageError(`a ${scheme}: URL must end with one database name, as in ${rules.example}`)
   if (path.length > 1) throw wrongPath()
   return {
     ...given,

@@ -10,13 +10,13 @@ export type Advice = readonly [pattern: RegExp, advice: string, instead?: 'inste
 
 export const noAnswerWithin = (ms: number): Advice => [
   /ETIMEDOUT|time-?out|timed out/i,
-  `no answer within ${ms / 1_000} s: check host and port, firewalls, and that the server runs`,
+  `no response within ${ms / 1_000} s: check the host, port and firewall, and that the server is running`,
   'instead',
 ]
 
 const NETWORK: readonly Advice[] = [
-  [/ECONNREFUSED|connection refused/i, 'nothing listens there: check host and port, and that the server runs'],
-  [/ENOTFOUND|EAI_AGAIN/, 'the host name is unknown: check its spelling, and the name server of this machine'],
+  [/ECONNREFUSED|connection refused/i, 'check the host and port, and that the server is running'],
+  [/ENOTFOUND|EAI_AGAIN/, 'the host name is unknown: check its spelling and your DNS settings'],
   [/EHOSTUNREACH|ENETUNREACH/, 'this machine has no route to the host: check the address and the network'],
   noAnswerWithin(CONNECT_MS),
 ]

@@ -65,14 +65,14 @@ export function readServerUrl(url: string, rules: ServerUrlRules): ServerUrl {
   const scheme = schemeOf(url) ?? ''
   const wrong = (what: string): CliError => usageError(`${what}; a ${scheme}: URL looks like ${rules.example}`)
   const [, rest] = /^[^:]*:\/\/(.*)$/su.exec(url) ?? []
-  if (rest === undefined) throw wrong(`after ${scheme}: two slashes are missing`)
-  if (rest.includes('#')) throw wrong(`a ${scheme}: URL has no "#": write one in a password or a name as %23`)
+  if (rest === undefined) throw wrong(`"//" is missing after ${scheme}:`)
+  if (rest.includes('#')) throw wrong(`a ${scheme}: URL must not contain "#": in a password or name, write it as %23`)
 
   const [, authority = '', path = '', search] = /^([^/?]*)(\/[^?]*)?(?:\?(.*))?$/su.exec(rest) ?? []
   const hasStrayAt = (part: string) => part.includes('@') && !MAY_HAVE_AT.test(part)
   if (path.includes('@') || search?.split('&').some(hasStrayAt)) {
     throw wrong(
-      `in a ${scheme}: URL an "@" stands after the first "/" or "?": write "/", "?" and "@" in a user name or a password as %2F, %3F and %40`,
+      `the ${scheme}: URL has an "@" after the first "/" or "?": in a user name or password, write "/", "?" and "@" as %2F, %3F and %40`,
     )
   }
   const at = authority.lastIndexOf('@')
@@ -110,7 +110,7 @@ function readHosts(text: string, rules: ServerUrlRules, wrong: (what: string) =>
     throw wrong('the host is missing')
   }
   const texts = text.split(',')
-  if (texts.length > 1 && !rules.manyHosts) throw wrong('only one host can be named')
+  if (texts.length > 1 && !rules.manyHosts) throw wrong('only one host is allowed')
   return texts.map((one, place) => {
     const which = texts.length > 1 ? `host ${place + 1} in the list` : 'the host'
     if (one === '') throw wrong(`${which} is missing`)
@@ -120,13 +120,13 @@ function readHosts(text: string, rules: ServerUrlRules, wrong: (what: string) =>
     const host = inBrackets?.replace('%25', '%') ?? plain ?? socket
     if (host === undefined) {
       throw wrong(
-        `${which} is no name and no address: an IPv6 address stands in brackets, and special characters in a user name or a password are written as %XX ("@" as %40, "/" as %2F, ":" as %3A)`,
+        `${which} is not a valid host name or IP address: put IPv6 addresses in brackets, and percent-encode special characters in the user name and password ("@" as %40, "/" as %2F, ":" as %3A)`,
       )
     }
     const port = portText === undefined ? rules.defaultPort : Number(portText)
     if (portText !== undefined && !(/^\d{1,5}$/.test(portText) && port >= 1 && port <= 65_535)) {
       throw wrong(
-        `the port of ${which} must be a number from 1 to 65535 (if that is a part of a password: write its "/", "?" and "@" as %2F, %3F and %40)`,
+        `the port of ${which} must be a number from 1 to 65535 (if this is part of a password, write its "/", "?" and "@" as %2F, %3F and %40)`,
       )
     }
     return { host, port }
@@ -148,11 +148,11 @@ export function readQuery(
     const name = decoded(equals < 0 ? part : part.slice(0, equals), `the query of the ${scheme}: URL`)
     if (!parameters.includes(name)) {
       if (foreign !== undefined && skipParameter(name, scheme, foreign)) continue
-      const known = parameters.length === 0 ? 'it takes none' : `it takes ${parameters.join(', ')}`
+      const known = parameters.length === 0 ? 'it takes no parameters' : `it takes ${parameters.join(', ')}`
       throw usageError(`a ${scheme}: URL has no parameter ${quote(name)}; ${known}`)
     }
     if (equals < 0) throw parameterError(scheme, name, `has no value: write ${name}=…`)
-    if (name in query) throw parameterError(scheme, name, 'is given twice')
+    if (name in query) throw parameterError(scheme, name, 'is given twice: remove one')
     // The drivers read "+" as a space, and this code does the same in `options` and `ssl`. All other values keep their
     // "+", so that a key prefix such as `a+b` stays intact.
     const value = name === 'options' || name === 'ssl' ? part.replaceAll('+', ' ') : part
@@ -188,7 +188,7 @@ export function fileParameter({ scheme, query }: UrlQuery, name: string): Buffer
     return path === undefined ? undefined : readFileSync(path)
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
-    throw parameterError(scheme, name, `must name a file that can be read (${code})`)
+    throw parameterError(scheme, name, `must be the path of a readable file (${code})`)
   }
 }
 
@@ -199,7 +199,7 @@ export interface TlsOptions extends Partial<Record<'ca' | 'cert' | 'key', Buffer
 
 export function tlsParameters(url: UrlQuery): TlsOptions {
   if ((url.query.cert === undefined) !== (url.query.key === undefined))
-    throw usageError(`the parameters cert and key of the ${url.scheme}: URL go together`)
+    throw usageError(`the parameters cert and key of the ${url.scheme}: URL must be set together`)
   return defined({ ca: fileParameter(url, 'ca'), cert: fileParameter(url, 'cert'), key: fileParameter(url, 'key') })
 }
 
@@ -215,9 +215,9 @@ export function decoded(text: string, what: string): string {
   try {
     value = decodeURIComponent(text)
   } catch {
-    throw usageError(`${what} has a "%" that is followed by no character code; write a plain "%" as %25`)
+    throw usageError(`${what} has an invalid percent-encoding: write a literal "%" as %25`)
   }
-  if (value.includes('\0')) throw usageError(`${what} has a NUL character`)
+  if (value.includes('\0')) throw usageError(`${what} must not contain a NUL character`)
   return value
 }
 

@@ -86,7 +86,7 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
   expect([code, stdout]).toEqual([0, expect.stringMatching(/^revoked k, .*\nk is not held by first any more\n$/)])
   await waitUntil('the standby leads', () => leaders(at) === 2)
   await waitForWaiter(at, 'k', 'first')
-  expect(leader.stderr()).toMatch(/revoked.*COMMAND was ended/)
+  expect(leader.stderr()).toMatch(/revoked.*COMMAND was terminated/)
 })
 
 it('after SIGTERM the command may finish, beyond --grace, and only then is the lease released', async () => {
@@ -138,7 +138,7 @@ it('a command that is missing or not executable is reported before the store is 
   writeFileSync(at.file('plain'), '')
   expect(await at.holdfast('elect', 'k', '--', 'missing')).toMatchObject({
     code: 127,
-    stderr: 'holdfast: "missing" was not found\n',
+    stderr: 'holdfast: "missing" was not found: check its name and PATH\n',
   })
   expect((await at.holdfast('elect', 'k', '--', './plain')).code).toBe(126)
   expect(at.read('leases.db')).toBe('')

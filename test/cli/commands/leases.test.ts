@@ -88,7 +88,7 @@ describe('show', () => {
     expect({ code, stdout, stderr }).toEqual({
       code: 1,
       stdout: '',
-      stderr: 'holdfast: the store knows nothing of the key "no such key"\n',
+      stderr: 'holdfast: the store has no record of the key "no such key": check the name with holdfast ls --all\n',
     })
   })
 })
@@ -160,7 +160,7 @@ describe('revoke', () => {
     const { code, stdout, stderr } = await at.holdfast('revoke', 'k', '--force')
     expect(code).toBe(0)
     expect(stdout).toMatch(/^freed k, held by me with token \d+\n$/)
-    expect(stderr).toMatch(/^holdfast: warning: exclusion is broken.*\n$/)
+    expect(stderr).toMatch(/^holdfast: warning: mutual exclusion is broken.*\n$/)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
   })
 
@@ -168,7 +168,7 @@ describe('revoke', () => {
     expect(await place().holdfast('revoke', 'k')).toMatchObject({
       code: 1,
       stdout: '',
-      stderr: 'holdfast: "k" is not held\n',
+      stderr: 'holdfast: "k" is not held: list the held keys with holdfast ls\n',
     })
   })
 })
@@ -181,7 +181,7 @@ describe('the store', () => {
     const path = at.file('.local/state/holdfast/leases.db')
     expect(run).toMatchObject({
       code: 0,
-      stderr: `holdfast: using sqlite:${path} (name another with --store or HOLDFAST_STORE)\n`,
+      stderr: `holdfast: using sqlite:${path} (choose another store with --store or HOLDFAST_STORE)\n`,
     })
     expect(existsSync(path)).toBe(true)
     expect(statSync(at.file('.local/state/holdfast')).mode & 0o777).toBe(0o700)

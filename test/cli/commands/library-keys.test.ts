@@ -28,7 +28,7 @@ it("ls hides the library's keys without --all, and shows the user's own keys of 
   expect(await keys()).toEqual([...own, 'report'])
   expect(await keys('--all')).toEqual([...own, 'orders#0', 'orders#1', 'orders#members', 'report'].sort())
   const { stdout, stderr } = await at.holdfast('ls')
-  expect(stderr).toBe('holdfast: --all shows 3 more, of partitions\n')
+  expect(stderr).toBe('holdfast: --all shows 3 more (partition keys)\n')
   expect(stdout).toMatch(/^SCHEDULE +LAST RUN +OUTCOME.*\nreport +\S+Z +\w+ +\S+Z +\S+ m?s +a +\S+Z( \(overdue\))?\n$/m)
   await held.release()
 })

@@ -12,7 +12,7 @@ function client(): Child {
 it('an error in a child is reported with the name of the child', async () => {
   await expect(client().request({ do: 'release' }, 60_000)).rejects.toMatchObject({
     exitCode: 69,
-    message: 'a: the instructions of the demo are out of order',
+    message: 'a: the steps of the demo ran out of order: please report this as a bug',
   })
 })
 
@@ -21,6 +21,6 @@ it('a child that does not answer in time is reported', async () => {
   await child.freeze()
   await expect(child.request({ do: 'status' }, 1)).rejects.toMatchObject({
     exitCode: 70,
-    message: 'the process a of the demo does not answer',
+    message: 'demo process a does not respond: run the demo again',
   })
 })

@@ -8,7 +8,7 @@ a   takes the lease on "report" for 10 s: token 1
 b   tries to take it, but a holds it
 a   checks its lease: held. It is about to write its report ...
 --  a is frozen right here (SIGSTOP): a long pause, a slow disk, a suspended virtual machine
-db  15 s pass on the clock of the store: the lease of a has expired
+db  15 s pass on the store's clock: a's lease has expired
 b   takes the lease: token 2
 b   writes to the plain register: it now has the report of b
 b   writes to the fenced register with token 2: it now has the report of b

@@ -40,7 +40,7 @@ it('each operation reaches the store at the other end', async () => {
 
 it.each([
   ['fail', 'the disk is full', 'unknown'],
-  ['other', 'no such operation: other', 'none'],
+  ['other', 'no such operation: other; please report this as a bug', 'none'],
 ])('the operation "%s" fails with "%s" and the outcome %s', async (operation, message, outcome) => {
   const { call } = await connected()
   await expect(call(operation)).rejects.toMatchObject({ message, outcome })
@@ -52,6 +52,9 @@ it.each(['socket', 'served'] as const)(
     const connection = await connected()
     const open = connection.call('hang')
     connection[end].destroy(new Error('read ECONNRESET'))
-    await expect(open).rejects.toMatchObject({ message: 'the connection ended', outcome: 'unknown' })
+    await expect(open).rejects.toMatchObject({
+      message: 'the connection to the demo store was closed: run the demo again',
+      outcome: 'unknown',
+    })
   },
 )

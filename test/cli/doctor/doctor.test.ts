@@ -301,7 +301,7 @@ describe('findings from made-up readings', () => {
     expect(found).toMatchObject({
       level: 'problem',
       read: 'user "me" cannot listen',
-      advice: 'no subscription within 3 s',
+      advice: 'no subscription within 3 s: check that the server and any proxy allow pub/sub',
     })
   })
 

@@ -46,9 +46,12 @@ describe('run', () => {
     mkdirSync(file('unreadable'), { mode: 0o400 }) // root can search it anyway
     env.PATH += `:${file('unreadable')}`
     const missing = await holdfast('run', 'k', '--', 'no-such-command')
-    expect(missing).toMatchObject({ code: 127, stderr: 'holdfast: "no-such-command" was not found\n' })
+    expect(missing).toMatchObject({
+      code: 127,
+      stderr: 'holdfast: "no-such-command" was not found: check its name and PATH\n',
+    })
     const line = await holdfast('run', 'k', '--', 'make all')
-    expect(line.stderr).toBe('holdfast: "make all" was not found; for a line of shell write sh -c "make all"\n')
+    expect(line.stderr).toBe('holdfast: "make all" was not found; to run a shell command, write sh -c "make all"\n')
     expect((await holdfast('run', 'k', '--', folder)).code).toBe(126)
     // The lease was released at once.
     expect((await holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
@@ -96,7 +99,7 @@ describe('run', () => {
       '-c',
       '(while [ ! -e go ]; do sleep 0.05; done; echo left >> order) & exit 3',
     )
-    await waitUntil('it says so', () => run.stderr().includes('left behind'))
+    await waitUntil('it says so', () => run.stderr().includes('its background processes'))
     expect((await holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
     const next = start('run', 'k', '--wait', '1m', '--', 'sh', '-c', 'echo next >> order')
     await holdfast('run', 'other', '--', 'touch', file('go'))
@@ -141,7 +144,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['a duration beyond whole ms', ['--ttl', '99999999999999h'], /--ttl must be a whole number of milliseconds/],
     ['a negative wait', ['--wait=-1s'], /--wait must be a duration .*"-1s"/],
     ['a wait without a unit', ['--wait', '5'], /--wait needs a unit: write 5s/],
-    ['an unknown unit', ['--wait', '1y'], /--wait has the unit "y": use ms, s, m, h, d or w/],
+    ['an unknown unit', ['--wait', '1y'], /--wait has the unknown unit "y": use ms, s, m, h, d or w/],
     [
       'a grace beyond the margin less 250ms',
       ['--ttl', '3s', '--grace', '751ms'],
@@ -153,8 +156,8 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['an empty holder', ['--holder', ''], /--holder must not be empty/],
     ['a holder that is too long', ['--holder', 'x'.repeat(257)], /holder must be at most 256 characters/],
     ['an unknown option', ['--tll', '3s'], /unknown option '--tll' \(Did you mean --ttl\?\)/],
-    ['an option without its value', ['--holder'], /--holder needs a value, and -- follows it/],
-    ['an option in place of a value', ['--wait', '--ttl', '3s'], /--wait needs a value, and --ttl follows it/],
+    ['an option without its value', ['--holder'], /--holder needs a value, but is followed by --\n/],
+    ['an option in place of a value', ['--wait', '--ttl', '3s'], /--wait needs a value, but is followed by --ttl/],
     ['an unknown store', ['--store', 'couchdb://user:secret@host'], /unknown store scheme couchdb:/],
   ])('%s', async (_, options, message) => {
     const { holdfast, file } = place()

@@ -9,7 +9,7 @@ const inWatchdog = (at: Place, code: string) => preload(at, `if (process.argv[1]
 describe('at the start', () => {
   it.each([
     ['exits at once', 'process.exit(1)', 70, /the watchdog process did not start/],
-    ['has another clock', 'Date.now = () => 0', 70, /the clocks of two processes of this machine do not agree/],
+    ['has another clock', 'Date.now = () => 0', 70, /the clocks of holdfast and its watchdog do not agree/],
     ['dies when it gets the command', "process.on('message', () => process.exit(1))", 70, /died before it started/],
     [
       'gets the command after the deadline',
@@ -35,7 +35,9 @@ describe('at the start', () => {
   it('a path that leads through a file exits with 126', async () => {
     expect(await place().holdfast('run', 'k', '--', './leases.db/job')).toMatchObject({
       code: 126,
-      stderr: expect.stringMatching(/^holdfast: ".\/leases.db\/job" cannot be executed: .*ENOTDIR\n$/),
+      stderr: expect.stringMatching(
+        /^holdfast: ".\/leases.db\/job" cannot be executed: .*ENOTDIR; check that it is an executable file\n$/,
+      ),
     })
   })
 })
@@ -48,7 +50,7 @@ describe('at the end', () => {
     letGo(at)
     expect(await run.ended).toMatchObject({
       code: 79,
-      stderr: expect.stringContaining('the lease on "k" had ended at the store before COMMAND did'),
+      stderr: expect.stringContaining('the lease on "k" expired or was revoked before COMMAND exited'),
     })
   })
 

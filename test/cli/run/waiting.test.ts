@@ -37,5 +37,8 @@ it('--quiet prints nothing for a skipped or waiting run, keeps exit code 75, and
   const waiting = onTerminal(at, 'run k --wait 1m --holder second --quiet -- missing')
   await waitForWaiter(at, 'k', 'second')
   letGo(at)
-  expect(await waiting.ended).toMatchObject({ code: 127, stdout: 'holdfast: "missing" was not found\r\n' })
+  expect(await waiting.ended).toMatchObject({
+    code: 127,
+    stdout: 'holdfast: "missing" was not found: check its name and PATH\r\n',
+  })
 })

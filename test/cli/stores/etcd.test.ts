@@ -48,8 +48,8 @@ describe('etcd:', () => {
   }, 60_000)
 
   it.each([
-    ['etcd://me:secret@db/a', /has no path/],
-    ['etcd://me@db', /both user and password/],
+    ['etcd://me:secret@db/a', /must not have a path/],
+    ['etcd://me@db', /both a user and a password/],
     ['etcd://db?nothing=1', /no parameter/],
   ])('%s is refused', async (wrong, why) => {
     const { code, stderr } = await place().holdfast('ls', '--store', wrong)

@@ -143,7 +143,10 @@ describe('kubernetes:', () => {
     const at = byKubeconfig()
     writeFileSync(at.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
     const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
-    expect([code, stderr]).toEqual([64, expect.stringContaining('the kubeconfig names no cluster: give ?kubeconfig=')])
+    expect([code, stderr]).toEqual([
+      64,
+      expect.stringContaining('the kubeconfig has no current cluster: add ?kubeconfig='),
+    ])
   }, 60_000)
 
   it('without the client it says what to install', async () => {
@@ -151,7 +154,7 @@ describe('kubernetes:', () => {
     const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:jobs')
     expect(code).toBe(69)
     expect(stderr).toMatch(
-      /needs the package @kubernetes\/client-node, which is not installed: npm install @kubernetes\/client-node@1\.4 /,
+      /needs the package @kubernetes\/client-node, which is not installed: run npm install @kubernetes\/client-node@1\.4 /,
     )
   })
 

@@ -132,7 +132,7 @@ describe('on a server', { timeout: 180_000 }, () => {
     const closed = `mongodb://127.0.0.1:${await freePort()}/shop`
     const urls = [urlOf(`read:x${PASSWORD}@`, 'shop'), closed, urlOf('', 'shop', '&tls=true')]
     const reasons = await Promise.all(urls.map(reasonOf))
-    const advice = [/check the user name and the password/, /nothing listens there/, /leave out tls=true/]
+    const advice = [/check the user name and password/, /check the host and port, and that/, /remove tls=true/]
     for (const [i, reason] of reasons.entries()) expect(reason).toMatch(new RegExp(`^69 .*${advice[i]?.source}`))
     expect(reasons.join()).not.toContain(PASSWORD)
   })

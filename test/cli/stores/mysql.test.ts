@@ -170,14 +170,17 @@ describe('URLs', () => {
 
   it.each([
     ['mysql:///a', 'the host is missing; for a socket write mysql:///database?socket=/path'],
-    ['mysql://db/a?ssl={ca}', 'the parameter ssl of the mysql: URL is not valid JSON'],
+    [
+      'mysql://db/a?ssl={ca}',
+      'the parameter ssl of the mysql: URL is not valid JSON: correct it, or use sslmode instead',
+    ],
   ])('%s is refused with the reason', (url, message) => {
     expect(() => readMysqlUrl(url)).toThrow(message)
   })
 
   it.each([
-    ['mysql://me:secret@db', /ends with the name of one database/],
-    ['mariadb://me:secret@db/a/b', /ends with the name of one database/],
+    ['mysql://me:secret@db', /must end with one database name/],
+    ['mariadb://me:secret@db/a/b', /must end with one database name/],
     ['mysql://me:secret@db/a?sslmode=maybe', /sslmode .* one of/],
     ['mysql://me:secret@db/a?tabl=a', /no parameter/],
     ['mysql://me:secret@db/a?retentionMs=x', /whole number/],

@@ -164,10 +164,10 @@ describe('a URL', () => {
   })
 
   it.each([
-    ['nats://:secret@h', /token@ alone/],
-    ['nats://h/a.b', /names a bucket/],
-    ['nats://h?creds=/nowhere', /must name a file that can be read \(ENOENT\)/],
-    ['nats://h?cert=/dev/null', /go together/],
+    ['nats://:secret@h', /a password but no user: write user:password@, or token@/],
+    ['nats://h/a.b', /the bucket name .* must consist of/],
+    ['nats://h?creds=/nowhere', /must be the path of a readable file \(ENOENT\)/],
+    ['nats://h?cert=/dev/null', /must be set together/],
     ['nats://h?nothing=1', /has no parameter/],
   ])('%s is refused', (url, why) => {
     expect(() => readNatsUrl(url)).toThrow(why)

@@ -56,7 +56,7 @@ describe('node-redis', () => {
     stops.push(() => server.stop())
     await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
     const { code, stderr } = await project('redis', `redis://${HOST}:${server.port}`).holdfast('ls')
-    expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server wants a password/) })
+    expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server requires a password/) })
   })
 
   it('through Sentinel', async () => {

@@ -179,7 +179,7 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
 describe('URLs', () => {
   it.each([
     ['postgres://me:secret@db/a?port=65536', /port .* from 1 to 65535/],
-    ['postgres://me:secret@db/a/b', /ends with the name of one database/],
+    ['postgres://me:secret@db/a/b', /must end with one database name/],
     ['postgres://me:secret@db/a?sslmode=maybe', /sslmode .* one of/],
     ['postgres://me:secret@db/a?listen=no', /listen .* true or false/],
     ['postgres://me:secret@db/a?shema=a', /no parameter/],

@@ -41,6 +41,6 @@ describe.each([
   it('without ?ca= the certificate is not trusted, and the line says what to do', async () => {
     const { code, stderr } = await place().holdfast('ls', '--store', url(''))
     expect(code).toBe(69)
-    expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*certificates are trusted: \?ca=FILE\n$/)
+    expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*certificates are trusted \(\?ca=FILE\)\n$/)
   })
 })

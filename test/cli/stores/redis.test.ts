@@ -174,7 +174,7 @@ describe('a password', () => {
     const { code, stdout, stderr } = await at.holdfast('ls')
     expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
     expect(stderr).toMatch(
-      /^holdfast: cannot reach redis:\/\/127\.0\.0\.1:\d+\/0: WRONGPASS .*check the user name and the password in the URL\n/,
+      /^holdfast: cannot reach redis:\/\/127\.0\.0\.1:\d+\/0: WRONGPASS .*check the user name and password in the URL\n/,
     )
     expect(stderr).not.toContain('wrong-secret')
     if (debug === '') expect(stderr.trimEnd().split('\n')).toHaveLength(1)
@@ -205,21 +205,21 @@ describe('a server that cannot be used gives 69 in one line:', () => {
     const hung = await RedisServer.start()
     try {
       await hung.freeze()
-      expect(await failing(urlOf(hung.port), onTestFinished)).toMatch(/no answer within 5 s/)
+      expect(await failing(urlOf(hung.port), onTestFinished)).toMatch(/no response within 5 s/)
     } finally {
       await hung.stop()
     }
   })
 
   it('a database that it does not have: nothing is kept in another one', async () => {
-    expect(await failing(`${urlOf(server.port)}/99`)).toMatch(
-      /DB index is out of range; check the number of the database/,
-    )
+    expect(await failing(`${urlOf(server.port)}/99`)).toMatch(/DB index is out of range; check the database number/)
     expect(await cli(server.port, 'keys', '*')).toBe('')
   })
 
   it('one that is no Cluster', async () => {
-    expect(await failing(`redis+cluster://127.0.0.1:${server.port}`)).toMatch(/this is no Cluster: use a redis: URL/)
+    expect(await failing(`redis+cluster://127.0.0.1:${server.port}`)).toMatch(
+      /not part of a Redis Cluster: use a redis: URL/,
+    )
   })
 
   it('a replica, when it is asked to write', async () => {

@@ -45,11 +45,15 @@ describe('Postgres', () => {
   })
 
   it.each([
-    ['no password', 'worker@AT/postgres', /^the server wants a password, and the URL has none: postgres:/],
-    ['a wrong password', 'worker:wr0ng@AT/postgres', /; check the user name and the password in the URL$/],
-    ['an unknown database', 'postgres@AT/other', /"other" does not exist; check the name of the database/],
-    ['no TLS where it is needed', 'secure@AT/postgres', /; the server may want TLS: add \?sslmode=require/],
-    ['TLS where there is none', 'postgres@AT/postgres?sslmode=require', /; leave out sslmode$/],
+    ['no password', 'worker@AT/postgres', /^the server requires a password: add it to the URL, as in postgres:/],
+    ['a wrong password', 'worker:wr0ng@AT/postgres', /; check the user name and password in the URL$/],
+    ['an unknown database', 'postgres@AT/other', /"other" does not exist; check the database name/],
+    ['no TLS where it is needed', 'secure@AT/postgres', /; the server may require TLS: add \?sslmode=require/],
+    [
+      'TLS where there is none',
+      'postgres@AT/postgres?sslmode=require',
+      /; enable TLS on the server, or remove sslmode from the URL$/,
+    ],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(`postgres://${url.replace('AT', at)}`)).toMatch(reason)
   })
@@ -68,12 +72,16 @@ describe('MySQL', () => {
   })
 
   it.each([
-    ['no password', 'worker@AT/test', /; the server wants a password, and the URL has none: mysql:/],
-    ['a wrong password', 'worker:wr0ng@AT/test', /; check the user name and the password in the URL/],
-    ['an unknown database', 'root@AT/other', /Unknown database 'other'; check the name/],
-    ['a database without rights', 'worker:s3cret@AT/test', /; check the name of the database .* rights of this user$/],
-    ['no TLS where it is needed', 'secure:s3cret@AT/test', /a user who has to use TLS needs \?sslmode=require$/],
-    ['TLS where there is none', 'root@AT/test?sslmode=require', /; leave out sslmode$/],
+    ['no password', 'worker@AT/test', /; the server requires a password: add it to the URL, as in mysql:/],
+    ['a wrong password', 'worker:wr0ng@AT/test', /; check the user name and password in the URL/],
+    ['an unknown database', 'root@AT/other', /Unknown database 'other'; check the database name/],
+    ['a database without rights', 'worker:s3cret@AT/test', /; check the database name .* this user's privileges$/],
+    ['no TLS where it is needed', 'secure:s3cret@AT/test', /if the account requires TLS, add \?sslmode=require$/],
+    [
+      'TLS where there is none',
+      'root@AT/test?sslmode=require',
+      /; enable TLS on the server, or remove sslmode from the URL$/,
+    ],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(`mysql://${url.replace('AT', at)}`)).toMatch(reason)
   })
@@ -91,12 +99,12 @@ describe('Redis', () => {
   })
 
   it.each([
-    ['no password', 'redis://AT', /^the server wants a password, and the URL has none: redis:/],
-    ['a wrong password', 'redis://:wr0ng@AT', /; check the user name and the password in the URL$/],
-    ['an unknown database', 'redis://:s3cret@AT/99', /; check the number of the database/],
-    ['no TLS where it is needed', 'redis://:s3cret@TLS', /; one side speaks TLS and the other does not/],
-    ['TLS where there is none', 'rediss://:s3cret@AT', /; a server without TLS never answers a rediss: URL$/],
-    ['a certificate of an unknown authority', 'rediss://:s3cret@TLS', /; give the certificate .* \?ca=FILE, or /],
+    ['no password', 'redis://AT', /^the server requires a password: add it to the URL, as in redis:/],
+    ['a wrong password', 'redis://:wr0ng@AT', /; check the user name and password in the URL$/],
+    ['an unknown database', 'redis://:s3cret@AT/99', /; check the database number/],
+    ['no TLS where it is needed', 'redis://:s3cret@TLS', /; use rediss:\/\/ if the server has TLS/],
+    ['TLS where there is none', 'rediss://:s3cret@AT', /, and use redis:\/\/ if the server has no TLS$/],
+    ['a certificate of an unknown authority', 'rediss://:s3cret@TLS', /; pass the CA certificate with \?ca=FILE, or /],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(url.replace('AT', at).replace('TLS', tls))).toMatch(reason)
   })
@@ -117,10 +125,10 @@ describe('etcd', () => {
   })
 
   it.each([
-    ['no password', 'etcd://AT', /^the server wants a user and a password: etcd:/],
-    ['a wrong password', 'etcd://worker:wr0ng@AT', /^check the user name and the password in the URL$/],
+    ['no password', 'etcd://AT', /^the server requires a user and a password: add them to the URL, as in etcd:/],
+    ['a wrong password', 'etcd://worker:wr0ng@AT', /^check the user name and password in the URL$/],
     ['a user without rights', 'etcd://worker:s3cret@AT', /its role needs readwrite on the prefix/],
-    ['TLS where there is none', 'etcds://AT', /; one side speaks TLS and the other does not/],
+    ['TLS where there is none', 'etcds://AT', /; use etcds:\/\/ if the server has TLS, and etcd:/],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(url.replace('AT', at))).toMatch(reason)
   })
@@ -131,7 +139,7 @@ describe('NATS', () => {
     const server = await NatsServer.start('authorization { user: worker, password: s3cret }')
     stops.push(() => server.stop())
     for (const user of ['', 'worker:wr0ng@']) {
-      expect(await reasonOf(`nats://${user}${HOST}:${server.port}`)).toMatch(/; check the user name and the password/)
+      expect(await reasonOf(`nats://${user}${HOST}:${server.port}`)).toMatch(/; check the credentials in the URL/)
     }
   })
 
@@ -141,7 +149,7 @@ describe('NATS', () => {
     const file = (name: string) => join(dirname(authority.file), name)
     const server = await NatsServer.start(`tls { cert_file: "${file('cert.pem')}", key_file: "${file('key.pem')}" }`)
     stops.push(() => server.stop())
-    expect(await reasonOf(`nats://${HOST}:${server.port}`)).toMatch(/; give the certificate .* \?ca=FILE$/)
+    expect(await reasonOf(`nats://${HOST}:${server.port}`)).toMatch(/; pass the CA certificate with \?ca=FILE$/)
   })
 })
 
@@ -153,7 +161,8 @@ describe('any server', () => {
 
   it('that is not running', async () => {
     const urls = urlsOf(await freePort())
-    for (const url of urls) expect(await reasonOf(url)).toMatch(/; nothing listens there: check host and port/)
+    for (const url of urls)
+      expect(await reasonOf(url)).toMatch(/; check the host and port, and that the server is running/)
   })
 
   it('that accepts the connection and says nothing', async () => {
@@ -162,7 +171,7 @@ describe('any server', () => {
     await new Promise<void>((resolve) => server.listen(port, HOST, resolve))
     stops.push(() => server.close())
     const urls = [...urlsOf(port), `etcds://${HOST}:${port}`]
-    for (const reason of await Promise.all(urls.map(reasonOf))) expect(reason).toMatch(/^no answer within 5 s/)
+    for (const reason of await Promise.all(urls.map(reasonOf))) expect(reason).toMatch(/^no response within 5 s/)
   })
 
   it.each([
@@ -170,7 +179,10 @@ describe('any server', () => {
       Object.assign(new Error('getaddrinfo ENOTFOUND db'), { code: 'ENOTFOUND' }),
       /ENOTFOUND db; the host name is unkn/,
     ],
-    [new AggregateError([new Error('connect ECONNREFUSED ::1:5432')]), /ECONNREFUSED ::1:5432; nothing listens there/],
+    [
+      new AggregateError([new Error('connect ECONNREFUSED ::1:5432')]),
+      /ECONNREFUSED ::1:5432; check the host and port/,
+    ],
     [new TypeError('fetch failed', { cause: new Error('connect EHOSTUNREACH') }), /EHOSTUNREACH; .* no route/],
     [Object.assign(new Error(''), { code: 'EPIPE' }), /: EPIPE$/],
     ['odd', /: odd$/],

@@ -1,9 +1,12 @@
-// Parsing of Redis and quorum URLs, and the messages for invalid ones, which never contain a password.
+// Parsing of store URLs, and the messages for invalid ones, which never contain a password.
 import { describe, expect, it } from 'vitest'
 import { CliError } from '../../../src/cli/exit.js'
 import { openUrl } from '../../../src/cli/stores/index.js'
+import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
+import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { readQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
 import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { printedWarnings } from '../../core/printed.js'
 import { place } from '../harness.js'
 
 const server = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })
@@ -95,31 +98,37 @@ describe('a quorum URL', () => {
 
 describe('is refused with 64, with the part and what to do:', () => {
   it.each<[string, RegExp]>([
-    ['redis:secret', /^after redis: two slashes are missing; a redis: URL looks like redis:\/\//],
+    ['redis:secret', /^"\/\/" is missing after redis:; a redis: URL looks like redis:\/\//],
     ['redis://', /^the host is missing/],
     ['redis://:secret@', /^the host is missing/],
     ['redis://u:secret@h:x', /^the port of the host must be a number from 1 to 65535 .*%2F/],
     ['redis://u:secret@h:0', /^the port of the host/],
     ['redis://u:secret@h:65536', /^the port of the host/],
-    ['redis://u:secret/hidden@h', /"@" stands after the first "\/" or "\?": write .* as %2F, %3F and %40/],
-    ['redis://u:secret?hidden@h', /"@" stands after/],
-    ['redis://u:secret#hidden@h', /has no "#": write one in a password or a name as %23/],
-    ['redis://u:sec%zzret@h', /^the password in the redis: URL has a "%" .* write a plain "%" as %25/],
-    ['redis://u%:secret@h', /^the user name in the redis: URL has a "%"/],
-    ['redis://u:secret%00@h', /^the password in the redis: URL has a NUL/],
-    ['redis://secret@h', /has a user name and no password: write user:password@, or :password@ alone/],
-    ['redis://u:secret@a b', /^the host is no name and no address/],
-    ['redis://u:secret@::1', /^the host is no name and no address: an IPv6 address stands in brackets/],
-    ['redis://u:secret@a,b', /^only one host can be named/],
-    ['redis://u:secret@h/x', /is the number of a database, such as \/0$/],
-    ['redis://u:secret@h/-1', /is the number of a database/],
-    ['redis://u:secret@h/1/2', /is the number of a database/],
+    ['redis://u:secret/hidden@h', /has an "@" after the first "\/" or "\?": .* write .* as %2F, %3F and %40/],
+    ['redis://u:secret?hidden@h', /has an "@" after/],
+    ['redis://u:secret#hidden@h', /must not contain "#": in a password or name, write it as %23/],
+    [
+      'redis://u:sec%zzret@h',
+      /^the password in the redis: URL has an invalid percent-encoding: write a literal "%" as %25/,
+    ],
+    ['redis://u%:secret@h', /^the user name in the redis: URL has an invalid percent-encoding: write a literal "%"/],
+    ['redis://u:secret%00@h', /^the password in the redis: URL must not contain a NUL/],
+    ['redis://secret@h', /has a user name but no password: write user:password@, or :password@ alone/],
+    ['redis://u:secret@a b', /^the host is not a valid host name or IP address/],
+    ['redis://u:secret@::1', /^the host is not a valid host name or IP address: put IPv6 addresses in brackets/],
+    ['redis://u:secret@a,b', /^only one host is allowed/],
+    ['redis://u:secret@h/x', /must be a database number, such as \/0$/],
+    ['redis://u:secret@h/-1', /must be a database number/],
+    ['redis://u:secret@h/1/2', /must be a database number/],
     ['redis://u:secret@h?prefx=x', /^a redis: URL has no parameter "prefx"; it takes prefix, /],
     ['redis://u:secret@h?prefix', /^the parameter prefix of the redis: URL has no value/],
-    ['redis://u:secret@h?prefix=', /^the parameter prefix of the redis: URL must have 1 to 128 bytes/],
-    [`redis://u:secret@h?prefix=${'ü'.repeat(65)}`, /must have 1 to 128 bytes/],
+    ['redis://u:secret@h?prefix=', /^the parameter prefix of the redis: URL must be 1 to 128 bytes/],
+    [`redis://u:secret@h?prefix=${'ü'.repeat(65)}`, /must be 1 to 128 bytes/],
     ['redis://u:secret@h?prefix=a&prefix=b', /^the parameter prefix of the redis: URL is given twice/],
-    ['redis://u:secret@h?prefix=%zz', /^the parameter prefix of the redis: URL has a "%"/],
+    [
+      'redis://u:secret@h?prefix=%zz',
+      /^the parameter prefix of the redis: URL has an invalid percent-encoding: write a literal "%"/,
+    ],
     ['redis://u:secret@h?replicas=-1', /^the parameter replicas of the redis: URL must be a whole number, 0 or more/],
     ['redis://u:secret@h?replicas=1.5', /^the parameter replicas/],
     ['redis://u:secret@h?replicasTimeoutMs=0', /must be a whole number, 1 or more/],
@@ -127,27 +136,27 @@ describe('is refused with 64, with the part and what to do:', () => {
     ['redis://u:secret@h?tls=yes', /^the parameters tls and ssl of the redis: URL must be true or false/],
     ['redis+cluster://u:secret@', /^the host is missing/],
     ['redis://u:secret@h?ca=/x', /has no parameter "ca"/],
-    ['redis://u:secret@h?socket=/x', /names either a host or a socket/],
+    ['redis://u:secret@h?socket=/x', /cannot have both a host and a socket/],
     ['redis://:secret@?socket=x', /^the parameter socket of the redis: URL must be an absolute path/],
-    ['rediss://:secret@?socket=/x', /has no TLS/],
+    ['rediss://:secret@?socket=/x', /does not use TLS/],
     [
       'rediss://u:secret@h?ca=/no/such/file',
-      /^the parameter ca of the rediss: URL must name a file that can be read \(ENOENT\)/,
+      /^the parameter ca of the rediss: URL must be the path of a readable file \(ENOENT\)/,
     ],
-    ['rediss://u:secret@h?cert=/x', /^the parameters cert and key of the rediss: URL go together/],
-    ['redis+sentinel://u:secret@h', /^after the sentinels the name under which they know the primary is missing/],
+    ['rediss://u:secret@h?cert=/x', /^the parameters cert and key of the rediss: URL must be set together/],
+    ['redis+sentinel://u:secret@h', /^the name of the primary is missing after the sentinel hosts/],
     ['redis+sentinel://u:secret@a,/x', /^host 2 in the list is missing/],
     ['redis+sentinel://u:secret@a,b:x/x', /^the port of host 2 in the list must be a number/],
-    ['redis+sentinel://u:secret@h/x/y', /is the number of a database/],
-    ['redis+sentinel://u:secret@h/x?sentinelUser=u', /needs sentinelPassword beside it/],
-    ['redis+cluster://u:secret@a/1', /^a Cluster has one database/],
+    ['redis+sentinel://u:secret@h/x/y', /must be a database number/],
+    ['redis+sentinel://u:secret@h/x?sentinelUser=u', /also needs sentinelPassword/],
+    ['redis+cluster://u:secret@a/1', /^a Cluster has only database 0/],
     ['redis+cluster://u:secret@a?socket=/x', /has no parameter "socket"/],
     ['redis+other://u:secret@a', /^unknown store scheme redis\+other:/],
-    ['quorum:', /is no store URL; it looks like quorum:redis:\/\/a,redis:\/\/b/],
-    ['quorum:waitAfterLossMs=5', /^a quorum: URL lists the URLs of its nodes/],
+    ['quorum:', /is not a store URL: use the form quorum:redis:\/\/a,redis:\/\/b/],
+    ['quorum:waitAfterLossMs=5', /^a quorum: URL must list the URLs of its nodes/],
     [
       'quorum:redis://:secret@a,b',
-      /^node 1 of the quorum: URL .* is no store URL; .* a comma inside the URL of a node is written %2C/,
+      /^node 1 of the quorum: URL .* is not a store URL: .* write a comma inside a node's URL as %2C/,
     ],
     ['quorum:redis://:secret@a,redis://:secret@a', /^node 1 of the quorum: URL is the same as node 0/],
     ['quorum:redis://:secret@a,quorum:redis://b', /^node 1 of the quorum: URL is a quorum itself/],
@@ -159,7 +168,7 @@ describe('is refused with 64, with the part and what to do:', () => {
     ['quorum:redis://:secret@a,nodeTimeoutMs=0', /^the option nodeTimeoutMs of the quorum: URL must be a whole number/],
     ['quorum:redis://:secret@a,waitAfterLossMs=5s', /^the option waitAfterLossMs/],
     ['quorum:redis://:secret@a,nodeTimeoutMs=5,nodeTimeoutMs=6', /is given twice/],
-    ['quorum:sqlite:FOLDER/a.db,sqlite:FOLDER/b.db,waitAfterLossMs=5', /^in the quorum: URL .*keptForMs/],
+    ['quorum:sqlite:FOLDER/a.db,sqlite:FOLDER/b.db,waitAfterLossMs=5', /^in the quorum: URL, .*keptForMs/],
   ])('%s', async (url, message) => {
     const error = await openUrl(url.replaceAll('FOLDER', place().folder)).then(
       ({ store }) => store.close(),
@@ -169,4 +178,15 @@ describe('is refused with 64, with the part and what to do:', () => {
     expect(error).toMatchObject({ exitCode: 64, message: expect.stringMatching(message) })
     expect((error as Error).message).not.toMatch(/secret|sec%|hidden/)
   })
+})
+
+it.each<[string, (url: string) => unknown, string]>([
+  ['mysql://db/a?tls=true', readMysqlUrl, 'ignores the parameter "tls" .* sslmode=VERIFY_IDENTITY'],
+  ['mysql://db/a?useSSL=true', readMysqlUrl, 'ignores the parameter "useSSL" .* sslmode=VERIFY_IDENTITY'],
+  ['postgres://db/a?requireSSL=true', readPostgresUrl, 'ignores the parameter "requireSSL" .* sslmode=verify-full'],
+  ['mysql://127.0.0.1/a?ssl-mode=verify-full', readMysqlUrl, 'does not check the host name .* sslmode=VERIFY_IDENTITY'],
+])('%s is weaker than it looks, so a warning names the spelling that works', (url, read, text) => {
+  const printed = printedWarnings()
+  read(url)
+  expect(printed).toEqual([expect.stringMatching(text)])
 })

@@ -54,7 +54,7 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   await tabTo(page, 'mailer')
   await page.keyboard.press('Enter')
   await page
-    .getByRole('cell', { name: /stopped renewing|ran out|not known/ })
+    .getByRole('cell', { name: /stopped renewing|expired|not known/ })
     .first()
     .waitFor()
   await checkLooks(page, 'key')
@@ -71,7 +71,7 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   await page.screenshot({ path: path('.cache/screenshots/partitions.png') })
 
   await page.goto(`${url}#key=invoice:42`)
-  await page.getByText('The holder is alive and does not finish').waitFor()
+  await page.getByText('The holder is alive but has not finished').waitFor()
   await page.getByText('waiting for the payment provider').waitFor()
   await tabTo(page, 'Free now')
   await page.keyboard.press('Enter')

@@ -67,7 +67,8 @@ async function tryWrite(connection: EtcdConnection, prefix: string): Promise<voi
 }
 
 function endpointsFinding({ length }: readonly string[], answered: number): Finding {
-  const advice = 'a request to a member that is down must time out before the next member is tried'
+  const advice =
+    'a request to a member that is down must time out before the next member is tried: restart the member, or remove it from the URL'
   return finding('endpoints', `${answered} of ${length} answer`, [], answered < length && warning(advice))
 }
 
@@ -108,7 +109,7 @@ async function membersFinding(endpoint: string, listed: number): Promise<Finding
     `${voting} that vote, ${listed} named here`,
     touches,
     voting < 3 && note('the cluster stops if one member fails: run three'),
-    voting % 2 === 0 && note(`${voting} members survive no more failures than ${voting - 1}`),
+    voting % 2 === 0 && note(`${voting} members survive no more failures than ${voting - 1}: use an odd number`),
     listed < voting && note('list all members in the URL, so that the store can switch to any of them'),
   )
 }
@@ -122,7 +123,7 @@ async function alarmsFinding(endpoint: string): Promise<Finding> {
     'alarms',
     alarms.join(', ') || 'none',
     [],
-    alarms.includes('NOSPACE') && problem('etcd refuses writes: compact, defragment, then run etcdctl alarm disarm'),
+    alarms.includes('NOSPACE') && problem('etcd rejects writes: compact, defragment, then run etcdctl alarm disarm'),
     alarms.length > 0 && problem("see etcd's documentation on disaster recovery"),
   )
 }
@@ -132,6 +133,6 @@ function spaceFinding(answered: readonly Status[]): Finding {
   const quota = Math.min(...answered.map(({ dbSizeQuota }) => Number(dbSizeQuota ?? QUOTA_BYTES)), QUOTA_BYTES * 64)
   const assumed = answered.some(({ dbSizeQuota }) => dbSizeQuota === undefined) ? ' (assuming the default quota)' : ''
   const read = `${Math.ceil(used / 1024 ** 2)} MiB of ${Math.ceil(quota / 1024 ** 2)} MiB${assumed}`
-  const advice = 'a full etcd refuses writes: set --auto-compaction-retention, defragment, or raise the quota'
+  const advice = 'a full etcd rejects writes: set --auto-compaction-retention, defragment, or raise the quota'
   return finding('space', read, [], used >= 0.8 * quota && warning(advice))
 }

@@ -16,9 +16,9 @@ export const open: Open = (url) => {
     parameters: ['prefix', 'endedRetentionMs'],
   })
   const { scheme, user, password, hosts, path, query } = given
-  if (path.length > 0) throw usageError(`an ${scheme}: URL has no path: give the prefix of the keys as ?prefix=…`)
+  if (path.length > 0) throw usageError(`an ${scheme}: URL must not have a path: set the key prefix with ?prefix=…`)
   if ((user === undefined) !== (password === undefined)) {
-    throw usageError(`an ${scheme}: URL names both user and password, or none`)
+    throw usageError(`an ${scheme}: URL must have both a user and a password, or neither`)
   }
   const http = scheme === 'etcds' ? 'https' : 'http'
   const endpoints = hosts.map((host) => `${http}://${shownHosts([host])}`)
@@ -35,14 +35,22 @@ export const open: Open = (url) => {
 }
 
 const ADVICE: readonly Advice[] = [
-  [/user name is empty/, 'the server wants a user and a password: etcd://USER:PASSWORD@HOST', 'instead'],
-  [/authentication failed/, 'check the user name and the password in the URL', 'instead'],
-  [/authentication is not enabled/, 'this server has no users: leave out USER:PASSWORD@', 'instead'],
+  [
+    /user name is empty/,
+    'the server requires a user and a password: add them to the URL, as in etcd://USER:PASSWORD@HOST',
+    'instead',
+  ],
+  [/authentication failed/, 'check the user name and password in the URL', 'instead'],
+  [
+    /authentication is not enabled/,
+    'authentication is not enabled on this server: remove USER:PASSWORD@ from the URL',
+    'instead',
+  ],
   [
     /ECONNRESET|wrong version number|Parse Error|socket/i,
-    'one side speaks TLS and the other does not: etcds: is with, etcd: without',
+    'use etcds:// if the server has TLS, and etcd:// if it does not',
   ],
-  [/certificate|self-signed/i, 'name the file of its authority in NODE_EXTRA_CA_CERTS'],
+  [/certificate|self-signed/i, 'pass the CA certificate with NODE_EXTRA_CA_CERTS'],
 ]
 
 /** Succeeds when at least one member responds and accepts the user. */

@@ -48,14 +48,16 @@ export function clusterOfPod(): Cluster {
 }
 
 export async function clusterByKubeconfig(file: string | undefined, context: string | undefined): Promise<Cluster> {
-  const { module: client } = await importClient('outside of a pod a kubernetes: URL', ['@kubernetes/client-node'])
+  const { module: client } = await importClient('outside a pod, a kubernetes: URL', ['@kubernetes/client-node'])
   const config = new client.KubeConfig()
   try {
     if (file === undefined) config.loadFromDefault()
     else config.loadFromFile(file)
   } catch (error) {
     // Only the first line of the parser's message is shown. The rest quotes the file, which can contain access tokens.
-    throw usageError(`the kubeconfig cannot be read: ${messageOf(error).split('\n')[0]}`)
+    throw usageError(
+      `the kubeconfig cannot be read: ${messageOf(error).split('\n')[0]}; check ?kubeconfig=FILE or KUBECONFIG`,
+    )
   }
   if (context !== undefined) {
     const names = config.getContexts().map(({ name }) => name)
@@ -68,7 +70,9 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
   const current = config.getCurrentContext()
   const server = config.getCurrentCluster()?.server
   if (server === undefined)
-    throw usageError('the kubeconfig names no cluster: give ?kubeconfig=FILE, ?context=NAME, or set KUBECONFIG')
+    throw usageError(
+      'the kubeconfig has no current cluster: add ?kubeconfig=FILE or ?context=NAME to the URL, or set KUBECONFIG',
+    )
   const reviews = config.makeApiClient(client.AuthorizationV1Api)
   const versions = config.makeApiClient(client.VersionApi)
   return {

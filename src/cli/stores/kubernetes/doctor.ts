@@ -25,7 +25,13 @@ export async function doctorOfKubernetes(cluster: Cluster, namespace: string): P
 
 async function versionFinding(cluster: Cluster): Promise<Finding> {
   const version = await cluster.version().catch(() => undefined)
-  if (version === undefined) return finding('version', 'unknown', [], note('this account may not read it'))
+  if (version === undefined)
+    return finding(
+      'version',
+      'unknown',
+      [],
+      note('this account is not allowed to read it: check that it is 1.14 or newer'),
+    )
   const advice = 'Holdfast needs Kubernetes 1.14 or newer'
   return finding('version', `Kubernetes ${version}`, [], isOlder(version, '1.14') && problem(advice))
 }

@@ -34,7 +34,8 @@ export const open: Open = async (url) => {
  * itself.
  */
 async function checkReachable(cluster: Cluster, shown: string): Promise<void> {
-  const timedOut = (): Error => new Error(`no answer within ${CONNECT_MS} ms`)
+  const timedOut = (): Error =>
+    new Error(`no response within ${CONNECT_MS} ms: check the address of the API server and the firewall`)
   try {
     await withTimeLimit(systemClock, { ms: CONNECT_MS, timedOut }, () => cluster.version())
   } catch (cause) {
@@ -53,7 +54,7 @@ export function readKubernetesUrl(url: string): {
   const namespace = decoded(text, 'the namespace in the kubernetes: URL')
   if (namespace !== '' && !LABEL.test(namespace))
     throw usageError(
-      'a kubernetes: URL names a namespace, of at most 63 lower-case letters, digits and hyphens: kubernetes:jobs, or kubernetes:jobs?context=NAME',
+      'the namespace in a kubernetes: URL must be at most 63 lower-case letters, digits and hyphens, as in kubernetes:jobs or kubernetes:jobs?context=NAME',
     )
   const { kubeconfig, context } = readQuery(search, 'kubernetes', ['kubeconfig', 'context'])
   return { namespace: namespace === '' ? undefined : namespace, kubeconfig, context }

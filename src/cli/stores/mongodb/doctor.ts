@@ -42,7 +42,7 @@ export async function doctorOfMongodb(db: Db, leases: string, clock: () => Promi
 
 function versionFinding(wire: number): Finding {
   const release = RELEASES.find(([first]) => wire >= first)?.[1]
-  const advice = 'Holdfast needs MongoDB 6.0 or newer; services that only resemble MongoDB are untested'
+  const advice = 'Holdfast needs MongoDB 6.0 or newer; MongoDB-compatible services are untested'
   return finding('version', `MongoDB ${release ?? 'before 6.0'}`, [], release === undefined && problem(advice))
 }
 
@@ -61,7 +61,7 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
     !isWritablePrimary && problem('this member is not the primary: list all members, without directConnection'),
     arbiters?.length > 0 &&
       warning(
-        'an arbiter confirms no writes, so leases can stall while one member is down: replace it by a data member',
+        'an arbiter does not acknowledge writes, so leases can stall while one member is down: replace it with a data-bearing member',
       ),
     members < 3 && note('no lease can be acquired or renewed while one member is down: use three members'),
   )
@@ -79,7 +79,7 @@ async function collectionFinding(db: Db, role: string, name: string, indexed: st
     const drop = (index: Document) => `db.getCollection("${name}").dropIndex("${index.name}")`
     const expiring = indexes.find(({ expireAfterSeconds }) => expireAfterSeconds !== undefined)
     const unique = indexes.find((index) => index.unique && index.name !== '_id_')
-    const anew = 'stop its users and drop it, and Holdfast creates it again'
+    const anew = 'stop the processes that use it, then drop it; Holdfast recreates it'
     return finding(
       what,
       name,

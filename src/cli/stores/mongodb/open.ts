@@ -94,11 +94,14 @@ const URL_ADVICE: readonly Advice[] = [
 ]
 
 const ADVICE: readonly Advice[] = [
-  [/Authentication failed/, 'check the user name and the password in the URL; a user of admin needs ?authSource=admin'],
+  [
+    /Authentication failed/,
+    'check the user name and password in the URL; if the user is defined in admin, add ?authSource=admin',
+  ],
   [/no primary/, 'check the parameter replicaSet, and that a majority of the members is running'],
   [/querySrv|queryTxt/, 'check the host name, and that this machine can look up SRV records'],
-  [/certificate|self-signed/i, 'name the file of its authority in ?tlsCAFile=FILE'],
-  [/before secure TLS|wrong version number/, 'the server does not use TLS: leave out tls=true'],
+  [/certificate|self-signed/i, 'pass the CA certificate with ?tlsCAFile=FILE'],
+  [/before secure TLS|wrong version number/, 'the server does not use TLS: remove tls=true from the URL'],
   [/connection .* closed|ECONNRESET/, 'if the server requires TLS, add ?tls=true'],
   [/ENOTFOUND|EAI_AGAIN/, "check the host names. To ignore the replica set's own names, add ?directConnection=true"],
 ]

@@ -25,7 +25,12 @@ export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlN
   const { tables, isComplete } = await inspectTables(pool, names)
   return [
     versionFinding(settings),
-    finding('read_only', readOnly ? 'ON' : 'OFF', ['G1'], readOnly && problem('only the primary can grant leases')),
+    finding(
+      'read_only',
+      readOnly ? 'ON' : 'OFF',
+      ['G1'],
+      readOnly && problem('only the primary can grant leases: connect to it'),
+    ),
     tables,
     await changeLogFinding(pool),
     readOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
@@ -85,7 +90,7 @@ async function inspectTables(pool: Pool, names: MysqlNames): Promise<{ tables: F
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const conditions = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
-  const advice = 'the next call repairs them; with migrate: false, run the SQL of `holdfast schema mysql`'
+  const advice = 'the next call repairs them; with migrate: false, run the SQL from `holdfast schema mysql`'
   return { tables: tablesFinding(leases, conditions, advice), isComplete: leases.missing.length === 0 }
 }
 
@@ -128,8 +133,8 @@ function commitFinding(settings: Settings): Finding {
 function binaryLogFindings(settings: Settings): Finding[] {
   if (settings.get('log_bin') !== 'ON') return []
   const [format = 'unknown', sync = 'unknown'] = [settings.get('binlog_format'), settings.get('sync_binlog')]
-  const refused = problem("the server refuses the store's READ COMMITTED transactions: set it to ROW or MIXED")
-  const unsynced = warning('after a machine crash the replicas can lack the latest leases: set it to 1')
+  const refused = problem("the server rejects the store's READ COMMITTED transactions: set it to ROW or MIXED")
+  const unsynced = warning('after a machine crash the replicas can be missing the latest leases: set it to 1')
   return [
     finding('binlog_format', format, ['G1'], format === 'STATEMENT' && refused),
     finding('sync_binlog', sync, ['A3', 'holdSurvives'], sync !== '1' && unsynced),
@@ -144,11 +149,16 @@ function replicasFinding(settings: Settings, status: Settings): Finding {
   if (get(status, 'Rpl_semi_sync_source_status') === 'ON') {
     const read = `semi-synchronous, ${get(status, 'Rpl_semi_sync_source_clients') ?? 0} connected`
     const timeoutMs = Number(get(settings, 'rpl_semi_sync_source_timeout') ?? 0)
-    const advice = `the server stops waiting for replicas after ${timeoutMs} ms; a failover can then lose leases`
+    const advice = `the server stops waiting for replicas after ${timeoutMs} ms; a failover can then lose leases: raise the semi-synchronous timeout`
     return finding('replicas', read, touches, timeoutMs < 3_600_000 && note(advice))
   }
   if (settings.get('log_bin') !== 'ON')
-    return finding('replicas', 'none, there is no binary log', touches, note('no server can take over from this one'))
+    return finding(
+      'replicas',
+      'none, there is no binary log',
+      touches,
+      note('no server can take over if this one fails'),
+    )
   // The binary log is on. MariaDB has it off by default, so a MariaDB server probably has replicas and gets a warning.
   // MySQL has it on by default, so a MySQL server gets only a note.
   const rate = isMariaDB(settings) ? warning : note

@@ -33,15 +33,21 @@ export const open: Open = async (url) => {
 }
 
 const ADVICE: readonly Advice[] = [
-  [/using password: NO/, 'the server wants a password, and the URL has none: mysql://USER:PASSWORD@HOST/DATABASE'],
-  [/to database/, 'check the name of the database at the end of the URL, and the rights of this user'],
+  [
+    /using password: NO/,
+    'the server requires a password: add it to the URL, as in mysql://USER:PASSWORD@HOST/DATABASE',
+  ],
+  [/to database/, "check the database name at the end of the URL, and this user's privileges"],
   [
     /using password: YES/,
-    'check the user name and the password in the URL; a user who has to use TLS needs ?sslmode=require',
+    'check the user name and password in the URL; if the account requires TLS, add ?sslmode=require',
   ],
-  [/Unknown database/, 'check the name of the database at the end of the URL, or create it'],
-  [/insecure transport/, 'the server wants TLS: add ?sslmode=require'],
-  [/does not support secure/, 'leave out sslmode'],
-  [/does not match certificate/, 'name the host as its certificate does, or use ?ssl-mode=VERIFY_CA'],
-  [/certificate|self-signed/i, 'name the file of its authority in ?ssl-ca=FILE or NODE_EXTRA_CA_CERTS'],
+  [/Unknown database/, 'check the database name at the end of the URL, or create the database'],
+  [/insecure transport/, 'the server requires TLS: add ?sslmode=require'],
+  [/does not support secure/, 'enable TLS on the server, or remove sslmode from the URL'],
+  [
+    /does not match certificate/,
+    'use a host name that the certificate lists, or skip this check with ?ssl-mode=VERIFY_CA',
+  ],
+  [/certificate|self-signed/i, 'pass the CA certificate with ?ssl-ca=FILE or NODE_EXTRA_CA_CERTS'],
 ]

@@ -32,7 +32,7 @@ export function readMysqlUrl(url: string): MysqlUrl {
     example: `mysql://user:password@host:${PORT}/database`,
     defaultPort: PORT,
     parameters: PARAMETERS,
-    foreign: { ignored: IGNORED, guarded: placeNames('database', 'table') },
+    foreign: { ignored: IGNORED, guarded: placeNames('database', 'table'), tls: 'sslmode=VERIFY_IDENTITY' },
   })
   const { scheme, query, user, password, database, hosts } = given
   if (database === undefined) throw given.wrongPath()
@@ -70,7 +70,7 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
     try {
       return { ssl: JSON.parse(query.ssl), isTlsOptional: false }
     } catch {
-      throw parameterError(scheme, 'ssl', 'is not valid JSON')
+      throw parameterError(scheme, 'ssl', 'is not valid JSON: correct it, or use sslmode instead')
     }
   }
   const tls = readSqlTls(url)
@@ -82,11 +82,11 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
   const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
-  if (query.sslmode === 'verify-full') {
+  if (modeTextOf(query) === 'verify-full' && !verifyIdentity) {
     adviseOnUrl({
       key: 'sslmode',
       summary: `the command does not check the host name in the certificate with sslmode=verify-full in a ${scheme}: URL`,
-      nextStep: 'Write sslmode=VERIFY_IDENTITY to check it, or sslmode=verify-ca to end this warning',
+      nextStep: 'Use sslmode=VERIFY_IDENTITY to check it, or sslmode=verify-ca to silence this warning',
     })
   }
   return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer', checksAddress }

@@ -84,7 +84,8 @@ function replicasFinding({ num_replicas: replicas = 1, metadata }: Config): Find
     String(replicas),
     ['G1'],
     replicas <= 1 && note(`no lease can be acquired while the server with the bucket is down${more}`),
-    !isSafe && problem('before nats-server 2.11 replicas allow two holders at once: update, or use one replica'),
+    !isSafe &&
+      problem('before nats-server 2.11, a replicated bucket can have two holders at once: upgrade, or use one replica'),
   )
 }
 
@@ -96,7 +97,7 @@ function storageFinding({ storage }: Config): Finding {
 function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
   const ms = Number(nanoseconds) / 1e6
   if (ms === 0) return finding('max_age', 'none', ['A3', 'G2'])
-  const advice = "NATS deletes a held lease that is not renewed within this time: set the bucket's ttl to 0"
+  const advice = "NATS deletes a held lease that is not renewed within this time: set the bucket's TTL to 0"
   return finding('max_age', `${ms} ms`, ['A3', 'G2'], ms < DAY_MS ? problem(advice) : warning(advice))
 }
 
@@ -113,7 +114,7 @@ function discardFinding({ discard, max_bytes: bytes = -1, max_msgs: messages = -
 
 function valueFinding({ max_msg_size: bytes = -1 }: Config): Finding {
   if (bytes <= 0) return finding('maxValueSize', 'no limit')
-  const advice = `a record can have ${RECORD_BYTES} bytes: raise the limit`
+  const advice = `a record can take up to ${RECORD_BYTES} bytes: raise the limit`
   return finding('maxValueSize', `${bytes} bytes`, [], bytes < RECORD_BYTES && problem(advice))
 }
 
@@ -121,12 +122,17 @@ function keyTtlFinding(config: Config, version: string): Finding {
   const what = 'ttl of single keys'
   if (isOlder(version, '2.11')) return finding(what, 'not supported by the server')
   if ((config as { allow_msg_ttl?: boolean }).allow_msg_ttl !== true) return finding(what, 'off')
-  return finding(what, 'on', [], note('Holdfast does not use them, and other programs must not set one in this bucket'))
+  return finding(
+    what,
+    'on',
+    [],
+    note('Holdfast does not use per-key TTLs: make sure that no other program sets one in this bucket'),
+  )
 }
 
 function mirrorFinding({ mirror }: Config): Finding {
   if (mirror === undefined) return finding('mirror', 'no')
-  return finding('mirror', `of ${mirror.name}`, [], problem('a mirror accepts no writes: use the original bucket'))
+  return finding('mirror', `of ${mirror.name}`, [], problem('a mirror is read-only: use the original bucket'))
 }
 
 function leaderFinding(cluster: string | undefined, leader: string | undefined): Finding {

@@ -53,9 +53,9 @@ export const open: Open = async (url) => {
 const ADVICE: readonly Advice[] = [
   [
     /Authorization Violation/i,
-    'check the user name and the password, or the token, in the URL (nats://USER:PASSWORD@HOST, nats://TOKEN@HOST), or give ?creds=FILE',
+    'check the credentials in the URL: nats://USER:PASSWORD@HOST, nats://TOKEN@HOST or ?creds=FILE',
   ],
-  [/certificate|self-signed/i, 'give the certificate of its authority with ?ca=FILE'],
+  [/certificate|self-signed/i, 'pass the CA certificate with ?ca=FILE'],
 ]
 
 /** The settings of a new bucket. `status` also reports them for a bucket that does not exist yet. */
@@ -155,10 +155,10 @@ export function readNatsUrl(url: string): {
   const [bucket = BUCKET, ...rest] = path
   if (rest.length > 0 || !/^[-\w]+$/.test(bucket))
     throw usageError(
-      `after the hosts a ${scheme}: URL names a bucket, of letters, digits, "-" and "_": nats://host:${PORT}/${BUCKET}`,
+      `the bucket name in a ${scheme}: URL must consist of letters, digits, "-" and "_", as in nats://host:${PORT}/${BUCKET}`,
     )
   if (user === undefined && password !== undefined)
-    throw usageError(`a ${scheme}: URL names user:password@, or a token@ alone`)
+    throw usageError(`a ${scheme}: URL has a password but no user: write user:password@, or token@`)
   const creds = fileParameter({ scheme, query }, 'creds')
   const { ca, cert, key } = tlsParameters({ scheme, query })
   const tls = defined({ ca: ca?.toString(), cert: cert?.toString(), key: key?.toString() })

@@ -31,10 +31,13 @@ export async function changeLogFindings(client: PostgresClient): Promise<Finding
   const report = (read: string, rating: Rating): void => void findings.push(finding(WHAT, read, [], rating))
   const conflict = problem(`a virtual column or a column list conflicts with replication: ${repair}`)
   if (failing !== '') report(`updates fail on ${failing}`, conflict)
-  if (disabled !== '') report(`disabled triggers on ${disabled}`, problem(`changes go unrecorded: ${repair}`))
+  if (disabled !== '') report(`disabled triggers on ${disabled}`, problem(`changes are not recorded: ${repair}`))
   if (isOutdated === 'true') report('outdated triggers', warning(`writes fail if the log is dropped: ${repair}`))
-  if (revoke) report('other roles can read the copied rows', note(`unless they make backups, run: ${revoke}`))
+  if (revoke) report('other roles can read the copied rows', note(`unless they need this for backups, run: ${revoke}`))
   if (isBehind === 'true')
-    report('the slot is over 1 GiB behind', warning('the disk fills up: start a follower, or drop the slot'))
+    report(
+      'the slot is over 1 GiB behind',
+      warning('the retained WAL will fill the disk: start a follower, or drop the slot'),
+    )
   return findings.length > 0 ? findings : [finding(WHAT, 'in order')]
 }

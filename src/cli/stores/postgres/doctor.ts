@@ -40,7 +40,12 @@ export async function doctorOfPostgres(
   const leases = await inspectLeases(catalog, names).catch(() => UNREADABLE)
   return [
     versionFinding(settings),
-    finding('primary', standby ? 'no, a standby' : 'yes', ['G1'], standby && problem('only the primary grants leases')),
+    finding(
+      'primary',
+      standby ? 'no, a standby' : 'yes',
+      ['G1'],
+      standby && problem('only the primary can grant leases: connect to it'),
+    ),
     ...(await checkTables(catalog, names, leases)),
     ...(standby || leases.keyless?.length
       ? []
@@ -80,7 +85,7 @@ async function checkTables(catalog: Executor, names: Names, leases: Condition): 
     conditions.push(await inspectTables(catalog, objects).catch(() => ({ missing: [], wasInstalled: false })))
   }
   const advice =
-    'their data is lost, and the next call repairs them. With migrate: false, run the SQL of holdfast schema postgres (also with --records and --fence)'
+    'their data is lost, and the next call repairs them. With migrate: false, run the SQL from holdfast schema postgres (also with --records and --fence)'
   const keyless = [leases, ...conditions].flatMap((condition) => condition.keyless ?? [])
   return [tablesFinding(leases, conditions, advice), ...keyFindings(names, keyless)]
 }
@@ -123,7 +128,7 @@ async function httpFindings(pool: PostgresPool): Promise<Finding[]> {
   if (!row?.offered) return []
   if (row.open === null) return [finding('access over HTTP', 'closed', ['G1'])]
   const advice =
-    'the public API key is enough to read the claims and take over leases: as the owner of these tables, run the SQL of holdfast schema postgres (also with --records and --fence)'
+    'the public API key is enough to read the claims and take over leases: as the owner of these tables, run the SQL from holdfast schema postgres (also with --records and --fence)'
   return [finding('access over HTTP', `open: ${row.open}`, ['G1'], problem(advice))]
 }
 
@@ -135,7 +140,7 @@ function sessionFindings(settings: Settings): Finding[] {
   const slower = note(
     'the store must override it, which takes three round trips instead of one: reset it for this role',
   )
-  const encoding = warning('keys with characters outside this encoding are refused: use a UTF8 database')
+  const encoding = warning('keys with characters outside this encoding are rejected: use a UTF8 database')
   const commit = warning(
     'a server crash can lose the latest leases, though fences still hold: turn it on for this role',
   )
@@ -167,7 +172,7 @@ async function replicasFinding(pool: PostgresPool, settings: Settings): Promise<
     'replicas',
     all === 0 ? 'none seen' : `${all}, ${sync} of them synchronous`,
     ['A3', 'G2', 'holdSurvives'],
-    all === 0 && note('no server can take over from this one, or this role needs pg_monitor to see it'),
+    all === 0 && note('either there is no replica to fail over to, or this role needs pg_monitor to see it'),
     isAsync &&
       warning('a failover can lose the latest leases, though fences still hold: set synchronous_standby_names'),
   )
@@ -184,7 +189,7 @@ function timeoutFindings(settings: Settings): Finding[] {
     ...check(
       'idle_session_timeout',
       Infinity,
-      'it closes the LISTEN connection, and waiters poll until it is reopened',
+      'it closes the LISTEN connection, and waiters poll until it is reopened: set it to 0 for this role',
     ),
     ...check('statement_timeout', 500, 'under load, calls can be cancelled: raise it'),
     ...check('transaction_timeout', 500, 'under load, calls can be cancelled with an unknown outcome: raise it'),

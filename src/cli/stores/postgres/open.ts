@@ -31,19 +31,19 @@ export const open: Open = async (url) => {
 
 const WITHOUT_PASSWORD: Advice = [
   /password (authentication failed|must be a string)/,
-  'the server wants a password, and the URL has none: postgres://USER:PASSWORD@HOST/DATABASE',
+  'the server requires a password: add it to the URL, as in postgres://USER:PASSWORD@HOST/DATABASE',
   'instead',
 ]
 
 const ADVICE: readonly Advice[] = [
-  [/password authentication failed/, 'check the user name and the password in the URL'],
+  [/password authentication failed/, 'check the user name and password in the URL'],
   [/role ".{1,63}" does not exist/, 'check the user name in the URL'],
-  [/database ".{1,63}" does not exist/, 'check the name of the database at the end of the URL, or create it'],
+  [/database ".{1,63}" does not exist/, 'check the database name at the end of the URL, or create the database'],
   [
     /no pg_hba.conf entry.{1,400}no encryption/,
-    'the server may want TLS: add ?sslmode=require; or a line for this user to its pg_hba.conf',
+    'the server may require TLS: add ?sslmode=require to the URL, or add an entry for this user to pg_hba.conf',
   ],
-  [/no pg_hba.conf entry/, 'the server has to allow this user from here, in its pg_hba.conf'],
-  [/does not support SSL/, 'leave out sslmode'],
-  [/certificate|self-signed/i, 'name the file of its authority in ?sslrootcert=FILE or NODE_EXTRA_CA_CERTS'],
+  [/no pg_hba.conf entry/, 'add an entry for this user and host to pg_hba.conf'],
+  [/does not support SSL/, 'enable TLS on the server, or remove sslmode from the URL'],
+  [/certificate|self-signed/i, 'pass the CA certificate with ?sslrootcert=FILE or NODE_EXTRA_CA_CERTS'],
 ]

@@ -53,7 +53,7 @@ export function readPostgresUrl(url: string): { target: PostgresTarget; options:
     manyHosts: true,
     isLenient: true,
     parameters: PARAMETERS,
-    foreign: { ignored: IGNORED, guarded: [...placeNames('schema', 'table'), 'listen'] },
+    foreign: { ignored: IGNORED, guarded: [...placeNames('schema', 'table'), 'listen'], tls: 'sslmode=verify-full' },
   })
   const { scheme, query, user, password, database } = given
   const isPooled = query.pgbouncer === 'true'

@@ -53,7 +53,12 @@ async function examine(node: Connection, place: number, connected: Promise<void>
       reached: true,
     }
   } catch (error) {
-    const down = finding('node', messageOf(error), ['holdSurvives'], warning('the node cannot vote until it is back'))
+    const down = finding(
+      'node',
+      messageOf(error),
+      ['holdSurvives'],
+      warning('the node cannot vote: restart it, or fix its URL'),
+    )
     return { where, findings: [{ where, ...down }], id: undefined, clock: undefined, reached: false }
   }
 }
@@ -66,16 +71,18 @@ function sizeFinding(reports: readonly NodeReport[]): Finding {
     'nodes',
     `${count}, ${reached} of them answer; ${count - majority || 'none'} may fail`,
     ['G13', 'holdSurvives'],
-    reached < majority && problem(`no lease is granted or renewed until a majority (${majority}) answers`),
+    reached < majority &&
+      problem(`no lease is granted or renewed until a majority (${majority}) responds: restart the failed nodes`),
     count === majority &&
-      warning('every node must answer, so this fails more often than one server: use three or five'),
-    reached === majority && warning('if one more node fails, no lease is granted or renewed'),
-    count % 2 === 0 && note(`${count} nodes survive no more failures than ${count - 1}`),
+      warning('every node must respond, so this fails more often than one server: use three or five'),
+    reached === majority && warning('if one more node fails, no lease is granted or renewed: restart the failed nodes'),
+    count % 2 === 0 && note(`${count} nodes survive no more failures than ${count - 1}: use an odd number`),
   )
 }
 
 function sameFindings(reports: readonly NodeReport[]): Finding[] {
-  const advice = 'the quorum refuses to count one server, or a server and its replica, twice: use independent servers'
+  const advice =
+    'these nodes are the same server, or a server and its replica, and cannot vote twice: use independent servers'
   return reports.flatMap(({ where, id }, place) => {
     const other = reports.slice(0, place).find((before) => id !== undefined && before.id === id)
     return other === undefined ? [] : [finding('same server', `${other.where} and ${where}`, ['G1'], problem(advice))]
@@ -89,7 +96,7 @@ function spreadFinding(reports: readonly NodeReport[]): Finding[] {
   const spread = Math.max(...offsets) - Math.min(...offsets)
   const error = 2 * Math.max(...clocks.map(({ errorMs }) => errorMs))
   const read = `${spread.toFixed(1)} ms, give or take ${error.toFixed(1)} ms`
-  const advice = 'each grant needs a second round, and correcting a clock in one step can expire leases early: use NTP'
+  const advice = 'each grant needs a second round, and a sudden clock correction can expire leases early: use NTP'
   return [finding('spread of clocks', read, ['A2', 'G2'], spread - error > SPREAD_MS && warning(advice))]
 }
 
@@ -98,6 +105,6 @@ function lossFinding({ waitAfterLossMs = 0 }: QuorumStoreOptions, reports: reado
     findings.some(({ what, level }) => what === 'persistence' && level !== 'ok') ? [where] : [],
   )
   const isAtRisk = waitAfterLossMs === 0 && volatile.length > 0
-  const advice = `${volatile.join(', ')} may forget a vote in a restart, which can allow a second holder: set waitAfterLossMs in the URL to your longest ttl, or appendfsync always on every node`
+  const advice = `${volatile.join(', ')} may lose a vote in a restart, which can allow a second holder: set waitAfterLossMs in the URL to your longest TTL, or appendfsync always on every node`
   return finding('waitAfterLossMs', `${waitAfterLossMs} ms`, ['G1', 'A3'], isAtRisk && warning(advice))
 }

@@ -24,7 +24,7 @@ export const open: Open = async (url, openOther) => {
     )
   } catch (error) {
     await closeAll(nodes)
-    throw error instanceof InvalidArgumentError ? usageError(`in the quorum: URL ${error.message}`) : error
+    throw error instanceof InvalidArgumentError ? usageError(`in the quorum: URL, ${error.message}`) : error
   }
   const shown = `quorum:${nodes.map((node) => node.shown.replaceAll(',', '%2C')).join(',')}`
   return {
@@ -45,7 +45,7 @@ export function readQuorumUrl(url: string): { urls: string[]; options: QuorumSto
     if (name !== undefined && value !== undefined) readOption(options, name, value)
     else urls.push(readNode(item, urls))
   }
-  if (urls.length === 0) throw usageError(`a quorum: URL lists the URLs of its nodes, as in ${EXAMPLE}`)
+  if (urls.length === 0) throw usageError(`a quorum: URL must list the URLs of its nodes, as in ${EXAMPLE}`)
   return { urls, options }
 }
 
@@ -53,7 +53,7 @@ function readOption(options: QuorumStoreOptions, name: string, value: string): v
   const known = OPTIONS.find((option) => option === name)
   if (known === undefined)
     throw usageError(`a quorum: URL has no option ${quote(name)}; it takes ${OPTIONS.join(' and ')}`)
-  if (known in options) throw usageError(`the option ${known} of the quorum: URL is given twice`)
+  if (known in options) throw usageError(`the option ${known} of the quorum: URL is given twice: remove one`)
   if (!/^\d{1,15}$/.test(value) || (known === 'nodeTimeoutMs' && Number(value) === 0))
     throw usageError(`the option ${known} of the quorum: URL must be a whole number of milliseconds`)
   options[known] = Number(value)
@@ -65,15 +65,12 @@ function readNode(item: string, before: readonly string[]): string {
   const scheme = schemeOf(node)
   if (scheme === undefined) {
     throw usageError(
-      `${which} of the quorum: URL (the first is node 0) is no store URL; it looks like ${EXAMPLE}, and a comma inside the URL of a node is written %2C`,
+      `${which} of the quorum: URL (the first is node 0) is not a store URL: use the form ${EXAMPLE}, and write a comma inside a node's URL as %2C`,
     )
   }
   if (scheme === 'quorum') throw usageError(`${which} of the quorum: URL is a quorum itself: list its nodes instead`)
   const same = before.indexOf(node)
-  if (same >= 0)
-    throw usageError(
-      `${which} of the quorum: URL is the same as node ${same}: a server that is counted twice makes no majority`,
-    )
+  if (same >= 0) throw usageError(`${which} of the quorum: URL is the same as node ${same}: list each server only once`)
   return node
 }
 

@@ -104,24 +104,24 @@ const PERMANENT_ERROR = /^(WRONGPASS|NOAUTH|NOPERM|ERR|DENIED) /
 const ADVICE: readonly Advice[] = [
   [
     /^NOAUTH/,
-    'the server wants a password, and the URL has none: redis://USER:PASSWORD@HOST, or redis://:PASSWORD@HOST',
+    'the server requires a password: add it to the URL, as in redis://USER:PASSWORD@HOST or redis://:PASSWORD@HOST',
     'instead',
   ],
-  [/^WRONGPASS|without any password configured/, 'check the user name and the password in the URL'],
-  [/DB index is out of range/, 'check the number of the database at the end of the URL'],
+  [/^WRONGPASS|without any password configured/, 'check the user name and password in the URL'],
+  [/DB index is out of range/, 'check the database number at the end of the URL'],
   [
     /ALTNAME|does not match certificate/i,
     'use a host name that the certificate lists, or accept any name with the parameter ssl_check_hostname=false',
   ],
   [
     /certificate|self-signed|CERT_/i,
-    'give the certificate of its authority with ?ca=FILE, or accept any server with ?ssl_cert_reqs=none',
+    'pass the CA certificate with ?ca=FILE, or accept any server with ?ssl_cert_reqs=none',
   ],
   [
     /wrong version number|packet length too long|ECONNRESET|Socket closed unexpectedly/,
-    'one side speaks TLS and the other does not: rediss: is with, redis: without',
+    'use rediss:// if the server has TLS, and redis:// if it does not',
   ],
-  [/cluster support disabled/, 'this is no Cluster: use a redis: URL'],
+  [/cluster support disabled/, 'this server is not part of a Redis Cluster: use a redis: URL'],
   [/^Connection is closed|All the root nodes/, 'none of the servers in the URL can be reached: check hosts and ports'],
   [/sentinel/i, 'check the addresses of the sentinels and the name of the primary'],
 ]
@@ -130,11 +130,11 @@ const ADVICE: readonly Advice[] = [
 const TLS_ADVICE: readonly Advice[] = [
   [
     /^ETIMEDOUT/,
-    'no answer within 5 s: check host and port; a server without TLS never answers a rediss: URL',
+    'no response within 5 s: check the host and port, and use redis:// if the server has no TLS',
     'instead',
   ],
   [
     /Connection is closed|All the root nodes/,
-    'none of the servers in the URL can be reached: check hosts and ports; that these ports speak TLS; and that the certificates are trusted: ?ca=FILE',
+    'none of the servers in the URL can be reached: check hosts and ports, that TLS is enabled on them, and that the certificates are trusted (?ca=FILE)',
   ],
 ]

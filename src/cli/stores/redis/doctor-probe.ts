@@ -77,7 +77,7 @@ async function subscribe(store: LeaseStore, { key, claim }: AcquireRequest): Pro
   if (store.watch === undefined) return
   const limit = AbortSignal.timeout(WATCH_MS)
   for await (const _ of store.watch(key, { claim, signal: limit })) return
-  throw new Error(`no subscription within ${WATCH_MS / 1_000} s`)
+  throw new Error(`no subscription within ${WATCH_MS / 1_000} s: check that the server and any proxy allow pub/sub`)
 }
 
 async function whoAmI(send: Send): Promise<string> {

@@ -29,20 +29,25 @@ const version: Check = ({ info }) => {
   const read = info?.get('server_name') === 'valkey' ? `${info.get('valkey_version') ?? text} (Valkey)` : text
   if (isOlder(text, '6.2')) return finding('version', read, ['all'], problem('Holdfast needs Redis 6.2 or newer'))
   const isTested = /^[78]\.0\./.test(text) || /^[89]\.1\./.test(info?.get('valkey_version') ?? '')
-  return finding('version', read, [], !isTested && note('supported; tested are Redis 7.0 and 8.0, Valkey 8.1 and 9.1'))
+  return finding(
+    'version',
+    read,
+    [],
+    !isTested && note('supported, but only Redis 7.0 and 8.0 and Valkey 8.1 and 9.1 are tested'),
+  )
 }
 
 const role: Check = ({ info }) => {
   if (!info?.has('role')) return unknown('role', ['G1'], 'a primary')
   if (info.get('role') === 'master') return finding('role', 'primary')
-  const advice = 'a replica refuses writes: connect to the primary, or find it with redis+sentinel: or redis+cluster:'
+  const advice = 'a replica rejects writes: connect to the primary, or find it with redis+sentinel: or redis+cluster:'
   return finding('role', `replica of ${info.get('master_host')}:${info.get('master_port')}`, ['G1'], problem(advice))
 }
 
 const identity: Check = (reading) => {
   if (reading.identity !== '') return undefined
   const advice =
-    'a cache can miss a restart or a failover that breaks none of its connections, and return invalidated values until their ttl ends: allow INFO, or clear its namespaces afterwards'
+    'if its connections stay open, a cache can miss a restart or failover and return stale values until they expire: allow INFO, or clear its namespaces afterwards'
   return finding('identity', 'INFO shows neither run_id nor master_replid', [], note(advice))
 }
 
@@ -53,7 +58,9 @@ const eviction: Check = ({ info, setting }) => {
   if (policy === undefined) return unknown(what, touches, 'noeviction', warning)
   if (policy === 'noeviction') return finding(what, policy, touches)
   const evicted = Number(info?.get('evicted_keys') ?? 0)
-  const fences = policy.startsWith('volatile-') ? '' : ', and the token of a fence, which then admits stale writes'
+  const fences = policy.startsWith('volatile-')
+    ? ''
+    : '. It may also evict the token of a fence, which then admits stale writes'
   const notYet = setting('maxmemory') === '0' ? ' (nothing is evicted while maxmemory is 0)' : ''
   const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: set it to noeviction, or use a separate server for leases`
   return finding(what, evicted > 0 ? `${policy}, ${evicted} keys evicted so far` : policy, touches, problem(advice))
@@ -67,7 +74,12 @@ const memory: Check = ({ info, setting }) => {
     return finding(what, '0: no limit', ['A3'], note('the system kills a server that uses all memory: set a limit'))
   const percent = Math.round((100 * Number(info?.get('used_memory') ?? 0)) / Number(text))
   const read = `${Number((Number(text) / MIB).toFixed(1))} MiB, ${percent} % used`
-  return finding(what, read, [], percent >= 90 && warning('a full server grants and renews no leases: raise the limit'))
+  return finding(
+    what,
+    read,
+    [],
+    percent >= 90 && warning('a full server cannot grant or renew leases: raise the limit'),
+  )
 }
 
 const persistence: Check = ({ setting, info }) => {
@@ -92,7 +104,7 @@ const persistence: Check = ({ setting, info }) => {
     what,
     `appendonly yes, ${failed ? 'and the last write failed' : `appendfsync ${fsync}`}`,
     touches,
-    failed && problem('the server cannot save and refuses writes: check its log and its disk'),
+    failed && problem('the server cannot save and rejects writes: check its log and its disk'),
     fsync === 'no' && warning('a machine crash can lose the leases of the last 30 s: set appendfsync everysec'),
     fsync !== 'always' &&
       note('a machine crash can lose the leases of the last second; appendfsync always prevents that, and is slower'),
@@ -114,21 +126,28 @@ const replicas: Check = ({ info, setting }, context) => {
     ['G1', 'A3', 'holdSurvives'],
     lag > 0 && good < min && problem('writes fail with NOREPLICAS: connect replicas, or lower min-replicas-to-write'),
     context.replicas > connected &&
-      problem(`the URL has replicas=${context.replicas}, and fewer are connected, so every acquire fails`),
+      problem(
+        `the URL has replicas=${context.replicas}, and fewer are connected, so every acquire fails: connect more replicas, or lower the number`,
+      ),
     connected === 0 && context.failsOver && warning('no server can take over if this primary fails: connect a replica'),
     connected === 0 && note('no lease can be acquired while this server is down'),
     minText === undefined && note(`if min-replicas-to-write is 0, ${split}${confirm}`),
     min === 0 &&
-      warning(`${split}: set min-replicas-to-write 1, and min-replicas-max-lag below your shortest ttl${confirm}`),
+      warning(`${split}: set min-replicas-to-write 1, and min-replicas-max-lag below your shortest TTL${confirm}`),
     context.replicas === 0 && note(`a failover can lose the latest leases, which allows a second holder${confirm}`),
   )
 }
 
 const idle: Check = ({ setting }) => {
   const text = setting('timeout')
-  if (text === undefined) return unknown('timeout', ['G8'], '0, or well above your ttls')
+  if (text === undefined) return unknown('timeout', ['G8'], '0, or well above your TTLs')
   if (text === '0') return finding('timeout', '0: idle connections stay')
-  return finding('timeout', `${text} s`, ['G8'], note('an idle process must reconnect before its next command: set 0'))
+  return finding(
+    'timeout',
+    `${text} s`,
+    ['G8'],
+    note('an idle process must reconnect before its next command: set it to 0'),
+  )
 }
 
 const keepAlive: Check = ({ setting }) => {

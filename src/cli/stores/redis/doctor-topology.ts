@@ -30,7 +30,8 @@ export async function sentinelFindings(sentinels: readonly Sentinel[], name: str
   for (const { where, fields } of seen) findings.push({ where, ...sentinelFinding(fields) })
   const primaries = new Set(seen.map(({ fields }) => `${fields.get('ip')}:${fields.get('port')}`))
   if (primaries.size > 1) {
-    const advice = 'the sentinels name different primaries, so two clients can hold the same key on two servers'
+    const advice =
+      'the sentinels report different primaries, so two clients can hold the same key: check that the sentinels can reach each other'
     findings.push(finding('primary', [...primaries].join(', '), ['G1'], problem(advice)))
   }
   return findings
@@ -50,9 +51,12 @@ function sentinelFinding(fields: ReadonlyMap<string, string>): Omit<Finding, 'wh
     ['holdSurvives'],
     /[so]_down/.test(flags) && problem(`the sentinel considers the primary down (${flags}): check its log`),
     sentinels < 3 && warning('failover stops working if one sentinel fails: run three, on separate machines'),
-    quorum > sentinels && problem('the quorum is greater than the number of sentinels, so there is no failover'),
+    quorum > sentinels &&
+      problem(
+        'the quorum is greater than the number of sentinels, so there is no failover: lower it, or add sentinels',
+      ),
     quorum <= sentinels / 2 && note('a minority can declare the primary down, but a failover still needs a majority'),
-    downMs > 10_000 && note(`a failover takes at least ${roughDuration(downMs)}, and leases with a shorter ttl expire`),
+    downMs > 10_000 && note(`a failover takes at least ${roughDuration(downMs)}, and leases with a shorter TTL expire`),
   )
 }
 
@@ -66,7 +70,7 @@ export async function clusterFindings(send: Send, reading: ServerReading): Promi
   const isHealthy = state === 'ok' && info.get('cluster_slots_ok') === '16384'
   const timeout = reading.setting('cluster-node-timeout')
   const isSlow = timeout === undefined || Number(timeout) > 15_000
-  const slow = note('a failover takes longer than this, and leases with a shorter ttl expire')
+  const slow = note('a failover takes longer than this, and leases with a shorter TTL expire')
   return [
     finding('cluster', read, touches, !isHealthy && problem('leases in unserved slots fail: check CLUSTER NODES')),
     finding('cluster-node-timeout', timeout ? `${timeout} ms` : FORBIDDEN, ['holdSurvives'], isSlow && slow),

@@ -69,7 +69,7 @@ export async function doctorOfRedis(
 /** Reads the server's clock. In a Cluster, reads the first master's. */
 export async function clockOfRedis(connection: RedisConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
-  if (first === undefined) throw new Error('no server is known')
+  if (first === undefined) throw new Error('the client has found no primary: check the addresses in the URL')
   return clockIfAllowed(first.send)
 }
 

@@ -78,9 +78,11 @@ const readServer: Reader = (scheme, parse) => {
   const db = databaseOf(given.path, given)
   if (socket !== undefined) {
     if (host !== undefined)
-      throw usageError(`a ${scheme}: URL names either a host or a socket: write ${scheme}://?socket=/path`)
+      throw usageError(
+        `a ${scheme}: URL cannot have both a host and a socket: remove the host, as in ${scheme}://?socket=/path`,
+      )
     if (!socket.startsWith('/')) throw parameterError(scheme, 'socket', 'must be an absolute path')
-    if (scheme === 'rediss') throw usageError('a socket of this machine has no TLS: write redis://?socket=/path')
+    if (scheme === 'rediss') throw usageError('a Unix socket does not use TLS: write redis://?socket=/path')
     return toResult(given, db, { is: 'socket', path: socket }, `${scheme}:///${db}?socket=${socket}`)
   }
   if (host === undefined)
@@ -99,13 +101,13 @@ const readSentinel: Reader = (scheme, parse) => {
   const [name, ...rest] = given.path
   if (name === undefined || name === '') {
     throw usageError(
-      `after the sentinels the name under which they know the primary is missing; a ${given.scheme}: URL looks like ${example}`,
+      `the name of the primary is missing after the sentinel hosts; a ${given.scheme}: URL looks like ${example}`,
     )
   }
   const { hosts, query } = given
   const at = { is: 'sentinel', hosts, name, user: query.sentinelUser, password: query.sentinelPassword } as const
   if (at.user !== undefined && at.password === undefined)
-    throw parameterError(given.scheme, 'sentinelUser', 'needs sentinelPassword beside it')
+    throw parameterError(given.scheme, 'sentinelUser', 'also needs sentinelPassword')
   const db = databaseOf(rest, given)
   return toResult(given, db, at, `${given.scheme}://${shownHosts(hosts)}/${encodeURIComponent(name)}/${db}`)
 }
@@ -118,14 +120,14 @@ const readCluster: Reader = (scheme, parse) => {
     parameters: [],
   })
   if (given.path.length > 0 && given.path.join('/') !== '0')
-    throw usageError(`a Cluster has one database: leave out what follows the hosts in the ${given.scheme}: URL`)
+    throw usageError(`a Cluster has only database 0: remove the path from the ${given.scheme}: URL`)
   return toResult(given, 0, { is: 'cluster', hosts: given.hosts }, `${given.scheme}://${shownHosts(given.hosts)}`)
 }
 
 function toResult(given: ServerUrl, db: number, at: RedisTarget['at'], shown: string): RedisUrl {
   const { scheme, query, user = query.username, password = query.password } = given
   if (user !== undefined && password === undefined)
-    throw usageError(`the ${scheme}: URL has a user name and no password: write user:password@, or :password@ alone`)
+    throw usageError(`the ${scheme}: URL has a user name but no password: write user:password@, or :password@ alone`)
   const tls = scheme.startsWith('rediss') ? { ...tlsParameters(given), ...checksOf(given) } : undefined
   const family = wholeParameter(given, 'family')
   if (family !== undefined && ![0, 4, 6].includes(family))
@@ -148,7 +150,7 @@ function checksOf({ scheme, query }: ServerUrl): TlsOptions {
 function databaseOf(path: readonly string[], { scheme, query }: ServerUrl): number {
   const [text = query.db ?? '0', ...more] = path
   if (more.length > 0 || !/^\d{1,9}$/.test(text))
-    throw usageError(`the last part of a ${scheme}: URL is the number of a database, such as /0`)
+    throw usageError(`the last part of a ${scheme}: URL must be a database number, such as /0`)
   return Number(text)
 }
 
@@ -156,7 +158,7 @@ function storeOptions(given: ServerUrl): RedisStoreOptions {
   const { scheme, query } = given
   const prefix = placeParameter(query, 'prefix', 'holdfast:')
   if (prefix !== undefined && (prefix === '' || Buffer.byteLength(prefix) > 128))
-    throw parameterError(scheme, 'prefix', 'must have 1 to 128 bytes')
+    throw parameterError(scheme, 'prefix', 'must be 1 to 128 bytes long')
   return defined({
     prefix,
     retentionMs: wholeParameter(given, 'retentionMs'),

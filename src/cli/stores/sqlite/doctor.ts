@@ -52,7 +52,8 @@ function rightsFinding(path: string): Finding {
     for (const one of [path, dirname(path)]) accessSync(one, constants.W_OK)
     return finding('rights of this user', 'as needed')
   } catch (error) {
-    const advice = 'let this user write the file and its folder, and check that the disk is not mounted read-only'
+    const advice =
+      'give this user write access to the file and its directory, and check that the disk is not mounted read-only'
     return finding('rights of this user', `not enough (${(error as NodeJS.ErrnoException).code})`, [], problem(advice))
   }
 }
@@ -102,7 +103,8 @@ function fileSystemFinding(path: string): Finding {
     type === undefined && note('it must be a local disk'),
     REMOTE.test(type ?? '') &&
       problem('a network file system allows two holders at once: move the file to a local disk'),
-    (type === 'tmpfs' || type === 'ramfs') && note('a reboot deletes the file; tokens keep rising, based on the clock'),
+    (type === 'tmpfs' || type === 'ramfs') &&
+      note('a reboot deletes the file; tokens keep increasing, because they are based on the clock'),
   )
 }
 

@@ -20,7 +20,7 @@ export const open: Open = async (url, _openOther, { reads = false } = {}) => {
   const Database = await importSqlite()
   try {
     if (!existsSync(dirname(path)) && !(reads && path === defaultPath()))
-      throw new Error('its folder does not exist; make it first')
+      throw new Error('its directory does not exist; create it first')
     return {
       store: reads && needsTables(path, Database) ? lazyStore(path, Database) : sqliteStore({ path, Database }),
       shown: `sqlite:${printable(path)}`,
@@ -35,7 +35,7 @@ export const open: Open = async (url, _openOther, { reads = false } = {}) => {
 /** Prefers the driver that is built into Node from 22.13 on. */
 async function importSqlite(): Promise<SqliteDatabaseClass> {
   const names = ['node:sqlite', '@photostructure/sqlite', 'better-sqlite3', 'libsql'] as const
-  const { module } = await importClient('before Node 22.13 a sqlite: URL', names)
+  const { module } = await importClient('before Node 22.13, a sqlite: URL', names)
   return 'DatabaseSync' in module ? module.DatabaseSync : module.default
 }
 

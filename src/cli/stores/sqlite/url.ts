@@ -9,12 +9,14 @@ import { decoded, readQuery } from '../url.js'
 /** Returns the absolute path in a `sqlite:` or `file:` URL. Throws `CliError` 64 for an invalid URL. */
 export function sqlitePath(url: string): string {
   const text = /^file:/i.test(url) ? pathOfFileUrl(url) : url.slice('sqlite:'.length)
-  if (/[?#]/.test(text)) throw usageError('a sqlite: URL takes no "?" or "#"; in a file name write them as %3F and %23')
+  if (/[?#]/.test(text))
+    throw usageError('a sqlite: URL must not contain "?" or "#": in a file name, write them as %3F and %23')
   if (text === '') throw usageError('a sqlite: URL needs the path of a file, as in sqlite:./leases.db')
   const path = decoded(text.startsWith('///') ? text.slice(2) : text, 'the sqlite: URL')
   if (path.startsWith('//'))
-    throw usageError('a sqlite: URL names no host: write sqlite:/absolute/path or sqlite:./relative/path')
-  if (path === ':memory:') throw usageError('sqlite::memory: would be seen by this process alone; name a file')
+    throw usageError('a sqlite: URL must not have a host: write sqlite:/absolute/path or sqlite:./relative/path')
+  if (path === ':memory:')
+    throw usageError('sqlite::memory: is not shared between processes: use a file, as in sqlite:./leases.db')
   if (path === '~' || path.startsWith('~/')) return join(home(), path.slice(1))
   return resolve(path)
 }
@@ -26,8 +28,8 @@ function pathOfFileUrl(url: string): string {
   if (!/^([/~]|[a-z]:|:memory:|$)/i.test(path)) {
     adviseOnUrl({
       key: path,
-      summary: `the command looks for ${quote(path)} in the working directory, but an ORM may look beside its schema`,
-      nextStep: 'Write the absolute path, or sqlite: in place of file:',
+      summary: `the command looks for ${quote(path)} in the working directory, but an ORM may look next to its schema file`,
+      nextStep: 'Use an absolute path, or replace "file:" with "sqlite:"',
     })
   }
   return path
@@ -65,6 +67,6 @@ export function homeDirectory(): string | undefined {
 function home(): string {
   const directory = homeDirectory()
   if (directory !== undefined) return directory
-  const message = 'this user has no home directory for leases: name a store with --store or HOLDFAST_STORE'
+  const message = 'this user has no home directory for leases: choose a store with --store or HOLDFAST_STORE'
   throw new CliError(EXIT.unavailable, message)
 }

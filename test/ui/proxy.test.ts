@@ -1,0 +1,20 @@
+// The page behind a reverse proxy that rewrites the Host header.
+import { expect, it, onTestFinished } from 'vitest'
+import { createLeases } from '../../src/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { createUi } from '../../src/ui/index.js'
+import { ask } from './answers.js'
+
+it.each([
+  [{ host: 'shop.test' }, 200],
+  [{ host: 'backend:3000', 'x-forwarded-host': 'shop.test' }, 200],
+  [{ host: 'backend:3000' }, 403],
+])('an action from http://shop.test with the headers %j gets status %i', async (forwarded, status) => {
+  const clock = new VirtualClock()
+  const leases = createLeases({ store: memoryStore({ clock }), clock })
+  onTestFinished(() => clock.advanceUntil(leases.close()))
+  const headers = { ...forwarded, origin: 'http://shop.test', 'x-holdfast-action': 'stop' }
+  const response = ask(createUi({ leases, actions: true }), { key: 'report', token: '1' }, { method: 'POST', headers })
+  expect((await clock.advanceUntil(response)).status).toBe(status)
+})
