@@ -10,7 +10,8 @@ import { problemsTable, readerOf } from './problems.js'
 
 const HELP = `
 Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
-A key counts as stuck only while a caller waits for it, so check watches keys held for over five minutes for up to --look.`
+A key counts as stuck only while a caller waits for it, so check watches any key that has been held for over five
+minutes. --look sets how long it watches.`
 
 export function addCheck(program: Command): void {
   const command = program
