@@ -8,8 +8,8 @@ const OUTCOMES: Record<RunFacts['outcome'], string> = {
   running: 'running',
   ok: 'ok',
   failed: 'failed',
-  interrupted: 'cut off',
-  'given-up': 'given up',
+  interrupted: 'interrupted',
+  'given-up': 'abandoned',
 }
 
 export function LastRunText({ run, nowMs }: { run: RunFacts | undefined; nowMs: number }) {

@@ -22,7 +22,10 @@ it('run --timeout kills a command that ignores SIGTERM, frees the key, and exits
     '-c',
     script,
   )
-  expect([code, stderr]).toEqual([124, 'holdfast: COMMAND was ended after its --timeout of 300ms\n'])
+  expect([code, stderr]).toEqual([
+    124,
+    'holdfast: COMMAND was terminated after its --timeout of 300ms: raise the timeout if it needs longer\n',
+  ])
   expect(await at.holdfast('run', 'k', '--wait', '0s', '--timeout', '1h', '--', 'true')).toMatchObject({ code: 0 })
 })
 
@@ -30,7 +33,7 @@ it.each([['elect k'], ['schedule k --every 500ms']])('%s --timeout ends a hung c
   const at = place()
   const job = at.start(...words.split(' '), '--timeout', '200ms', '--', 'sh', '-c', UNTIL_GO)
   await started(at, 2)
-  await expect.poll(job.stderr, { timeout: 30_000 }).toContain('COMMAND was ended after its --timeout of 200ms')
+  await expect.poll(job.stderr, { timeout: 30_000 }).toContain('COMMAND was terminated after its --timeout of 200ms')
 })
 
 it.each([
@@ -54,7 +57,7 @@ it.each([
   await started(at)
   job.kill('SIGTERM')
   const { stderr } = await job.ended
-  expect(stderr.match(/was cut off in .*: its process shut down/g) ?? []).toHaveLength(reports)
+  expect(stderr.match(/was interrupted on .*: its process shut down/g) ?? []).toHaveLength(reports)
   expect(await lastRun(at)).toMatchObject({ outcome })
 })
 
@@ -95,7 +98,7 @@ it('with --finish-on-shutdown, a run that fails by itself during the shutdown is
   const { code, stderr } = await job.ended
   expect([code, (await lastRun(at)).outcome]).toEqual([0, 'failed'])
   expect(stderr).toContain('COMMAND exited with 3')
-  expect(stderr).not.toContain('cut off')
+  expect(stderr).not.toContain('was interrupted')
 })
 
 it("the library's warning for a run that was given up is printed once", async () => {
