@@ -172,7 +172,7 @@ describe('run refuses, before it asks any store, naming option and value', () =>
 
   it.each<[string, string[], RegExp]>([
     ['an empty key', ['', '--', 'true'], /KEY must not be empty/],
-    ['a key that is too long', ['é'.repeat(257), '--', 'true'], /KEY must be at most 512 bytes of UTF-8 \(it is 514\)/],
+    ['a key that is too long', ['é'.repeat(257), '--', 'true'], /KEY must be at most 512 bytes of UTF-8; got 514/],
     ['a command without --', ['k', 'true'], /put -- before the command/],
     ['no command', ['k', '--'], /the command after -- is missing/],
     ['an empty command', ['k', '--', ''], /the command after -- is missing/],
