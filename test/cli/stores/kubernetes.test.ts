@@ -121,7 +121,7 @@ describe('kubernetes:', () => {
     const reader = await jobs.account(['get'])
     const { code, stderr } = await byKubeconfig(reader.token).holdfast('run', 'a', '--wait', '0s', '--', 'true')
     expect(code).toBe(69)
-    expect(stderr).toMatch(/the right to create leases is missing/)
+    expect(stderr).toMatch(/the permission to create leases is missing/)
     expect(stderr).toMatch(/verbs: \[get, create, update, list, watch\]/)
   }, 60_000)
 

@@ -142,7 +142,7 @@ describe('nats:', () => {
     const problems = findings.filter(({ level }) => level === 'problem').map(({ what }) => what)
     expect(problems).toEqual(['storage', 'max_age', 'maxValueSize', 'rights of this user'])
     const { stderr } = await here('wrong').holdfast('run', 'a', '--wait', 'forever', '--', 'true') // it will not wait
-    expect(stderr).toMatch(/bucket "wrong" forgets entries after 60000 ms/)
+    expect(stderr).toMatch(/bucket "wrong" deletes entries after 60000 ms/)
   }, 60_000)
 })
 

@@ -395,7 +395,7 @@ describe('a quorum', () => {
     const at = placeOn(`quorum:${urlOf(server.port)}/1,${urlOf(server.port)}/2`)
     const run = await at.holdfast('run', 'k', '--', 'true')
     expect(run.code).toBe(64)
-    expect(run.stderr).toMatch(/must be another server than/)
+    expect(run.stderr).toMatch(/must not be the same server as/)
     const { code, stdout } = await at.holdfast('doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)

@@ -127,7 +127,7 @@ describe('etcd', () => {
   it.each([
     ['no password', 'etcd://AT', /^the server requires a user and a password: add them to the URL, as in etcd:/],
     ['a wrong password', 'etcd://worker:wr0ng@AT', /^check the user name and password in the URL$/],
-    ['a user without rights', 'etcd://worker:s3cret@AT', /its role needs readwrite on the prefix/],
+    ['a user without rights', 'etcd://worker:s3cret@AT', /grant its role readwrite on the key prefix/],
     ['TLS where there is none', 'etcds://AT', /; use etcds:\/\/ if the server has TLS, and etcd:/],
   ])('with %s', async (_, url, reason) => {
     expect(await reasonOf(url.replace('AT', at))).toMatch(reason)
