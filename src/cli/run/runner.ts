@@ -4,6 +4,7 @@ import { existsSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { messageOf } from '../../core/causes.js'
 import { systemClock } from '../../core/clock.js'
+import { describeLoss, LeaseLostError } from '../../core/errors.js'
 import type { Lease, LeaseEvent } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
 import { exactDuration, log, quote, roughDuration } from '../text.js'
@@ -118,7 +119,8 @@ function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
     )
   // Reading `held` checks the deadline. If the deadline has passed, this also sets `lease.signal.reason`.
   if (!lease.held || endedBy !== null) {
-    const why = messageOf(lease.signal.reason ?? `the lease on ${quote(lease.key)} was not renewed in time`)
+    const lost: unknown = lease.signal.reason ?? `the lease on ${quote(lease.key)} was not renewed in time`
+    const why = lost instanceof LeaseLostError ? describeLoss(lost.key, lost.token, lost.reason) : messageOf(lost)
     throw new CliError(
       EXIT.lost,
       `${why}; COMMAND ${endedBy === null ? 'has exited' : 'was terminated'}, so check whether its work is complete`,
