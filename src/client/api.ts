@@ -50,7 +50,7 @@ export interface Leases {
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
    * Aborts the signals of all leases, renews the leases until they are released, and closes the store. Rejects with
-   * `DrainTimeoutError` if work is still running after `drainMs`. The remaining leases count as lost, and expire.
+   * `DrainTimeoutError` if work is still running after `drainMs`. Leases still held then are lost, and left to expire.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */

@@ -47,8 +47,8 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. Keeps serving for up to two seconds, until the next owners are ready.
-   * Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. `run` accepts calls until the next owners are ready, for at most
+   * two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */
