@@ -39,6 +39,9 @@ const CLIENT_CLOSED = 'the Redis client is closed or was never connected'
 
 const isClientClosed = (cause: unknown): boolean => causesOf(cause).some((one) => one instanceof ClosedError)
 
+/** Replaces the error for a closed client, whose advice does not help once invalidations are lost. */
+export const withoutClientAdvice = (cause: unknown): unknown => (isClientClosed(cause) ? CLIENT_CLOSED : cause)
+
 function troubleOf(event: CacheEvent): Trouble | undefined {
   switch (event.type) {
     case 'store-down':
@@ -73,7 +76,7 @@ function troubleOf(event: CacheEvent): Trouble | undefined {
       return {
         code: 'HOLDFAST_INVALIDATIONS_LOST',
         summary: `the cache was closed with ${event.count} of its invalidations undelivered`,
-        cause: isClientClosed(event.cause) ? CLIENT_CLOSED : event.cause,
+        cause: withoutClientAdvice(event.cause),
         nextStep: 'Call clear() on the namespaces that this process wrote to, or stale values remain until they expire',
       }
     case 'load-failed':

@@ -9,6 +9,7 @@ import { chunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
 import { CACHE_EPOCH } from '../names.js'
 import type { Time } from '../time.js'
+import { withoutClientAdvice } from '../trouble.js'
 import type { CacheEvent } from '../types.js'
 import { type Backend, type Invalidation, type Link, StoreFullError, type StoreStatus } from './contract.js'
 import { History } from './history.js'
@@ -128,7 +129,7 @@ export class Connection {
   #lose(cause: unknown): StoreError {
     const count = this.#delayed.size
     this.#emit({ type: 'invalidations-lost', count, cause })
-    const message = `the cache was closed with ${count} of its invalidations undelivered: ${messageOf(cause)}. Call clear() on the namespaces that this process wrote to`
+    const message = `the cache was closed with ${count} of its invalidations undelivered: ${messageOf(withoutClientAdvice(cause))}. Call clear() on the namespaces that this process wrote to`
     return new StoreError(message, { outcome: 'unknown', cause })
   }
 

@@ -29,7 +29,7 @@ export async function follow(
     const stream = new StreamFollower(context, source as AsyncIterable<unknown>, handlers)
     const end = stream.run()
     end.catch((cause) =>
-      reportFailure(context.events, handlers.tables, cause, 'Fix this error, then call follow with a new iterable'),
+      reportFailure(context.events, handlers.tables, cause, 'Once this is fixed, call follow with a new iterable'),
     )
     return register(context, stream, stream, end)
   }

@@ -99,7 +99,11 @@ export class Handlers {
           timer = time.clock.setTimer(HUNG_MS, () => {
             if (progress.calls > calls) return watch(progress.calls)
             progress.isGivenUp = true
-            reject(new Error(`the handler for ${progress.table} did not return within ${HUNG_MS} ms`))
+            reject(
+              new Error(
+                `the handler for ${progress.table} did not return within ${HUNG_MS} ms: find out where it hangs`,
+              ),
+            )
           })
         }
         callAll().then(resolve, reject)

@@ -35,6 +35,6 @@ export function warnOutdated(clock: Clock, tables: readonly string[], cause: unk
     key: tables.join(),
     summary: `could not replace the outdated triggers on ${tables.join(', ')}, so changes are recorded but may be missing new columns`,
     cause,
-    nextStep: 'The follower retries until you fix this error',
+    nextStep: 'The follower replaces the triggers once this is fixed',
   })
 }

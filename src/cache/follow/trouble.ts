@@ -32,7 +32,7 @@ export function reportFailure(
   events: Events<CacheEvent>,
   tables: readonly string[],
   cause: unknown,
-  nextStep = 'The follower retries until you fix this error',
+  nextStep = 'The follower resumes once this is fixed',
 ): void {
   events.report(
     { type: 'follow-failed', cause },

@@ -324,8 +324,8 @@ export class Saver<Key extends CacheKey, Value> {
         cause,
         nextStep:
           key === undefined
-            ? 'Unsaved values stay in the journal and are retried until you fix this error'
-            : 'The value stays in the journal and is retried until you fix this error or delete the key',
+            ? 'Unsaved values stay in the journal, and are saved once this is fixed'
+            : 'The value stays in the journal and is retried until this is fixed or the key is deleted',
       },
     )
   }

@@ -86,7 +86,8 @@ function adviceFor(object: object): string {
 /** Models join only the transactions that a Mongoose connection opens, so with its `Db` they would write unfenced. */
 export function checkNotDbOfMongoose(source: Db | Connection): void {
   if (isMongoose(source) || source.client?.options?.driverInfo?.name !== 'Mongoose') return
-  const expected = 'must be the Mongoose connection, not its Db, or models cannot join: pass mongoose.connection'
+  const expected =
+    'must be the Mongoose connection, not its Db, so that models can join the transaction: pass mongoose.connection'
   throw new InvalidArgumentError('db', source, expected)
 }
 

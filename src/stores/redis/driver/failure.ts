@@ -10,6 +10,10 @@ import { HoldfastError, StoreError } from '../../../core/errors.js'
  */
 export const RAN_BEFORE = 'RANBEFORE'
 
+/** A Cluster client can also return MOVED or ASK, while slots move between nodes. */
+const IF_REDIRECTED =
+  'if this client talks to one node of a Cluster, use new Cluster(...) or createCluster(...); with a Cluster client, try again after the resharding or failover'
+
 /** Advice for the server's error codes. Each code means that the command was not applied. */
 const ADVICE: Record<string, string> = {
   READONLY:
@@ -27,9 +31,8 @@ const ADVICE: Record<string, string> = {
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
   NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write requires: check the replicas',
   TRYAGAIN: 'the slot of this key is being moved: try again',
-  MOVED:
-    'the key is on another node: this client talks to one node of a Cluster; use new Cluster(...) or createCluster(...)',
-  ASK: 'the key is being moved to another node: this client talks to one node of a Cluster; use new Cluster(...) or createCluster(...)',
+  MOVED: `the key is on another node: ${IF_REDIRECTED}`,
+  ASK: `the key is being moved to another node: ${IF_REDIRECTED}`,
   CROSSSLOT:
     'the keys of a command are in several slots of a Cluster: give their names a common part in braces, such as {invoice:42}:paid',
   DENIED: 'the server runs in protected mode: set a password, or bind it to the right addresses',

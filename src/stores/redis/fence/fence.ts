@@ -302,7 +302,7 @@ function olderThanDataset(resource: string, token: number, born: number): StaleT
   const error = new StaleTokenError(resource, token, born)
   error.message = `token ${token} is older than this dataset in Redis (${born}), and no fence for "${resource}" is stored: the data was lost, or install() was not called before the lease was acquired; acquire the lease again`
   if (token < CLOCK_TOKEN_MIN)
-    error.message = `token ${token} is a counter, and the birth mark that an older version of Holdfast stored in this Redis rejects counters: pass birthMark: false to redisFence`
+    error.message = `token ${token} is a counter, not a timestamp, so it is rejected by the birth mark that an older version of Holdfast stored in this Redis: pass birthMark: false to redisFence`
   return error
 }
 

@@ -68,7 +68,7 @@ export function missingTablesError(
   { name, command = 'holdfast schema', api }: Pick<Schema, 'name' | 'command' | 'api'>,
   cause?: unknown,
 ): StoreError {
-  const advice = `run the SQL that \`${command}\` prints${api === undefined ? '' : `, or that of ${api}`}`
+  const advice = `run the SQL that \`${command}\` prints${api === undefined ? '' : `, or the SQL from ${api}`}`
   return new StoreError(`cannot use ${name}: a table or routine is missing, or a table was emptied; ${advice}`, {
     outcome: 'none',
     permanent: true,

@@ -223,8 +223,8 @@ describe('without a listener', () => {
     await rows.get(1)
     client.disconnect()
     await rows.invalidate(1)
-    await expect(cache.close()).rejects.toThrow('Call clear()')
     const cause = ': the Redis client is closed or was never connected. '
+    await expect(cache.close()).rejects.toThrow(`undelivered${cause}Call clear()`)
     const advice = 'Keep the client connected until cache.close() has resolved.'
     expect(printed).toEqual([
       `HOLDFAST_CACHE_DOWN: the cache's store is down, so reads go to the database${cause}${advice}`,
