@@ -26,14 +26,14 @@ const runOf =
     await stampede(1, 0) // opens the connections
     const startMs = performance.now()
     const loads = await stampede(CALLERS, QUERY_MS)
-    return { loads: sum(loads), 'last answer, ms': performance.now() - startMs }
+    return { loads: sum(loads), 'last response, ms': performance.now() - startMs }
   }
 
 export default {
   title: `One cold key, ${PROCESSES} processes with ${CALLERS} callers each, a query of ${QUERY_MS} ms`,
   seconds: 1, // A sample is one stampede, whatever this says.
   rounds: 7,
-  better: { loads: 'lower', 'last answer, ms': 'lower' },
+  better: { loads: 'lower', 'last response, ms': 'lower' },
   subjects: [
     { name: HOLDFAST, run: runOf(holdfast) },
     ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, run: runOf(peer) })),
