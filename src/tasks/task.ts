@@ -205,7 +205,7 @@ export class BackgroundTask implements Task {
   }
 
   /** Emits `work-failed`. Without a listener it prints a warning, so that a failure is never silent. */
-  reportFailure(cause: unknown, retryInMs?: number): void {
+  reportFailure(cause: unknown, retryInMs?: number, nextStep = 'Fix the cause'): void {
     const { key } = this
     this.#host.context.events.report(
       { type: 'work-failed', key, cause, ...(retryInMs === undefined ? {} : { retryInMs }) },
@@ -214,7 +214,7 @@ export class BackgroundTask implements Task {
         key,
         summary: `the work for ${JSON.stringify(key)} failed`,
         cause,
-        nextStep: 'Fix the cause, or handle the event work-failed in onEvent',
+        nextStep: `${nextStep}, or handle the event work-failed in onEvent`,
         detail: cause instanceof Error ? cause.stack : undefined,
       },
     )

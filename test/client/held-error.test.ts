@@ -15,7 +15,9 @@ it('the error says how long another process has had the key', async () => {
   await cluster.finish(cluster.start().leases.acquire('k'))
   await cluster.advance(300_000)
   const { message, heldMs } = await refusal(cluster.start())
-  expect(message).toMatch(/has had it for 5 min; the lease expires in \d+ ms unless renewed\. Try again later.*longer wait$/)
+  expect(message).toMatch(
+    /has had it for 5 min; the lease expires in \d+ ms unless renewed\. Try again later.*longer wait$/,
+  )
   expect(heldMs).toBeCloseTo(300_000, -2)
 })
 

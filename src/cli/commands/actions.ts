@@ -56,7 +56,10 @@ export function addActions(program: Command): void {
     withStore(command).action(async (key: string, options: StoreOptions) => {
       checkKey(key)
       const unknown = (what: string) =>
-        new CliError(EXIT.nothing, `the store has no ${what} ${quote(key)}: check the name with holdfast ls`)
+        new CliError(
+          EXIT.nothing,
+          `the store has no ${what} ${quote(key)}: check the store URL, and the name with holdfast ls`,
+        )
       const hasChanged = await withOpenStore(options, async (_, store) => {
         const leases = createLeases({ store, closeStore: false, onEvent() {} })
         return leases[method](key).finally(() => leases.close())

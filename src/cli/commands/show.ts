@@ -35,7 +35,7 @@ export function addShow(program: Command): void {
     if (!record && !owners && !schedule && !terms)
       throw new CliError(
         EXIT.nothing,
-        `the store has no record of the key ${quote(key)}: check the name with holdfast ls --all`,
+        `the store has no record of the key ${quote(key)}: check the store URL, and the name with holdfast ls --all`,
       )
     if (options.json) {
       process.stdout.write(jsonText({ key, ...(record && recordAsJson(record)), ...owners, ...schedule, terms }))

@@ -12,6 +12,8 @@ import type { JobRecords, Stored } from './records.js'
 import { INTERRUPT_REASONS } from './reports.js'
 import { latestTime } from './times.js'
 
+const RERUN = 'Fix the cause and rerun the job with `holdfast run-now`'
+
 interface Ended {
   readonly outcome: RunOutcome
   readonly failure: Failure | undefined
@@ -158,7 +160,7 @@ export class Runs {
     const isCutOff = aborted && !isDone && (restartInterrupted || (failure === undefined && !hasReleased))
     const hasFailed = failure !== undefined || (isCutOff && !lease.held)
     this.failuresInARow = hasFailed ? this.failuresInARow + 1 : 0
-    if (failure !== undefined) this.#task.reportFailure(failure.cause)
+    if (failure !== undefined) this.#task.reportFailure(failure.cause, undefined, RERUN)
     const outcome = isCutOff ? 'interrupted' : failure === undefined ? 'ok' : 'failed'
     return { outcome, failure, durationMs: Math.round(timeline.now() - startedMs), passed }
   }

@@ -88,7 +88,8 @@ describe('show', () => {
     expect({ code, stdout, stderr }).toEqual({
       code: 1,
       stdout: '',
-      stderr: 'holdfast: the store has no record of the key "no such key": check the name with holdfast ls --all\n',
+      stderr:
+        'holdfast: the store has no record of the key "no such key": check the store URL, and the name with holdfast ls --all\n',
     })
   })
 })

@@ -73,12 +73,13 @@ it('a healthy job prints nothing, also at a shutdown between two runs', async ()
   expect([minutes(), printed]).toEqual([[1, 2, 3, 4], []])
 })
 
-it('a failed run is recorded, and its warning has the causes', async () => {
+it('a failed run is recorded, and its warning has the causes and the command that reruns it', async () => {
   const printed = printedWarnings()
   worker(() => Promise.reject(new Error('fetch failed', { cause: new Error('certificate has expired') })), {}, silent())
   await advanceTo(1.5)
   expect((await shown())?.lastRun?.outcome).toBe('failed')
   expect(printed).toEqual([expect.stringMatching(/"report" failed: fetch failed; caused by: certificate has expired/)])
+  expect(printed[0]).toContain('`holdfast run-now`')
 })
 
 it('a process whose run failed lets the others win, although its clock is ahead', async () => {

@@ -303,7 +303,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       // the name is wrong.
       return `do ${literal(`begin
   if to_regproc(${literal(trigger)}) is null then
-    raise exception 'the function of this trigger is missing: run fence.install() once, before' using errcode = '42883';
+    raise exception 'the function of this trigger is missing: call fence.install() first' using errcode = '42883';
   end if;
   perform ${identifier('column', column)} from ${on} limit 0;
   if exists (select from pg_trigger where tgrelid = ${literal(on)}::regclass and tgname = 'holdfast_fence') then
