@@ -207,7 +207,8 @@ export class Connection {
   }
 
   #reportDown(sinceMs: number, cause: unknown): void {
-    const advice = isTimeout(cause) ? '. Check that Redis is running and reachable' : ''
+    const isUnreachable = isTimeout(cause) || this.link.error !== undefined
+    const advice = isUnreachable ? ". Check that Redis is running, and the client's address and credentials" : ''
     const error = new StoreError(`the cache's store is down: ${messageOf(cause)}${advice}`, { outcome: 'none', cause })
     this.#outage = { sinceMs, error, isExplained: !isTimeout(cause) }
     // A background call can outlive `close`, and fails when the application then closes its client.

@@ -37,7 +37,9 @@ export async function changeLogFindings(client: PostgresClient): Promise<Finding
   if (isBehind === 'true')
     report(
       'the slot is over 1 GiB behind',
-      warning('the retained WAL will fill the disk: start a follower, or drop the slot'),
+      warning(
+        'the retained WAL will fill the disk: start a process that calls cache.follow, or find the slot in pg_replication_slots and drop it',
+      ),
     )
   return findings.length > 0 ? findings : [finding(WHAT, 'in order')]
 }
