@@ -19,18 +19,18 @@ export type TryHeld<T> =
  */
 export interface Leases {
   /**
-   * Makes one attempt to take the key. Returns null if any process holds it, even this one. Rejects with `StoreError`
-   * if the store fails, and with `ClosedError` after `close`.
+   * Makes one attempt to take the key. Returns null if it is held, even by this process. Rejects with `StoreError` if
+   * the store fails, and with `ClosedError` after `close`.
    */
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
   /**
-   * Waits for the key. Callers of one client are served in order. After `waitMs`, rejects with
-   * `LeaseHeldError`, or with `StoreError` if the last attempt failed. If `signal` aborts, rejects with its reason.
+   * Waits for the key. Callers of one client are served in order. After `waitMs`, rejects with `LeaseHeldError`, or
+   * `StoreError` if the store failed on the last attempt. If `signal` aborts, rejects with its reason.
    */
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
   /**
    * Acquires the key, runs `work` and releases the key. Resolves or rejects as `work` does. If the lease was lost
-   * meanwhile, it rejects with a `LeaseLostError` whose `outcome` has the value or the error of `work`.
+   * meanwhile, rejects with `LeaseLostError`. Its `outcome` contains what `work` returned or threw.
    */
   hold<T>(key: string, work: Work<T>): Promise<T>
   hold<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
@@ -44,13 +44,13 @@ export interface Leases {
   coalesce<T>(key: string, work: Work<T>): Promise<T>
   coalesce<T>(key: string, options: AcquireOptions, work: Work<T>): Promise<T>
   /**
-   * Takes over a lease, given the grant from `lease.detach()` in any process. Renews the lease immediately, and rejects
-   * with `LeaseLostError` if it has ended.
+   * Takes over a lease and renews it. Pass the result of `lease.detach()`, from any process. Rejects with
+   * `LeaseLostError` if the lease has ended.
    */
   adopt(grant: Grant, options?: LeaseOptions & { signal?: AbortSignal | undefined }): Promise<Lease>
   /**
-   * Aborts the signals of all leases, renews the leases until they are released, and closes the store. Rejects with
-   * `DrainTimeoutError` if work is still running after `drainMs`. Leases still held then are lost, and left to expire.
+   * Aborts every lease's signal, keeps renewing until all are released, then closes the store. If work is still running
+   * after `drainMs`, rejects with `DrainTimeoutError`. The remaining leases are lost, and left to expire.
    */
   close(options?: { drainMs?: number | undefined }): Promise<void>
   /** The same as `close`, for `await using`. */
@@ -77,9 +77,9 @@ export interface LockClient extends Leases {
   tryHold<T>(keys: readonly string[], options: TryOptions, work: Work<T, LeaseSet>): Promise<TryHeld<T>>
   tryHold<T>(key: string, work: Work<T>): Promise<TryHeld<T>>
   tryHold<T>(key: string, options: TryOptions, work: Work<T>): Promise<TryHeld<T>>
-  /** Asks the store which processes hold a key, and which wait for it. */
+  /** Reads a key's holders and waiters from the store. */
   inspect(key: string): Promise<LeaseInfo>
-  /** Lists every key that is held or waited for, and every schedule, sorted by UTF-8 bytes. */
+  /** Lists all schedules, and all keys with holders or waiters, in UTF-8 byte order. */
   list(options?: ListLeasesOptions): AsyncIterable<LeaseInfo>
   /** Asks the holders of a key to stop. They notice at their next renewal. Returns those holders. */
   revoke(key: string, options?: RevokeOptions): Promise<readonly Holder[]>

@@ -26,15 +26,15 @@ export interface LeaseOptions {
   /** Whether the client renews the lease for you. Default true. */
   renew?: boolean | undefined
   /**
-   * How long to wait for a response before retrying. Unless you set this option, a late response is still accepted for
-   * half the TTL (at most 15 s). Default: an eighth of the TTL, at most 2,000.
+   * How long to wait for a response before retrying. If unset, late responses are still accepted for half the TTL (at
+   * most 15 s). Default: an eighth of the TTL, at most 2,000.
    */
   callTimeoutMs?: number | undefined
   /** How long a lease may be held. After that it is lost, with reason `maxHold`. Default none. */
   maxHoldMs?: number | undefined
   /**
-   * Keeps the key locked at least this long, even after the work finishes and the process exits. After a crash during
-   * the work, the TTL applies. Default none.
+   * Keeps the key locked at least this long, even after the work finishes and the process exits. If the process crashes
+   * during the work, the lease expires after its TTL. Default none.
    */
   minHoldMs?: number | undefined
   /** Up to 4 KiB of JSON that `inspect` shows. */
@@ -48,7 +48,7 @@ export interface WaitOptions {
    * attempt can last a whole TTL if the holder has crashed. Default 10,000.
    */
   waitMs?: number | undefined
-  /** Cancels the wait. Once the lease is held, it aborts `lease.signal`. */
+  /** Cancels the wait. After you get the lease, aborts `lease.signal` instead. */
   signal?: AbortSignal | undefined
   // The longer interval applies only while wake-ups work: see `watchedRetry`.
   /**
@@ -60,10 +60,7 @@ export interface WaitOptions {
 
 /** The option that turns a lock into a semaphore, or into a read/write lock. */
 export interface Limit {
-  /**
-   * The maximum number of concurrent holders, across all processes. At most 1,000; `Infinity` stands for
-   * 1,000. Default 1.
-   */
+  /** The maximum number of concurrent holders across all processes, up to 1,000. `Infinity` means 1,000. Default 1. */
   limit?: number | undefined
 }
 
@@ -90,13 +87,16 @@ export interface ClientOptions extends LeaseOptions {
   retry?: RetryPolicy | undefined
   /** Receives events. Errors that it throws are caught. */
   onEvent?: EventListener | undefined
-  /** Prints warnings even if their events have a listener, such as `onEvent`. Default false. */
+  /** Prints warnings even if you have an event listener. Default false. */
   keepWarnings?: boolean | undefined
   /** Whether tasks store each error's class and first line, for the web page and CLI. Default true. */
   recordErrors?: boolean | undefined
   /** How many callers of this process may wait for one key. Default 10,000. */
   maxLocalWaiters?: number | undefined
-  /** The maximum number of consecutive local handovers before other processes get a turn. Default 16. */
+  /**
+   * How many times in a row a lease may pass between this process's callers before other processes get a turn. Default
+   * 16.
+   */
   maxHandovers?: number | undefined
   /** How long `close` waits for work to finish. Default 10,000. */
   drainMs?: number | undefined

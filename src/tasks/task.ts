@@ -12,11 +12,11 @@ import type { Calendar } from './schedule/calendar.js'
 
 /** An election or a schedule that runs in the background. `leases.close()` stops it too. */
 export interface Task {
-  /** The lease while your function runs in this process. `task.lease?.held` tells whether this process leads. */
+  /** The lease, set while your function runs in this process. `task.lease?.held` tells whether this process leads. */
   readonly lease: Lease | undefined
   /**
-   * Aborts the signal, waits for your function to return, and releases the lease. The task does not restart.
-   * Rejects with `DrainTimeoutError` after `drainMs`, but keeps the lease until the function returns.
+   * Aborts the signal, waits for your function to return, and releases the lease. The task does not restart. After
+   * `drainMs`, rejects with `DrainTimeoutError`, but keeps the lease until the function returns.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

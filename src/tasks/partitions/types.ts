@@ -13,8 +13,8 @@ export interface PartitionOptions extends LeaseOptions {
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * How long the set of processes must stay the same before partitions are rebalanced. If the set keeps changing, they
-   * are rebalanced after six times `settleMs`. Default 10,000.
+   * Partitions are rebalanced once no process has joined or left for this long. Rebalancing waits at most six times
+   * `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
@@ -37,18 +37,18 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition, or undefined if `run` would reject or have to wait.
-   * No I/O. Returns the same object until this process loses the partition.
+   * The lease of the id's partition. Undefined if `run` would reject or wait. No I/O. Returns the same object until
+   * this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
-   * Runs `work`, one call per id at a time. Rejects with `NotOwnerError` if this process does not own the id's
-   * partition, and with `LeaseLostError` if the lease is lost during `work`.
+   * Runs `work`. Calls with the same id run one at a time. Rejects with `NotOwnerError` if this process does not own
+   * the id's partition, and with `LeaseLostError` if the lease is lost during `work`.
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. `run` accepts calls until the next owners are ready, for at most
-   * two seconds. Rejects with `DrainTimeoutError` after `drainMs`.
+   * Hands all partitions over to other processes. While the next owners get ready, `run` accepts calls for up to two
+   * seconds. Rejects with `DrainTimeoutError` after `drainMs`.
    */
   stop(): Promise<void>
   /** The same as `stop`, for `await using`. */

@@ -12,8 +12,8 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * Restarts a run that crashed or was aborted. A run gets three attempts, not counting those interrupted by `stop` or
-   * `close`. Default false.
+   * Restarts a run that crashed or was aborted. A run gets three attempts. Attempts interrupted by `stop` or `close` do
+   * not count. Default false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
@@ -32,8 +32,8 @@ export interface ScheduledRun extends Lease {
  */
 export interface CurrentRun extends ScheduledRun {
   /**
-   * Marks the run as finished, even if its signal has aborted. The mark is stored in the background. Once it is stored,
-   * a crash does not repeat the run.
+   * Marks the run as finished, even if its signal has aborted. This is saved in the background. Once it is saved, a
+   * crash cannot repeat the run.
    */
   markDone(): void
 }
