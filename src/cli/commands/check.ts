@@ -6,7 +6,7 @@ import { parseDuration } from '../duration.js'
 import { EXIT } from '../exit.js'
 import { exactDuration, jsonText } from '../text.js'
 import { asCliError, type StoreOptions, withOpenStore, withStore } from './options.js'
-import { problemsTable, readerOf } from './problems.js'
+import { nextSteps, problemsTable, readerOf } from './problems.js'
 
 const HELP = `
 Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
@@ -30,7 +30,7 @@ export function addCheck(program: Command): void {
       return factsOfFailure(asCliError(error).message, Date.now())
     })
     const problems = problemsOf(facts)
-    const text = problems.length === 0 ? 'no problems\n' : problemsTable(problems)
+    const text = problems.length === 0 ? 'no problems\n' : `${problemsTable(problems)}\n${nextSteps(problems)}`
     process.stdout.write(options.json ? jsonText({ problems }) : text)
     if (problems.length > 0) process.exitCode = EXIT.nothing
   })

@@ -1,7 +1,7 @@
 // Reads and formats problems for `check`, `ls` and `show`.
 import { Context } from '../../client/context.js'
 import type { LeaseStore } from '../../index.js'
-import type { Problem } from '../../tasks/health/problems.js'
+import type { Problem, ProblemName } from '../../tasks/health/problems.js'
 import { FactsReader } from '../../tasks/health/reader.js'
 import { printable, shownName, table } from '../text.js'
 
@@ -13,3 +13,19 @@ export const problemsTable = (problems: readonly Problem[]): string =>
     ['PROBLEM', 'KEY', 'DETAIL'],
     problems.map(({ name, key, detail }) => [name, shownName(key) || '-', printable(detail)]),
   )
+
+const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
+  'Store down': 'check the server and the credentials with holdfast doctor',
+  'No leader': 'start a process that runs the election; holdfast show KEY lists its last terms',
+  'No owner': 'fix the error, or start a process that runs the partitions',
+  'Key stuck': "check the holder's log; holdfast revoke KEY asks it to stop",
+  'Run failed': 'fix the error that holdfast show KEY prints, then rerun the job with holdfast run-now KEY',
+  'Run missed': 'start a worker, or abort a hung run with holdfast revoke KEY',
+  'Pause ignored': 'stop or upgrade that process, then resume the schedule and pause it again',
+  'Leader keeps changing': 'holdfast show KEY says why each term ended',
+  'Renewals late': "check the holder's event loop delay and the store's response time",
+}
+
+/** One line of advice for each kind of problem. */
+export const nextSteps = (problems: readonly Problem[]): string =>
+  [...new Set(problems.map(({ name }) => name))].map((name) => `${name}: ${NEXT_STEPS[name]}\n`).join('')

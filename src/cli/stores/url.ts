@@ -148,8 +148,8 @@ export function readQuery(
     const name = decoded(equals < 0 ? part : part.slice(0, equals), `the query of the ${scheme}: URL`)
     if (!parameters.includes(name)) {
       if (foreign !== undefined && skipParameter(name, scheme, foreign)) continue
-      const known = parameters.length === 0 ? 'it takes no parameters' : `it takes ${parameters.join(', ')}`
-      throw usageError(`a ${scheme}: URL has no parameter ${quote(name)}; ${known}`)
+      if (parameters.length === 0) throw usageError(`a ${scheme}: URL takes no parameters: remove ${quote(name)}`)
+      throw usageError(`a ${scheme}: URL has no parameter ${quote(name)}; it takes ${parameters.join(', ')}`)
     }
     if (equals < 0) throw parameterError(scheme, name, `has no value: write ${name}=…`)
     if (name in query) throw parameterError(scheme, name, 'is given twice: remove one')

@@ -15,6 +15,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   const check = await at.holdfast('check', '--json')
   const problem = { name: 'Run failed', key: 'job', detail: expect.stringContaining('COMMAND exited with 3') }
   expect([check.code, JSON.parse(check.stdout).problems[0]]).toEqual([1, problem])
+  expect((await at.holdfast('check')).stdout).toMatch(/\n\nRun failed: fix .* holdfast run-now KEY\n/)
   expect((await at.holdfast('ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
 
   expect(await at.holdfast('pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
