@@ -1,5 +1,6 @@
 // `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees.
 import type { Command } from 'commander'
+import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'
 import type { Finding, Level } from '../doctor/finding.js'
 import { EXIT } from '../exit.js'
@@ -61,7 +62,16 @@ function asText(store: string, findings: readonly Finding[]): string {
   const counts = LEVELS.map(
     (level) => `${countOf(findings, level)} ${level}${countOf(findings, level) === 1 ? '' : 's'}`,
   )
-  return `${store}\n\n${table(heading, rows)}\n${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
+  return `${store}\n\n${table(heading, rows)}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
+}
+
+/** Names the guarantees that the column TOUCHES cites. */
+function legend(findings: readonly Finding[]): string {
+  const cited = new Set(findings.flatMap(({ touches }) => touches))
+  const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })
+    .filter(([id]) => cited.has(id))
+    .map(([id, name]) => `${id} = ${name}`)
+  return names.length === 0 ? '' : `${names.join(', ')}\n\n`
 }
 
 /** The order in which advice is printed. */

@@ -1,20 +1,10 @@
 // Runs the conformance cases, with or without a test runner.
-import type { ConformanceCase, ConformanceNeed, Guarantee } from './case.js'
+import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
+import type { ConformanceCase, ConformanceNeed } from './case.js'
 import { conformance } from './cases.js'
 import { check } from './check.js'
 import type { ConformanceFactory, ConformanceTarget } from './target.js'
 import { ConformanceWorld } from './world.js'
-
-const GUARANTEE_NAMES: Record<Guarantee, string> = {
-  G1: 'mutual exclusion',
-  G2: 'increasing tokens',
-  G3: 'safe retries',
-  G4: 'final expiry',
-  G6: 'no orphaned leases',
-  G8: 'polling fallback',
-  G11: 'exact keys',
-  G13: 'distinct outcomes',
-}
 
 /** The two functions that the suite needs from a test runner, such as `node:test`, vitest, Jest or Mocha. */
 export interface ConformanceRunner {

@@ -375,7 +375,7 @@ describe('a quorum', () => {
       const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
       expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
       const { code, stdout } = await at.holdfast('doctor')
-      expect(stdout).toMatch(/warning +- +nodes +3, 2 of them answer; 1 may fail/)
+      expect(stdout).toMatch(/warning +- +nodes +3, 2 of them responding; 1 may fail/)
       expect(stdout).toMatch(/warning +node 1 +node +cannot reach/)
       expect(stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
       expect(code).toBe(0)
@@ -385,7 +385,8 @@ describe('a quorum', () => {
       expect(down.stderr).toMatch(/no majority \(2\) of its 3 nodes can be reached: node 1: .*; node 2: /)
       const none = await at.holdfast('doctor')
       expect(none.code).toBe(78)
-      expect(none.stdout).toMatch(/problem: nodes: no lease is granted or renewed until a majority \(2\) answers/)
+      expect(none.stdout).toMatch(/problem: nodes: no lease is granted or renewed until a majority \(2\) responds/)
+      expect(none.stdout).toMatch(/^G1 = mutual exclusion, .*A3 = durable store/m)
     } finally {
       await Promise.all(others.map((one) => one.stop()))
     }
@@ -399,6 +400,6 @@ describe('a quorum', () => {
     const { code, stdout } = await at.holdfast('doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)
-    expect(stdout).toMatch(/warning +- +nodes +2, 2 of them answer; none may fail/)
+    expect(stdout).toMatch(/warning +- +nodes +2, 2 of them responding; none may fail/)
   })
 })

@@ -69,7 +69,7 @@ function sizeFinding(reports: readonly NodeReport[]): Finding {
   const reached = reports.filter((report) => report.reached).length
   return finding(
     'nodes',
-    `${count}, ${reached} of them answer; ${count - majority || 'none'} may fail`,
+    `${count}, ${reached} of them responding; ${count - majority || 'none'} may fail`,
     ['G13', 'holdSurvives'],
     reached < majority &&
       problem(`no lease is granted or renewed until a majority (${majority}) responds: restart the failed nodes`),
