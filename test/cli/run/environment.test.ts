@@ -33,7 +33,7 @@ it('without the right to write in the home directory it asks for a store', async
   const locked = await asReader(at, { PATH: at.env.PATH, HOME: at.folder }, 'run', 'k', '--', 'true')
   expect(locked).toMatchObject({
     code: 69,
-    stderr: expect.stringMatching(/^holdfast: cannot create .*\(EACCES\): name/),
+    stderr: expect.stringMatching(/^holdfast: cannot create .*\(EACCES\): choose a store/),
   })
 })
 

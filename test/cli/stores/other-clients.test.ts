@@ -80,7 +80,7 @@ describe('node-redis', () => {
     for (const { code, stderr } of await Promise.all(urls.map((url) => project('redis', url).holdfast('ls')))) {
       expect({ code, stderr }).toEqual({
         code: 69,
-        stderr: expect.stringMatching(/^holdfast: cannot reach .*: check .*\n$/),
+        stderr: expect.stringMatching(/^holdfast: cannot reach .*; check .*\n$/),
       })
     }
     const others = [await RedisServer.start(), await RedisServer.start()]

@@ -215,7 +215,7 @@ const faults: Case[] = [
       const fill = async () => {
         for (let index = 0; index < 400; index++) await store.acquire(request(`key-${index}-${'x'.repeat(200)}`, 'a'))
       }
-      await assert.rejects(fill(), notApplied(/no space is left for .*leases\.db: free some/))
+      await assert.rejects(fill(), notApplied(/no space is left for .*leases\.db, so nothing was written: free some/))
       await assert.rejects(fill(), notApplied(/no space is left/))
       pages = 100_000
       await fill()
