@@ -1,7 +1,7 @@
 // Faults of server, sessions, network and pool, with real servers: lost replies, crashes, terminated sessions, rows
 // that other transactions have locked, exhausted pools. Negative controls show how simpler locks fail.
 import { type AddressInfo, connect, createServer } from 'node:net'
-import { describe, expect, it } from 'vitest'
+import { beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
@@ -314,6 +314,8 @@ describe('terminated sessions', () => {
 
 describe('rows that another transaction has locked', () => {
   const bench = Bench.here()
+  // A store that loses the race to install pauses for a second, which the lenient clock would stretch to eleven.
+  beforeAll(() => bench.store().install())
 
   /** Opens a transaction that keeps the row of a key locked. */
   async function lockRow(key: string, text = 'select from holdfast_lease where key = $1 for update') {
