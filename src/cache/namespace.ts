@@ -48,8 +48,8 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
   // This method is not async, so that a hit in memory allocates no promise.
   get(key: Key, load?: Load<Key, Value> | GetOptions, options?: GetOptions): Promise<Value> {
-    if (options !== undefined) return untilAborted(options, () => this.get(key, load))
-    if (isOptions(load)) return untilAborted(load, () => this.get(key))
+    if (options !== undefined) return this.#getUntilAborted(key, load, options)
+    if (isOptions(load)) return this.#getUntilAborted(key, undefined, load)
     try {
       this.#context.checkOpen()
       const { transactions, freshness } = this.#context
@@ -163,6 +163,11 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
       peek: (targets) => (this.#owned ?? this.#reader).peek(targets),
       invalidate: (key) => this.#context.invalidator.send(this.#changesOf([key])),
     })
+  }
+
+  /** A closure inside `get` would cost every call an allocation, which shows in the speed of hits in memory. */
+  #getUntilAborted(key: Key, load: Load<Key, Value> | GetOptions | undefined, options: GetOptions): Promise<Value> {
+    return untilAborted(options, () => this.get(key, load))
   }
 
   async #update<Result>(
