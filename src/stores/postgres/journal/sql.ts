@@ -93,22 +93,24 @@ export function backlogSql(table: string, owner: string): string {
  * read and sort the whole journal.
  *
  * A name is skipped if the entry that has to be saved next is foreign. That is its oldest entry, or with `coalesce` its
- * newest. Without `coalesce`, a name's entries are taken up to the first foreign one. The lookup of the oldest
- * entry can pass many deleted rows, so it runs only if the batch would otherwise have a foreign entry.
+ * newest. Without `coalesce`, a name's entries are taken up to the first foreign one. The lookup of that entry
+ * can pass many rows, so it runs for every candidate only if the batch would otherwise have a name to skip.
  */
 export function takeSql(table: string, owner: string, limit: number, coalesce: boolean): string {
   const ofSameNames = `(select distinct name as wanted from oldest) names, ${entriesOfWanted(table, owner)}`
   const beforeForeign = `(select address, bool_and(readable) over (partition by name order by id) as is_next from oldest) runs
     where is_next`
   const wanted = `namespace = $1 and name <> all(${linesOf('$3')}) and ${belongsTo(owner)}`
-  const isPlain = `(select bool_and(${IS_READABLE})
-      from (select entry from ${table} where ${wanted} order by id limit (select ${limit})) batch)`
   const nextIsReadable = `(select ${IS_READABLE} from ${table}
       where hashtextextended(name, 0) = hashtextextended(candidate.name, 0) and name = candidate.name
         and ${belongsTo(owner)} order by id ${coalesce ? 'desc' : ''} limit 1)`
+  const batch = `(select name, entry from ${table} where ${wanted} order by id limit (select ${limit})) batch`
+  const skipsNone = coalesce
+    ? `(select bool_and(${nextIsReadable}) from (select distinct name from ${batch}) candidate)`
+    : `(select bool_and(${IS_READABLE}) from ${batch})`
   return `with oldest as (
     select ctid as address, id, name, ${IS_READABLE} as readable from ${table} candidate
-    where ${wanted} and case when ${coalesce ? 'false' : isPlain} then true else ${nextIsReadable} end
+    where ${wanted} and case when ${skipsNone} then true else ${nextIsReadable} end
     order by id limit (select ${limit})
   ), taken as (
     delete from ${table} where ctid = any(array(select address from ${coalesce ? ofSameNames : beforeForeign})) returning *
