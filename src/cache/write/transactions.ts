@@ -164,8 +164,11 @@ export class Transactions {
 
   #scope(): Scope | undefined {
     const explicit = this.#openScopes === 0 ? undefined : nearestOpen(this.#current.get())
-    const transaction: unknown = this.#context.ambientTransactions?.current()
-    if (!transaction) return explicit
+    const transaction = this.#context.ambientTransactions?.current()
+    return transaction ? this.#scopeIn(transaction, explicit) : explicit
+  }
+
+  #scopeIn(transaction: object, explicit: Scope | undefined): Scope | undefined {
     if (Object(transaction) !== transaction || transaction instanceof Promise) {
       const expected = 'must be the open transaction object or undefined, not a promise'
       throw new InvalidArgumentError('the result of ambientTransactions.current', transaction, expected)
