@@ -202,8 +202,8 @@ describe('postgres records', () => {
     }
     await pass(20)
     // A first pass that finds little doubles the interval of 500 calls.
-    const used = Array.from({ length: 1_000 }, (_, i) => records.begin(asks({ key: `new-${i}` })))
-    await Promise.all(used)
+    // A pass samples pages. Concurrent inserts would add so many that it could miss the page with the old records.
+    for (let i = 0; i < 500; i++) await records.begin(asks({ key: 'new-0' }))
     const left = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
     await waitUntil('the pruning', async () => {
       await records.begin(asks({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
