@@ -240,6 +240,5 @@ export const mayHaveBeenApplied = (error: unknown): boolean => error instanceof 
 function asHoldfastError(what: string, thrown: unknown): HoldfastError {
   if (thrown instanceof HoldfastError) return thrown
   const text = thrown instanceof Error ? thrown.message : String(thrown)
-  const message = `the store failed during ${what}: ${text}. Check the store's server and client`
-  return new StoreError(message, { outcome: 'unknown', cause: thrown })
+  return new StoreError(`the store failed during ${what}: ${text}`, { outcome: 'unknown', cause: thrown })
 }
