@@ -56,8 +56,8 @@ export interface SlicedLock<Found extends Blocker = Blocker> {
   end(blocker: Found): Promise<'ended' | 'changed' | 'denied'>
 }
 
-/** How long the transaction of an earlier holder must have been idle before a waiter ends it. */
-export const IDLE_LIMIT_MS = 30_000
+/** Tests pass a shorter idle limit under this key of a fence's options. No entry of the package exports it. */
+export const IDLE_LIMIT = Symbol('idle limit in ms')
 const REPORT_EVERY_MS = 5_000
 /** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
 const SHORT_SLICE_MS = 2_000
@@ -82,12 +82,16 @@ interface Findings {
 }
 
 export class FenceWaits {
+  /** How long the transaction of an earlier holder must have been idle before a waiter ends it. */
+  readonly idleLimitMs: number
   readonly #events: Events<FenceEvent>
   readonly #clock: Clock
   readonly #advice: string | undefined
 
   /** `advice` replaces that for SQL databases in all reports. */
-  constructor({ onEvent, keepWarnings }: FenceEventOptions = {}, clock: Clock = systemClock, advice?: string) {
+  constructor(options: FenceEventOptions & { [IDLE_LIMIT]?: number } = {}, clock = systemClock, advice?: string) {
+    const { onEvent, keepWarnings } = options
+    this.idleLimitMs = options[IDLE_LIMIT] ?? 30_000
     if (onEvent !== undefined) checkFunction('onEvent', onEvent)
     this.#events = new Events(onEvent, clock, keepWarnings)
     this.#clock = clock
@@ -128,6 +132,7 @@ export class FenceWaits {
   ): Promise<void> {
     const sinceMs = this.#clock.monoMs()
     const waitedMs = () => this.#clock.monoMs() - sinceMs
+    const isOverdue = ({ idleMs = 0 }: Blocker): boolean => idleMs >= this.idleLimitMs
     let reported: BlockReason | undefined
     // Even with a short limit, the waiter inspects its blockers once. So a caller that retries gets in eventually.
     if (await lock.take(Math.min(SHORT_SLICE_MS, lock.limitMs / 2), false)) return
@@ -149,7 +154,7 @@ export class FenceWaits {
         reported = findings.because
         report()
       }
-      const [sliceMs, leftMs] = [nextSliceMs(blockers), Math.max(1, lock.limitMs - waitedMs())]
+      const [sliceMs, leftMs] = [nextSliceMs(blockers, this.idleLimitMs), Math.max(1, lock.limitMs - waitedMs())]
       if (await lock.take(Math.min(sliceMs, leftMs), leftMs <= sliceMs)) return
     }
   }
@@ -182,8 +187,6 @@ export class FenceWaits {
   }
 }
 
-const isOverdue = ({ idleMs = 0 }: Blocker): boolean => idleMs >= IDLE_LIMIT_MS
-
 function reasonOf(blockers: readonly Blocker[]): BlockReason {
   const has = (token: Blocker['token']) => blockers.some((blocker) => blocker.token === token)
   if (blockers.some(({ token, idleMs }) => token === 'lower' && idleMs === undefined)) return 'not-permitted'
@@ -197,9 +200,9 @@ function reasonOf(blockers: readonly Blocker[]): BlockReason {
  * blocker can be overdue. Other waiters use short slices: if their process freezes, they must leave the queue before
  * its first transaction is ended. Otherwise each of them would get the lock, and block it for another 30 seconds.
  */
-function nextSliceMs(blockers: readonly Blocker[]): number {
+function nextSliceMs(blockers: readonly Blocker[], idleLimitMs: number): number {
   const earlier = blockers.filter(({ token }) => token === 'lower' || token === 'unknown')
   if (earlier.length === 0) return SHORT_SLICE_MS
-  const dueInMs = earlier.map(({ idleMs = 0 }) => (idleMs < IDLE_LIMIT_MS ? IDLE_LIMIT_MS - idleMs : REPORT_EVERY_MS))
+  const dueInMs = earlier.map(({ idleMs = 0 }) => (idleMs < idleLimitMs ? idleLimitMs - idleMs : REPORT_EVERY_MS))
   return Math.min(LONG_SLICE_MS, Math.max(250, Math.min(...dueInMs)))
 }

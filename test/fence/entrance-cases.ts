@@ -1,7 +1,7 @@
 // One table of tests for every way into a fence: `fence.transaction`, and `admit` with each driver and ORM. Guarantee G7.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../src/core/errors.js'
-import type { FenceEvent } from '../../src/fence/waits.js'
+import { type FenceEvent, IDLE_LIMIT } from '../../src/fence/waits.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 
@@ -41,11 +41,16 @@ export interface Engine {
   readonly limits: readonly (readonly [sql: string, message: RegExp])[]
   /** A query for the limit of lock waits. */
   readonly limit: string
+  /** Set if only the server ends a frozen `fence.transaction`. Returns a statement that shortens its idle limit. */
+  serverIdleLimit?(ms: number): string
 }
 
 /** As big as the tokens of real stores. The next token differs in several digits. */
 const TOKEN = 2 ** 50 - 1
-const IDLE_MS = 30_000
+/** The idle limit of the cases about idle transactions. The others keep the real limit. */
+const IDLE_MS = 2_000
+/** Before a report of such a long wait, the waiter has had time to find its blockers overdue. */
+const OVERDUE_MS = IDLE_MS + 3_000
 const SLOW_MS = 150_000
 
 let names = 0
@@ -57,10 +62,11 @@ function signal<T = void>() {
 }
 
 /** A new key, with a fence whose events are collected. */
-function scene(engine: Engine, client: Client, concurrent = false) {
+function scene(engine: Engine, client: Client, { concurrent = false, idleMs = undefined as number | undefined } = {}) {
   const key = `entrance ${++names} '?$1 "ü\\`
   const events: FenceEvent[] = []
-  const fence = engine.fence({ concurrent, onEvent: (event) => events.push(event) })
+  const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: idleMs }
+  const fence = engine.fence(options)
   const grant = (n: number): Grant => ({ key, token: TOKEN + n, claim: `claim ${n}`, holder: 'a test' })
   const row = (
     (id) => (name: string) =>
@@ -73,10 +79,12 @@ function scene(engine: Engine, client: Client, concurrent = false) {
           work(tx, (id) => engine.ask(tx, `insert into notes (id) values ('${id}')`)),
         )
   /** Opens a transaction that stays idle until `resume`, and then writes the row `late`. */
-  async function stall(open: (work: Work) => Promise<unknown>) {
+  async function stall(open: (work: Work) => Promise<unknown>, lastStatement?: string) {
     const [inside, resumed, tried] = [signal<number>(), signal(), signal()]
     const outcome = open(async (tx, write) => {
-      inside.send(Number(await engine.ask(tx, engine.connectionId)))
+      const id = Number(await engine.ask(tx, engine.connectionId))
+      if (lastStatement !== undefined) await engine.ask(tx, lastStatement)
+      inside.send(id)
       await resumed
       await (async () => write(row('late')))().finally(tried.send)
     })
@@ -122,7 +130,7 @@ export function entranceCases(
     const isAdmit = !name.startsWith('fence.transaction')
 
     it(`${name}: a late write does not land after the old holder's connection was closed`, async () => {
-      const { fenced, stall, row } = scene(engine, client(), true)
+      const { fenced, stall, row } = scene(engine, client(), { concurrent: true })
       const old = await stall((work) => fenced(1, work))
       await engine.kill(old.connection)
       // The pool replaces the closed connection.
@@ -132,7 +140,7 @@ export function entranceCases(
     })
 
     it(`${name}: with concurrent, a holder's transactions overlap once the first has committed`, async () => {
-      const { fenced } = scene(engine, client(), true)
+      const { fenced } = scene(engine, client(), { concurrent: true })
       const all = signal()
       let open = 0
       // The first to get in raises the token and commits. The other three then meet.
@@ -145,20 +153,18 @@ export function entranceCases(
     })
 
     slow.push([
-      `${name}: a frozen holder is ended after 30 s, the wait is reported, and its late write does not land`,
+      `${name}: a frozen holder is ended after the idle limit, and its late write does not land`,
       async () => {
-        const { fenced, stall, row, events } = scene(engine, client())
+        const { fenced, stall, row, events } = scene(engine, client(), { idleMs: IDLE_MS })
+        const byServer = isAdmit ? undefined : engine.serverIdleLimit?.(IDLE_MS)
         const sinceMs = performance.now()
-        const old = await stall((work) => fenced(1, work))
+        const old = await stall((work) => fenced(1, work), byServer)
         await fenced(2, async (_tx, write) => write(row('next')))
         expect(performance.now() - sinceMs).toBeGreaterThanOrEqual(IDLE_MS)
         expect(await old.resume()).toBe('rejected, not written')
         expect(await engine.has(row('next'))).toBe(true)
-        expect(events).toContainEqual(
-          expect.objectContaining({ because: 'earlier-holder', connections: [old.connection] }),
-        )
         const ended = expect.objectContaining({ type: 'transaction-ended', connection: old.connection })
-        if (isAdmit) expect(events).toContainEqual(ended)
+        if (byServer === undefined) expect(events).toContainEqual(ended)
       },
     ])
     if (!isAdmit) continue
@@ -166,11 +172,11 @@ export function entranceCases(
     slow.push([
       `${name}: a holder's transactions take turns, an idle one is not ended, and the report names concurrent`,
       async () => {
-        const { fenced, stall, reported } = scene(engine, client())
+        const { fenced, stall, reported } = scene(engine, client(), { idleMs: IDLE_MS })
         await fenced(1)
         const first = await stall((work) => fenced(1, work))
         const second = fenced(1)
-        expect(await reported('own-transaction', IDLE_MS + 3_000)).toMatchObject({
+        expect(await reported('own-transaction', OVERDUE_MS)).toMatchObject({
           connections: [first.connection],
           advice: expect.stringContaining('concurrent: true'),
         })
@@ -204,7 +210,7 @@ export function entranceCases(
   })
 
   it("with concurrent, a holder's transactions get in after its first one has rolled back", async () => {
-    const { fenced } = scene(engine, driver(), true)
+    const { fenced } = scene(engine, driver(), { concurrent: true })
     await fenced(1)
     await expect(fenced(2, () => Promise.reject(new Error('mine')))).rejects.toThrow('mine')
     await Promise.all([1, 2, 3, 4].map(() => fenced(2)))
@@ -212,10 +218,21 @@ export function entranceCases(
 
   slow.push(
     [
+      "the wait for an earlier holder's transaction is reported with its connection",
+      async () => {
+        const { fenced, stall, reported } = scene(engine, driver(), { idleMs: SLOW_MS })
+        const old = await stall((work) => fenced(1, work))
+        const next = fenced(2)
+        expect(await reported('earlier-holder')).toMatchObject({ connections: [old.connection] })
+        expect(await old.resume()).toBe('fulfilled, written')
+        await next
+      },
+    ],
+    [
       'a transaction of Holdfast 0.3.0 is reported and not ended, nor is a connection that has left the fence',
       async () => {
         const [client, reused] = [driver(), driver({ max: 1 })]
-        const { fenced, stall, grant, reported, events } = scene(engine, client)
+        const { fenced, stall, grant, reported, events } = scene(engine, client, { idleMs: IDLE_MS })
         await fenced(0, undefined, reused)
         const elsewhere = scene(engine, reused)
         const unrelated = await elsewhere.stall((work) => elsewhere.fenced(0, work))
@@ -223,7 +240,7 @@ export function entranceCases(
           client.transaction((tx, write) => engine.admitAsBefore(tx, grant(1)).then(() => work(tx, write))),
         )
         const next = fenced(2)
-        expect(await reported('other-transaction', IDLE_MS + 3_000)).toMatchObject({
+        expect(await reported('other-transaction', OVERDUE_MS)).toMatchObject({
           connections: expect.arrayContaining([old.connection]),
         })
         // The waiter delays no other resource.
@@ -256,11 +273,11 @@ export function entranceCases(
     [
       'a stale holder does not end the idle first transaction of its successor',
       async () => {
-        const { fenced, stall, reported } = scene(engine, driver())
+        const { fenced, stall, reported } = scene(engine, driver(), { idleMs: IDLE_MS })
         await fenced(1)
         const next = await stall((work) => fenced(3, work))
         const stale = fenced(2).catch((error: unknown) => error)
-        await reported('other-transaction', IDLE_MS + 3_000)
+        await reported('other-transaction', OVERDUE_MS)
         expect(await next.resume()).toBe('fulfilled, written')
         expect(await stale).toBeInstanceOf(StaleTokenError)
       },
@@ -268,24 +285,33 @@ export function entranceCases(
     [
       "an old holder's transaction that keeps working is not ended, and the next holder reads its writes",
       async () => {
-        const { fenced, row, events } = scene(engine, driver(), true)
+        const { fenced, row, events } = scene(engine, driver(), { concurrent: true, idleMs: IDLE_MS })
         let next: Promise<unknown> | undefined
         await fenced(1)
-        await fenced(1, async (tx, write) => {
+        const sentMs = [performance.now()]
+        const working = fenced(1, async (tx, write) => {
           next = fenced(2, (later) => engine.ask(later, `select id from notes where id = '${row('last')}'`))
-          while (!events.some((event) => 'blockedMs' in event && event.blockedMs > IDLE_MS + 3_000)) {
-            await Promise.race([pass(1_000), next])
+          const isOverdue = async () => {
+            sentMs.push(performance.now())
             await engine.ask(tx, 'select 1')
+            return events.some((event) => 'blockedMs' in event && event.blockedMs >= OVERDUE_MS)
           }
+          await waitUntil('a long wait', isOverdue, SLOW_MS)
           await write(row('last'))
         })
-        expect(await next).toBe(row('last'))
+        // On a machine that pauses this test for as long as the idle limit, the waiter is right to end it.
+        const hasPaused = () => sentMs.some((ms, i) => (sentMs[i + 2] ?? performance.now()) - ms >= IDLE_MS)
+        const last = await working.then(
+          () => row('last'),
+          (error: unknown) => (hasPaused() ? undefined : Promise.reject(error)),
+        )
+        expect(await next).toBe(last)
       },
     ],
     [
       'a user without special privileges ends its own frozen transactions, also several with a shared lock',
       async () => {
-        const { fenced, stall } = scene(engine, driver({ user: 'first' }), true)
+        const { fenced, stall } = scene(engine, driver({ user: 'first' }), { concurrent: true, idleMs: IDLE_MS })
         await fenced(1)
         const old = [await stall((work) => fenced(1, work)), await stall((work) => fenced(1, work))]
         await fenced(2)
@@ -295,10 +321,10 @@ export function entranceCases(
     [
       'the transaction of another database user is reported with its connection, and not ended',
       async () => {
-        const { fenced, stall, reported } = scene(engine, driver({ user: 'first' }))
+        const { fenced, stall, reported } = scene(engine, driver({ user: 'first' }), { idleMs: IDLE_MS })
         const old = await stall((work) => fenced(1, work))
         const next = fenced(2, undefined, driver({ user: 'second' }))
-        expect(await reported('not-permitted', IDLE_MS + 3_000)).toMatchObject({ connections: [old.connection] })
+        expect(await reported('not-permitted', OVERDUE_MS)).toMatchObject({ connections: [old.connection] })
         expect(await old.resume()).toBe('fulfilled, written')
         await next
       },
@@ -306,7 +332,7 @@ export function entranceCases(
     [
       "with concurrent, a new holder gets in while the old holder's long transactions keep overlapping",
       async () => {
-        const { fenced } = scene(engine, driver(), true)
+        const { fenced } = scene(engine, driver(), { concurrent: true })
         await fenced(1)
         const stream = async (): Promise<unknown> => {
           while (true) await fenced(1, () => pass(5_000))
@@ -325,20 +351,21 @@ export function entranceCases(
       `after "${sql}", the wait fails as without Holdfast, and a caller that retries ends a frozen holder`,
       async () => {
         const client = driver()
-        const { fence, fenced, stall, grant } = scene(engine, client)
+        const { fenced, stall, grant } = scene(engine, client)
         const old = await stall((work) => fenced(1, work))
-        const attempt = () =>
+        const attempt = ({ fence }: { fence: Fence }) =>
           client.transaction(async (tx) => {
             await engine.ask(tx, sql)
             const before = await engine.ask(tx, engine.limit)
             await fence.admit(tx, grant(2))
             return before === (await engine.ask(tx, engine.limit)) ? 'admitted' : 'the limit has changed'
           })
-        const outcomes: unknown[] = []
-        do outcomes.push(await attempt().catch((error: Error) => error.message))
-        while (message.test(String(outcomes.at(-1))))
-        expect(outcomes.at(-1)).toBe('admitted')
-        expect(outcomes.length).toBeGreaterThan(1)
+        await expect(attempt(scene(engine, client, { idleMs: SLOW_MS }))).rejects.toThrow(message)
+        const retrying = scene(engine, client, { idleMs: IDLE_MS })
+        let outcome: unknown
+        do outcome = await attempt(retrying).catch((error: Error) => error.message)
+        while (message.test(String(outcome)))
+        expect(outcome).toBe('admitted')
         expect(await old.resume()).toBe('rejected, not written')
       },
     ]),

@@ -2,7 +2,7 @@
 // lock on the resource's row.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
-import { type Blocker, type FenceWaits, IDLE_LIMIT_MS } from '../../../fence/waits.js'
+import type { Blocker, FenceWaits } from '../../../fence/waits.js'
 import { errnoOf } from '../driver/failure.js'
 import { Marks } from './marks.js'
 import { type RaisedToken, raisedTokenOf } from './raised-tokens.js'
@@ -23,8 +23,8 @@ interface Found extends Blocker {
 
 /** Another user's connections are hidden. A waiter looks for their marks under so many ids on each side of its own. */
 const NEARBY_IDS = 1_000
-/** For so long after an admission, a waiter with the same token assumes that it waits for that transaction. */
-const OWN_TURN_MS = 25_000
+/** For this part of the idle limit after an admission, a waiter with its token assumes that it waits for it. */
+const OWN_TURN = 5 / 6
 const MEASURE_EVERY_MS = 3_000
 
 const isTimeout = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
@@ -68,7 +68,7 @@ export class FenceChecks {
 
     // A waiter that measures idle times must look often. Later it prefers to keep its place in the server's queue.
     const sinceMs = systemClock.monoMs()
-    const isMeasuring = () => !session.showsIdleTime && systemClock.monoMs() - sinceMs < IDLE_LIMIT_MS
+    const isMeasuring = () => !session.showsIdleTime && systemClock.monoMs() - sinceMs < this.#waits.idleLimitMs
     const take = async (waitMs: number, isLast: boolean): Promise<boolean> => {
       if (mustYield && !isLast) return sleep(systemClock, waitMs).then(() => false)
       return isMeasuring() && waitMs > MEASURE_EVERY_MS
@@ -94,7 +94,7 @@ export class FenceChecks {
       const latest = this.#latest.get(raised)
       if (
         latest &&
-        systemClock.monoMs() - latest.atMs < OWN_TURN_MS &&
+        systemClock.monoMs() - latest.atMs < OWN_TURN * this.#waits.idleLimitMs &&
         (lock === 'exclusive' || !needsMarks) &&
         !mustYield
       ) {

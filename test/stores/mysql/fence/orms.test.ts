@@ -136,6 +136,7 @@ describe('every entrance', () => {
     },
     limits: [['SET innodb_lock_wait_timeout = 3', /Lock wait timeout exceeded/]],
     limit: 'SELECT @@innodb_lock_wait_timeout',
+    serverIdleLimit: (ms) => `SET SESSION wait_timeout = ${ms / 1000}`,
   }
 
   const close = entranceCases(engine, {

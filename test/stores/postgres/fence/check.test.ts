@@ -5,6 +5,7 @@ import { drizzle } from 'drizzle-orm/postgres-js'
 import type pg from 'pg'
 import postgres from 'postgres'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
@@ -153,7 +154,7 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
   for (const tx of [first, second]) await tx.query('rollback')
 })
 
-it('a holder that froze between the messages of one statement is ended too', { timeout: 150_000 }, async () => {
+it('a holder that froze between the messages of one statement is ended too', async () => {
   const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
   await old.query('begin')
   await fence.admit(old, grantOf(key, 'a', 1))
@@ -162,6 +163,22 @@ it('a holder that froze between the messages of one statement is ended too', { t
     submit: (connection) => connection.parse({ name: '', text: 'select 1', types: [] }, true),
     handleError() {},
   } as pg.Submittable)
-  await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), grantOf(key, 'b', 2))
+  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 500 }
+  await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
+
+it.runIf(process.env.HOLDFAST_SOAK === '1')(
+  'with the real idle limit, a frozen holder is ended after 30 s',
+  { timeout: 150_000 },
+  async () => {
+    const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
+    const sinceMs = performance.now()
+    await old.query('begin')
+    await fence.admit(old, grantOf(key, 'a', 1))
+    await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), grantOf(key, 'b', 2))
+    expect(performance.now() - sinceMs).toBeGreaterThanOrEqual(30_000)
+    expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
+    await expect(old.query('commit')).rejects.toThrow()
+  },
+)
