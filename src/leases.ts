@@ -46,9 +46,10 @@ export interface LeaseClient extends LockClient {
 export interface OperatorClient extends LeaseClient {
   /**
    * Requests one extra run of a schedule, also during a pause. A process starts it within 30 seconds, or after the run
-   * in progress. Returns false if a request is already waiting.
+   * in progress. With `retry`, it repeats the latest run that has not succeeded, with that run's `scheduledFor`.
+   * Returns false if a request is already waiting, or if there is nothing to retry.
    */
-  runNow(name: string): Promise<boolean>
+  runNow(name: string, options?: { retry?: boolean | undefined }): Promise<boolean>
   /** Keeps all processes from starting the scheduled runs until `resume`. A run in progress goes on. */
   pause(name: string): Promise<boolean>
   /** Ends a pause. The times that passed during the pause are not made up for. */
@@ -95,7 +96,7 @@ class ClientWithTasks extends Client implements OperatorClient {
       inspect: (key) => this.#inspectForTask(key),
     }
     this.#schedules = new Schedules(this.#host)
-    this.#operator = new Operator(this.#host)
+    this.#operator = new Operator(this.#host, this.#schedules)
     const ownFacts = new OwnFacts(this.#host)
     this.#host.context.taskHealth = () => ownFacts.readings()
   }
@@ -112,8 +113,8 @@ class ClientWithTasks extends Client implements OperatorClient {
     return new LocalPartitions(groupOf(this.#host, name, options, work))
   }
 
-  runNow(name: string): Promise<boolean> {
-    return this.#operator.runNow(name)
+  runNow(name: string, options?: { retry?: boolean | undefined }): Promise<boolean> {
+    return this.#operator.runNow(name, options)
   }
 
   pause(name: string): Promise<boolean> {

@@ -2,17 +2,21 @@
 // can do so, whether or not it has the task.
 import type { ClientInternals } from '../client/create-leases.js'
 import { awaitRecord } from '../client/inspect.js'
+import { checkBoolean } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, LeaseHeldError } from '../core/errors.js'
+import { checkOptions } from '../core/options.js'
 import type { CallTimes } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { PAUSE_MS_MAX } from './backoff.js'
 import { CasRegister, fitsStore } from './cas-register.js'
 import { parseTerms, TERMS_SUFFIX } from './election/terms.js'
-import { held, isRegister, partitionCount } from './health/records.js'
+import { held, isRegister, partitionCount, scheduleFactsOf } from './health/records.js'
 import { Calendar } from './schedule/calendar.js'
 import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
+import { retryableOf } from './schedule/history.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
+import type { Schedules } from './schedule/schedule.js'
 
 /** How long `forget` waits for a process to say that it has the schedule. */
 const ANSWER_MS = CONTROL_POLL_MS + 5_000
@@ -24,15 +28,23 @@ export class Operator {
   readonly #host: ClientInternals
   readonly #calendar: Calendar
   readonly #times: CallTimes
+  readonly #schedules: Schedules | undefined
 
-  constructor(host: ClientInternals) {
+  constructor(host: ClientInternals, schedules?: Schedules) {
     this.#host = host
+    this.#schedules = schedules
     this.#calendar = new Calendar(host.context)
     this.#times = host.settings(undefined)
   }
 
-  runNow(name: string): Promise<boolean> {
-    return this.#control(name, ({ requestedAt }, nowMs) => requestedAt === undefined && { requestedAt: nowMs })
+  async runNow(name: string, options: { retry?: boolean | undefined } = {}): Promise<boolean> {
+    checkOptions(options, ['retry'])
+    const { retry = false } = options
+    const failedMs = checkBoolean('retry', retry) ? await this.#retryable(name) : undefined
+    return this.#control(name, ({ requestedAt }, nowMs) => {
+      if (requestedAt !== undefined) return false
+      return retry ? failedMs !== undefined && { requestedAt: failedMs, retriedAt: nowMs } : { requestedAt: nowMs }
+    })
   }
 
   pause(name: string): Promise<boolean> {
@@ -68,6 +80,14 @@ export class Operator {
       if (record && !(await this.#register(key).delete(record, this.#patience()))) throw inUse(name, 'another process')
     }
     return true
+  }
+
+  async #retryable(name: string): Promise<number | undefined> {
+    this.#host.checkKey(name)
+    // The lease tells a run in progress from a crashed one. It is read first, as in a listing.
+    const records = new Map<string, LeaseRecord | null>()
+    for (const key of [name, name + PROGRESS_SUFFIX]) records.set(key, await this.#read(key))
+    return retryableOf(scheduleFactsOf(name, (key) => records.get(key))?.runs ?? [])
   }
 
   async #checkUnused(name: string, records: ReadonlyMap<string, LeaseRecord>): Promise<void> {
@@ -108,9 +128,13 @@ export class Operator {
   /** `change` returns the fields to set, or false if there is nothing to do. */
   async #control(name: string, change: (control: Control, nowMs: number) => Control | false): Promise<boolean> {
     this.#host.checkKey(name)
+    const local = this.#schedules?.get(name)
     const progress = await this.#read(name + PROGRESS_SUFFIX)
-    if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress))
-      throw new InvalidArgumentError('name', name, 'must be the name of a schedule that has been started on this store')
+    if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress)) {
+      const rule = 'must be the name of a schedule that has been started on this store'
+      if (local === undefined) throw new InvalidArgumentError('name', name, rule)
+      await local.started
+    }
     await this.#measureClock(name)
     const key = name + CONTROL_SUFFIX
     const written = await this.#register(key).update((record) => {
@@ -119,6 +143,7 @@ export class Operator {
       const fields = change(control, this.#calendar.now())
       return fields ? encodeControl({ ...control, ...fields }) : undefined
     }, this.#patience())
+    this.#schedules?.get(name)?.wake()
     return written !== undefined
   }
 

@@ -99,7 +99,7 @@ describe('runNow', () => {
     expect([minutes(), await world.problems()]).toEqual([[13], []])
   })
 
-  it('is restarted after a shutdown with restartInterrupted, also during a pause', async () => {
+  it('is restarted after a shutdown with restartInterrupted, but not before a pause ends', async () => {
     const first = worker(HOUR, MINUTE, { restartInterrupted: true })
     await world.advanceTo(MINUTE)
     await world.act('pause')
@@ -107,6 +107,9 @@ describe('runNow', () => {
     await world.until(() => running)
     await world.finish(first.leases.close())
     worker(HOUR, MINUTE, { restartInterrupted: true })
+    await world.advance(3 * MINUTE)
+    expect(minutes()).toEqual([1])
+    await world.act('resume')
     await world.advance(3 * MINUTE)
     expect(minutes()).toEqual([1, 1])
   })

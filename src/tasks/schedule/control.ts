@@ -14,19 +14,22 @@ export type Control = {
   readonly pausedAt?: number | undefined
   /** The end of the last pause. Scheduled times up to this one are not due. */
   readonly resumedAt?: number | undefined
-  /** A request for a run. The process that starts the run removes it. */
+  /** A request for a run, and that run's `scheduledFor`. The process that starts the run removes it. */
   readonly requestedAt?: number | undefined
+  /** When the request was made, if it is a retry. Holdfast 0.4.0 erases this field, and still runs the right time. */
+  readonly retriedAt?: number | undefined
   /** `forget` asks whether the schedule is in use. A process that has the schedule replaces it with `usedBy`. */
   readonly askedAt?: number | undefined
   readonly usedBy?: string | undefined
 }
 
 export function parseControl(value: Json): Control {
-  const { pausedAt, resumedAt, requestedAt, askedAt, usedBy } = Object(value) as Control
+  const { pausedAt, resumedAt, requestedAt, retriedAt, askedAt, usedBy } = Object(value) as Control
   return {
     pausedAt: timeOrNone(pausedAt),
     resumedAt: timeOrNone(resumedAt),
     requestedAt: timeOrNone(requestedAt),
+    retriedAt: timeOrNone(retriedAt),
     askedAt: timeOrNone(askedAt),
     usedBy: typeof usedBy === 'string' ? usedBy : undefined,
   }

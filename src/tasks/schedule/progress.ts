@@ -8,7 +8,7 @@ import { latestTime, type NextTime } from './times.js'
 export const PROGRESS_SUFFIX = '#last'
 
 /** A run's scheduled time, and how often the run was started. A start that a shutdown interrupted is not counted. */
-export type Run = { readonly time: number; readonly starts: number; readonly requested?: true }
+export type Run = { readonly time: number; readonly starts: number; readonly requested?: true; readonly retry?: true }
 
 /**
  * The latest start of the job. `outcome` is missing if the run is still going, or if its process died during the run.
@@ -22,8 +22,9 @@ export type RunRecord = {
   readonly outcome?: RunOutcome
   /** The class and the first line of the run's error, or why the run was interrupted. */
   readonly error?: string
-  /** An operator asked for the run. `time` is then the time of the request. */
+  /** An operator asked for the run. `time` is then the time of the request, or of the run that `retry` repeats. */
   readonly requested?: true
+  readonly retry?: true
   /** A shutdown interrupted the run. */
   readonly shutdown?: true
 }
@@ -78,6 +79,8 @@ export type Decision =
   | { readonly is: 'too-late'; readonly time: number }
   /** Like `too-late`, but the skip is recorded, because a requested run follows and makes up for it. */
   | { readonly is: 'skip'; readonly time: number }
+  /** Another run does the work that the operator has asked for. */
+  | { readonly is: 'drop-request'; readonly requestedAt: number }
   | { readonly is: 'record-crash'; readonly run: RunRecord }
   | { readonly is: 'give-up'; readonly run: Run }
   | { readonly is: 'start' | 'restart'; readonly run: Run }
@@ -85,6 +88,8 @@ export type Decision =
 export const STARTS_MAX = 3
 /** A process that was up at the scheduled time may start the run up to 5 s late, even if `maxLateMs` is smaller. */
 export const ON_TIME_MS = 5_000
+/** A run that is this late shows as "Run missed". */
+const MISSED_MS = 60_000
 /** A time that had to wait for a requested run may start this long after that run, even if `maxLateMs` is smaller. */
 const AFTER_REQUEST_MS = 30_000
 /**
@@ -163,11 +168,12 @@ export function mayRecordLate({ run }: Progress, ended: Progress): boolean {
  */
 export function decide(progress: Progress, nowMs: number, rules: Rules, control: Control = {}): Decision {
   const { unfinished, run } = progress
-  const { pausedAt, requestedAt } = control
+  const { pausedAt, requestedAt, retriedAt } = control
   if (run !== undefined && run.outcome === undefined) return { is: 'record-crash', run }
-  if (pausedAt !== undefined && requestedAt === undefined && !unfinished?.requested) return { is: 'wait' }
-  if (rules.restartInterrupted && unfinished !== undefined) {
-    const lastSeenMs = run === undefined ? unfinished.time : run.startedAt + (run.durationMs ?? 0)
+  // A request for the time of the interrupted run takes the place of the restart.
+  const isRestart = unfinished?.time === requestedAt
+  if (rules.restartInterrupted && unfinished !== undefined && pausedAt === undefined && !isRestart) {
+    const lastSeenMs = run?.time === unfinished.time ? run.startedAt + (run.durationMs ?? 0) : unfinished.time
     const isTooOld = nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN)
     if (isTooOld || unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished }
     return { is: 'restart', run: { ...unfinished, starts: unfinished.starts + 1 } }
@@ -175,9 +181,21 @@ export function decide(progress: Progress, nowMs: number, rules: Rules, control:
   const scheduled: Decision = pausedAt === undefined ? decideByTime(progress, nowMs, rules) : { is: 'wait' }
   if (requestedAt === undefined) return scheduled
   if (scheduled.is === 'too-late') return { is: 'skip', time: scheduled.time }
+  const isServed =
+    retriedAt === undefined
+      ? scheduled.is === 'start' && isForMissedRun(requestedAt, progress, rules)
+      : [run, ...(progress.past?.runs ?? [])].find((each) => each?.time === requestedAt)?.outcome === 'ok'
+  if (isServed) return { is: 'drop-request', requestedAt }
   // A scheduled run goes first, but only one. Otherwise a job that is always due would never serve the request.
-  if (scheduled.is === 'start' && requestedAt >= (run?.startedAt ?? 0)) return scheduled
-  return { is: 'start', run: { time: requestedAt, starts: 1, requested: true } }
+  const hasWaited = isRestart || (retriedAt ?? requestedAt) < (run?.startedAt ?? 0)
+  if (scheduled.is === 'start' && !hasWaited) return scheduled
+  const retry = retriedAt !== undefined && { retry: true as const }
+  return { is: 'start', run: { time: requestedAt, starts: 1, requested: true, ...retry } }
+}
+
+/** Whether a run was already missed at the time of a request, and both have waited for this process. */
+function isForMissedRun(requestedAt: number, progress: Progress, rules: Rules): boolean {
+  return requestedAt <= rules.upSinceMs && rules.next(dueAfter(progress, rules)) <= requestedAt - MISSED_MS
 }
 
 function decideByTime(progress: Progress, nowMs: number, rules: Rules): Decision {

@@ -23,6 +23,11 @@ export interface Stored {
 const AHEAD_MS_NORMAL = 60_000
 
 export class JobRecords {
+  markStarted = (): void => {}
+  /** Resolves at the first write, or at `markStarted`. */
+  readonly started = new Promise<void>((resolve) => {
+    this.markStarted = resolve
+  })
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
@@ -64,14 +69,16 @@ export class JobRecords {
     const version = await register.write(encodeProgress(progress, description), previous.version, this.#patience(lease))
     if (version === undefined) return undefined
     this.#knownLast = progress.last
+    this.markStarted()
     return { ...previous, progress, version, isCurrent: true }
   }
 
-  /** Removes the request that was made at `time`. Returns false if it is gone. */
+  /** Removes the request for `time`. Returns false if it is gone. */
   async takeRequest(lease: Lease, time: number): Promise<boolean> {
     const written = await this.#control.update((record) => {
       const control = this.#controlOf(record)
-      return control.requestedAt === time ? encodeControl({ ...control, requestedAt: undefined }) : undefined
+      if (control.requestedAt !== time) return undefined
+      return encodeControl({ ...control, requestedAt: undefined, retriedAt: undefined })
     }, this.#patience(lease))
     return written !== undefined
   }

@@ -68,7 +68,7 @@ export class Reports {
         code: 'HOLDFAST_RUN_GIVEN_UP',
         key,
         summary: `${this.#run(time)} was abandoned: ${why}`,
-        nextStep: 'If the next run does not make up for it, start one with runNow',
+        nextStep: 'If the next run does not make up for it, repeat it with `holdfast run-now NAME --retry`',
       },
     )
   }

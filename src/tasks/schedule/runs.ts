@@ -12,7 +12,7 @@ import type { JobRecords, Stored } from './records.js'
 import { INTERRUPT_REASONS } from './reports.js'
 import { latestTime } from './times.js'
 
-const RERUN = 'Fix the cause and rerun the job with `holdfast run-now`'
+const RERUN = 'Fix the cause and repeat the run with `holdfast run-now NAME --retry`'
 
 interface Ended {
   readonly outcome: RunOutcome
@@ -67,11 +67,14 @@ export class Runs {
     const { holder } = this.#host.context
     const afterMs = dueAfter(before.progress, rules)
     // A requested run stands beside the schedule: it neither takes the place of a scheduled time nor skips one.
-    const requested = run.requested && { requested: run.requested }
+    const requested = run.requested && { requested: run.requested, ...(run.retry && { retry: run.retry }) }
     const last = requested ? before.progress.last : Math.max(before.progress.last, run.time)
     const past = before.progress.run && { past: pastWith(before.progress) }
     const record: RunRecord = { time: run.time, startedAt: calendar.now(), holder, token: lease.token, ...requested }
-    const unfinished = restartInterrupted && { unfinished: run }
+    // A restart that a pause holds back keeps its place while a requested run goes ahead.
+    const { unfinished: earlier } = before.progress
+    const heldBack = restartInterrupted && earlier && earlier.time !== run.time && { unfinished: earlier }
+    const unfinished = heldBack || (restartInterrupted && { unfinished: run })
     const progress = withNext({ last, run: record, ...past, ...unfinished }, Math.max(last, afterMs), rules)
     const reportLostRun = () =>
       restartInterrupted || requested || reports.skippedBetween(next, afterMs, run.time, 'store-failed')
@@ -96,7 +99,7 @@ export class Runs {
     let marked: Promise<Stored | undefined> | undefined
     const storeMark = (durationMs: number): void => {
       const { unfinished: _, ...done } = { ...progress, run: { ...record, durationMs, outcome: 'ok' as const } }
-      marked ??= this.#records.write(lease, done, started).catch(() => undefined)
+      marked ??= this.#records.write(lease, { ...done, ...heldBack }, started).catch(() => undefined)
     }
     const result = await this.#work(lease, run, Math.max(last, afterMs), storeMark)
     const { outcome, durationMs, passed = last } = result
@@ -105,7 +108,13 @@ export class Runs {
     const toRestart = restartInterrupted &&
       outcome === 'interrupted' && { unfinished: { ...run, starts: run.starts - Number(isShutdown) } }
     const error = this.#errorOf(lease, result, isShutdown)
-    const ended = { last: passed, run: { ...record, durationMs, outcome, ...error }, ...past, ...toRestart }
+    const ended = {
+      last: passed,
+      run: { ...record, durationMs, outcome, ...error },
+      ...past,
+      ...toRestart,
+      ...heldBack,
+    }
     // This write is safe even if the lease is lost, because it fails if another process has written the register in the
     // meantime.
     this.#unrecorded = withNext(ended, Math.max(passed, afterMs), rules)

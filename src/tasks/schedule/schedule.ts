@@ -17,11 +17,17 @@ const SAME_NAME =
 /** The schedules of one client. */
 export class Schedules {
   readonly #host: TaskHost
-  /** For each schedule name, the task that was added last. A task is removed when it ends. */
-  readonly #tasks = new Map<string, BackgroundTask>()
+  /** For each schedule name, the loop that was added last. A loop is removed when it ends. */
+  readonly #schedulers = new Map<string, Scheduler>()
 
   constructor(host: TaskHost) {
     this.#host = host
+  }
+
+  /** The loop of a schedule that this client has and has not stopped. */
+  get(name: string): Scheduler | undefined {
+    const scheduler = this.#schedulers.get(name)
+    return scheduler?.isStopped ? undefined : scheduler
   }
 
   add(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task {
@@ -54,12 +60,13 @@ export class Schedules {
       reports,
       work,
     }
-    const task = new BackgroundTask(host, name, (own) => new Scheduler(host, own, job).run())
+    const task = new BackgroundTask(host, name, () => scheduler.run())
+    const scheduler: Scheduler = new Scheduler(host, task, job)
     for (const problem of problemsOf(when)) reports.misconfigured(problem)
-    if (this.#tasks.get(name)?.stopped === false) reports.misconfigured(SAME_NAME)
-    this.#tasks.set(name, task)
+    if (this.get(name) !== undefined) reports.misconfigured(SAME_NAME)
+    this.#schedulers.set(name, scheduler)
     host.context.taskKinds.add(name, 'schedule', task.done)
-    void task.done.then(() => this.#tasks.get(name) === task && this.#tasks.delete(name))
+    void task.done.then(() => this.#schedulers.get(name) === scheduler && this.#schedulers.delete(name))
     return task
   }
 }

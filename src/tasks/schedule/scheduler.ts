@@ -42,6 +42,8 @@ export class Scheduler {
   #isAnnounced = false
   /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
+  /** Ends the sleep after the current check. */
+  #woken = new AbortController()
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
     this.#host = host
@@ -50,6 +52,7 @@ export class Scheduler {
     this.#records = new JobRecords(host, task, job)
     this.#runs = new Runs(host, task, job, this.#records)
     task.signal.addEventListener('abort', () => {
+      this.wake()
       const { alarms, timeline } = host.context
       const abort = (): void => {
         task.mayFinish = undefined
@@ -61,12 +64,27 @@ export class Scheduler {
     })
   }
 
+  get isStopped(): boolean {
+    return this.#task.stopped
+  }
+
+  /** Resolves when the job's record is written, or the first check has ended without a write. */
+  get started(): Promise<unknown> {
+    return Promise.race([this.#records.started, this.#task.done])
+  }
+
+  /** Makes the loop read the records again without waiting for the poll. */
+  wake(): void {
+    this.#woken.abort(null)
+  }
+
   async run(): Promise<void> {
     const task = this.#task
     const { next, ttlMs } = this.#job
     const backoff = new Backoff()
     let rechecks = 0
     while (!task.stopped) {
+      this.#woken = new AbortController()
       let nextTime = next(this.#now())
       let pauseMs = Number.POSITIVE_INFINITY
       try {
@@ -86,6 +104,7 @@ export class Scheduler {
         this.#missedBecause = 'store-failed'
         task.reportFailure(cause, pauseMs)
       }
+      this.#records.markStarted()
       await this.#sleepUntilChange(Math.min(nextTime + this.#stepBackMs(nextTime), this.#now() + pauseMs))
     }
   }
@@ -181,13 +200,14 @@ export class Scheduler {
         written = await this.#records.write(lease, skipped, stored)
         break
       }
+      case 'drop-request':
+        if (await this.#records.takeRequest(lease, decision.requestedAt))
+          written = await this.#records.read(this.#rules)
+        break
       case 'give-up': {
-        const { unfinished: _, run, ...rest } = progress
-        written = await this.#records.write(
-          lease,
-          run ? { ...rest, run: { ...run, outcome: 'given-up' } } : rest,
-          stored,
-        )
+        const { unfinished: _, ...rest } = progress
+        const run = rest.run?.time === decision.run.time && { run: { ...rest.run, outcome: 'given-up' as const } }
+        written = await this.#records.write(lease, { ...rest, ...run }, stored)
         if (written !== undefined) reports.givenUp(decision.run.time, decision.run.starts)
         break
       }
@@ -219,15 +239,11 @@ export class Scheduler {
 
   /** Sleeps until a time of day, or until an operator has changed something. */
   async #sleepUntilChange(time: number): Promise<void> {
-    const { signal } = this.#task
-    if (signal.aborted) return
-    const woken = new AbortController()
-    const wake = (): void => woken.abort(null)
-    signal.addEventListener('abort', wake)
-    void this.#records.controlChange(woken.signal).then(wake)
+    const woken = this.#woken
+    if (woken.signal.aborted) return
+    void this.#records.controlChange(woken.signal).then(() => woken.abort(null))
     await sleepUntil(this.#host.context, this.#job, time, woken.signal)
-    signal.removeEventListener('abort', wake)
-    wake()
+    woken.abort(null)
   }
 
   #now(): number {
