@@ -41,10 +41,21 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
 /**
  * Builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
  * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
+ *
+ * A `Cron` occupies 80 kB, so each computation makes its own. The scheduler keeps asking for the times after its last
+ * run and after the present, so the two latest results are kept instead.
  */
 export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
-  const cron = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' })
-  return { pattern, timezone, nextRun: (after) => cron.nextRun(after) }
+  let gaps: { readonly fromMs: number; readonly nextMs: number }[] = []
+  const nextRun = (after: Date): Date | null => {
+    const afterMs = after.getTime()
+    const known = gaps.find(({ fromMs, nextMs }) => fromMs <= afterMs && afterMs < nextMs)
+    if (known !== undefined) return new Date(known.nextMs)
+    const next = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' }).nextRun(after)
+    if (next !== null) gaps = [{ fromMs: afterMs, nextMs: next.getTime() }, ...gaps.slice(0, 1)]
+    return next
+  }
+  return { pattern, timezone, nextRun }
 }
 
 /** The parts of croner's `Cron` object that expose its pattern and options. */
@@ -92,10 +103,6 @@ function problemsOfCronObject(when: Schedule): string[] {
   ].filter((problem) => typeof problem === 'string')
 }
 
-function isTimezone(timeZone: string): boolean {
-  try {
-    return typeof timeZone === 'string' && new Intl.DateTimeFormat('en', { timeZone }) !== undefined
-  } catch {
-    return false
-  }
-}
+/** Croner reuses one `Intl.DateTimeFormat` for each zone, which is slow to create. It takes '' for the local zone. */
+const isTimezone = (timezone: string): boolean =>
+  typeof timezone === 'string' && timezone !== '' && Cron.validate('@daily', { timezone }).valid

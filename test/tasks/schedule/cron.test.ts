@@ -1,6 +1,7 @@
 // Cron patterns: their times, and the messages for patterns that would not do what their author expects.
 import { Cron } from 'croner'
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { heapBytes } from '../../../bench/harness/heap.js'
 import type { CronSchedule, Schedule } from '../../../src/index.js'
 import { parseCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
 import { nextTimeOf, timesBetween } from '../../../src/tasks/schedule/times.js'
@@ -35,6 +36,40 @@ it.each([
   expect(timesOf({ cron: '30 2,14 * * *', timezone: 'Europe/Berlin' }, from, 20)).toEqual(expected)
 })
 
+it.each(['30 2 * * *', '30 2,14 * * *', '*/20 * * * *', '15 * * * *'])(
+  'the times of %s do not depend on earlier questions, also around daylight saving',
+  (cron) => {
+    const timetable = () => nextTimeOf(timetableOf({ pattern: cron, timezone: 'Europe/Berlin' }))
+    const used = timetable()
+    for (const night of ['2030-03-30T23:00Z', '2030-10-26T23:00Z']) {
+      const times = Array.from({ length: 48 }, (_, step) => Date.parse(night) + step * 300_000)
+      const asked = [...times, ...[...times].reverse()].flatMap((time) => [time - 1, time])
+      expect(asked.map(used)).toEqual(asked.map((time) => timetable()(time)))
+    }
+  },
+)
+
+it('a timetable with a pattern and zone of its own keeps less than 4 kB', () => {
+  const zones = ['Europe/Berlin', 'Asia/Tokyo', 'America/Lima']
+  const timetable = (number: number) => {
+    const cron = `${number % 60} ${number % 23} * * *`
+    const next = nextTimeOf(timetableOf(parseCron({ cron, timezone: zones[number % zones.length] })))
+    next(next(0))
+    return next
+  }
+  const before = heapBytes()
+  const kept = Array.from({ length: 1_000 }, (_, number) => timetable(number))
+  expect((heapBytes() - before) / kept.length).toBeLessThan(4_000)
+})
+
+it('a timetable computes each time once while it is asked about the last run and the present in turn', () => {
+  const computed = vi.spyOn(Cron.prototype, 'nextRun')
+  onTestFinished(() => computed.mockRestore())
+  const next = nextTimeOf(timetableOf({ pattern: '@daily', timezone: 'UTC' }))
+  for (let ms = 0; ms < 10; ms++) expect([next(ms), next(86_400_000 + ms)]).toEqual([86_400_000, 172_800_000])
+  expect(computed).toHaveBeenCalledTimes(2)
+})
+
 it.each([
   ['0 0 30 2 *', /no date matches it/],
   ['0 0 31 apr,jun *', /no date matches it/],
@@ -54,6 +89,7 @@ it.each([
   ['0 0 12 ? * 2', /Quartz/],
   ['0 0 */2 * 1', /crontab requires both/],
   [{ cron: '@daily', timezone: 'Berlin' }, /timezone must be a name such as/],
+  [{ cron: '@daily', timezone: '' }, /timezone must be/],
   [{ cron: 'CRON_TZ=UTC @daily', timezone: 'Europe/Berlin' }, /must match the pattern/],
   [{ cron: '@daily', tz: 'UTC' }, /tz is not an option/],
   [{ cron: 5 }, /cron must be a string/],
