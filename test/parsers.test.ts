@@ -228,7 +228,10 @@ describe('300 kB of hostile input take less than two seconds of processor time:'
     ['a key', () => [`"${long('\\"')}`, `"a"${long(' ')}x`].map(parseKey)],
     ['a grant', () => attempt(() => parseGrant(`${long('a=b, ')}a=b${long(' ')}x`), InvalidArgumentError)],
     ['passwords', () => ['://a:', '://a: ', '://', 'nats://a', "pwd='", '"password":'].map(long).map(hidePasswords)],
-    ['secrets', () => ['token', 'token=', ' -u', ' --token', 'mysql ', 'Bearer ', 'a'].map(long).map(hideSecrets)],
+    [
+      'secrets',
+      () => ['token', 'token=', ' -u', ' --token', 'mysql ', 'Bearer ', '://', 'a'].map(long).map(hideSecrets),
+    ],
     ['a duration', () => ['1', '1s', '1 '].map((one) => attempt(() => parseDuration('-', `P${long(one)}!`), CliError))],
     ['a cache entry', () => [`1 ${long('a')}`, `1 a 1 ${long('1')} ${long('1')}`].map(parseEntry)],
     ['a change message', () => attempt(() => parseExactly(`[1234567890123456,"${long('\\"1')}`), SyntaxError)],

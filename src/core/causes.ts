@@ -3,6 +3,8 @@
 /** Causes can form a cycle, so at most this many are read. */
 const CAUSES_MAX = 10
 
+export const NO_MESSAGE = 'no message'
+
 /** Returns `error`, its `cause`, the cause of that, and so on. */
 export function causesOf(error: unknown): unknown[] {
   const chain: unknown[] = []
@@ -18,16 +20,16 @@ export function messageOf(thrown: unknown): string {
   const { message, errors } = thrown as Partial<AggregateError>
   if (typeof message === 'string' && message !== '') return message
   // If a host has several addresses and the connection to each fails, Node throws an AggregateError without a message.
-  return Array.isArray(errors) && errors.length > 0 ? errors.map(messageOf).join('; ') : 'no message'
+  return Array.isArray(errors) && errors.length > 0 ? errors.map(messageOf).join('; ') : NO_MESSAGE
 }
 
 /**
  * The messages of an error and its causes in one text. If an outer error already quotes a message, that message is not
  * repeated.
  */
-export function describeCauses(error: unknown): string {
+export function describeCauses(error: unknown, textOf: (cause: unknown) => string = messageOf): string {
   let text = ''
-  for (const message of causesOf(error).map(messageOf)) {
+  for (const message of causesOf(error).map(textOf)) {
     if (!text.includes(message)) text += text === '' ? message : `; caused by: ${message}`
   }
   return text

@@ -19,6 +19,11 @@ const NAMED = new RegExp(String.raw`(${NAME})(?<!error)(=|: |["']: ?| (?<=\s--[\
 const UNNAMED = [
   /((?:authorization|cookie): )[^\n"']+/gi,
   /(\bBearer )[\w.~+/=-]+/g,
+  /([?&]key=)[^\s&"']+/gi,
+  /(\b(?:http|ws)s?:\/\/)[^\s/?#@"']+(?=@)/gi,
+  // The path of a webhook, as at Slack or Discord, and the token of a Telegram bot.
+  /(:\/\/(?:hooks?\.[\w.-]{1,64}|[^\s"']{1,128}?\/(?:web)?hook(?:s|b2)?)\/)[^\s"']+/gi,
+  /(\/bot)\d+:[\w-]+/g,
   /(\s(?:-u ?|--user[ =])["']?[^\s:]{0,64}:)\S+/g,
   new RegExp(String.raw`(\b(?:mysql|mariadb)[^\n]{0,256}?\s-p)(?:${VALUE})`, 'g'),
   new RegExp(

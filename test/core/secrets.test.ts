@@ -13,6 +13,11 @@ it.each([
   'Command failed: curl -u admin:% x',
   'Command failed: redis-cli -h db -a % ping',
   'cannot reach postgres://app:%@db',
+  'GET https://maps.test/geocode?address=x&key=%&page=2 failed',
+  'cannot clone https://%@git.test/app.git',
+  'POST https://hooks.slack.com/% failed',
+  'POST https://discord.com/api/webhooks/% failed',
+  'POST https://acme.webhook.office.com/webhookb2/% failed',
 ])('the secret is hidden in: %s', (text) => {
   expect(hideSecrets(text.replaceAll('%', 'hunter2'))).toBe(text.replaceAll('%', '***'))
 })
@@ -22,7 +27,10 @@ it.each([
   'Authorization: Basic hunter2',
   '{"apiKey":"a hunter2"}',
   "{ secret: 'a hunter2' }",
-])('a value of several words is hidden in: %s', (text) => expect(hideSecrets(text)).not.toContain('hunter2'))
+  'https://hunter2:x-oauth-basic@git.test',
+  'https://hooks.slack.com/services/T0/B0/hunter2',
+  'https://api.telegram.org/bot123:AA-hunter2/sendMessage',
+])('a value of several parts is hidden in: %s', (text) => expect(hideSecrets(text)).not.toContain('hunter2'))
 
 it.each([
   'Unexpected token < in JSON',
@@ -30,6 +38,8 @@ it.each([
   'password authentication failed for user "app"',
   'lost "session:42" with token=17',
   'Command failed: mkdir -p out && psql -p5432 author=ada',
+  'duplicate key=7 in /app/hooks/save.js',
+  'GET https://x.test/@ada?to=bob@x.test&sort_key=name',
 ])('text without a secret is unchanged: %s', (text) => expect(hideSecrets(text)).toBe(text))
 
 it('meta is shown without secret fields, headers and parameters', () => {

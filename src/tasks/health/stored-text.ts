@@ -1,7 +1,7 @@
 // Makes text and lists small and plain enough for the `meta` of a record in every store.
-import { describeCauses } from '../../core/causes.js'
+import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
 import { utf8Bytes } from '../../core/keys.js'
-import { hideSecrets } from '../../core/secrets.js'
+import { hideSecrets, metaText } from '../../core/secrets.js'
 
 /** How many runs, terms or failing partitions a record keeps. */
 export const ENTRIES_MAX = 10
@@ -9,35 +9,64 @@ export const ENTRIES_MAX = 10
 const ERROR_BYTES_MAX = 160
 export const HOLDER_BYTES_MAX = 80
 const META_BYTES_MAX = 4_000
+/** A long error is cut in the middle, because the reason follows the query or the outer error. */
+const ERROR_END_BYTES = 100
+/** The `code` of an error from Postgres, Prisma, MySQL or SQLite. */
+const DATABASE_CODE = /^([\dA-Z]{5}$|ER_|SQLITE_)/
+// biome-ignore lint/suspicious/noControlCharactersInRegex: a terminal's colour codes start with ESC
+const COLOUR = /\x1b\[[\d;]*m/g
 
 const jsonBytes = (value: unknown): number => utf8Bytes(JSON.stringify(value))
 
-/** Cuts `text` to `bytesMax` as JSON. Replaces control characters and lone surrogates, which some stores reject. */
-export function shortened(text: string, bytesMax: number): string {
-  const plain = text.slice(0, bytesMax + 1).replace(/[\p{Cc}\p{Cs}]/gu, ' ')
-  if (jsonBytes(plain) - 2 <= bytesMax) return plain
-  let kept = ''
-  let bytes = '...'.length
-  for (const character of plain) {
-    bytes += jsonBytes(character) - 2
-    if (bytes > bytesMax) break
-    kept += character
-  }
-  return `${kept}...`
+/**
+ * Cuts `text` to `bytesMax` as JSON, of which up to `endBytes` come from its end. Replaces control characters and lone
+ * surrogates, which some stores reject.
+ */
+export function shortened(text: string, bytesMax: number, endBytes = 0): string {
+  const start = plain(text.slice(0, bytesMax + 1))
+  if (jsonBytes(start) - 2 <= bytesMax) return start
+  const end = fitting([...plain(text.slice(-bytesMax))].reverse(), endBytes).reverse()
+  return [...fitting([...start], bytesMax - endBytes - '...'.length), '...', ...end].join('')
 }
 
-/** The class and the first line of anything thrown and its causes, without secrets. Never throws. */
+const plain = (text: string): string => text.replace(/[\p{Cc}\p{Cs}]/gu, ' ')
+
+function fitting(characters: readonly string[], bytesMax: number): string[] {
+  let bytes = 0
+  return characters.filter((character) => {
+    bytes += jsonBytes(character) - 2
+    return bytes <= bytesMax
+  })
+}
+
+/** The class of anything thrown, and the first line of it and of each cause, without secrets. Never throws. */
 export function errorSummary(thrown: unknown): string {
   try {
     const { name, constructor: type } = Object(thrown) as Partial<Error>
     const kind = typeof name === 'string' && (name === 'Error' ? type?.name || name : name)
-    // Secrets are hidden before the cut, which could remove the `@` that marks a password.
-    const text = hideSecrets(describeCauses(thrown) || String(thrown)).trim()
-    // The first line of indented JSON is only a bracket.
-    const [line = ''] = /^[[{][\r\n]/.test(text) ? [text.replace(/\s+/g, ' ')] : text.split(/[\r\n]/, 1)
-    return shortened(kind ? `${kind}: ${line}` : line, ERROR_BYTES_MAX)
+    const text = describeCauses(thrown, lineOf) || String(thrown)
+    return shortened(kind ? `${kind}: ${text}` : text, ERROR_BYTES_MAX, ERROR_END_BYTES)
   } catch {
     return 'an error that cannot be read'
+  }
+}
+
+function lineOf(thrown: unknown): string {
+  const message = messageOf(thrown)
+  // Secrets are hidden before any cut, which could remove the `@` that marks a password.
+  const text = message === NO_MESSAGE ? fieldsOf(thrown) : hideSecrets(message.replace(COLOUR, '')).trim()
+  // The first line of indented JSON is only a bracket.
+  if (/^[[{][\r\n]/.test(text)) return text.replace(/\s+/g, ' ')
+  const [first = '', ...rest] = text.split(/[\r\n]/)
+  // Knex and Prisma put the database's reason after the query, which can have several lines.
+  return rest.length > 0 && DATABASE_CODE.test(Object(thrown).code) ? `${first} ... ${rest.at(-1)?.trim()}` : first
+}
+
+function fieldsOf(thrown: unknown): string {
+  try {
+    return metaText(thrown).replace(/^\{\}$/, NO_MESSAGE)
+  } catch {
+    return NO_MESSAGE
   }
 }
 

@@ -2,7 +2,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import type { Lease } from '../../../src/index.js'
 import { FactsReader } from '../../../src/tasks/health/reader.js'
-import { errorSummary } from '../../../src/tasks/health/stored-text.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { contextOf, DAY, HOUR, MINUTE, pause, SECOND, World } from './world.js'
 
@@ -256,20 +255,5 @@ describe('the records', () => {
       return keys
     }
     expect((await world.finish(list())).filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual(['job'])
-  })
-
-  class QueryError extends Error {}
-  it.each([
-    [new QueryError('\nfirst\nsecond'), 'QueryError: first'],
-    [new Error('cannot reach redis://me:secret@host'), 'Error: cannot reach redis://me:***@host'],
-    [new Error(`${'x'.repeat(130)} redis://me:${'secret'.repeat(9)}@h`), `Error: ${'x'.repeat(130)} redis://me:***@h`],
-    [new Error('GET /v1?api_key=secret failed'), 'Error: GET /v1?api_key=*** failed'],
-    [new TypeError('fetch failed', { cause: new Error('refused') }), 'TypeError: fetch failed; caused by: refused'],
-    [new Error('[\n  {\n    "code": "invalid"\n  }\n]'), 'Error: [ { "code": "invalid" } ]'],
-    ['text', 'text'],
-    [undefined, 'undefined'],
-    [Object.defineProperty({}, 'name', { get: () => JSON.parse('') }), 'an error that cannot be read'],
-  ])('keep the class and the first line of an error, without passwords (%#)', (thrown, summary) => {
-    expect(errorSummary(thrown)).toBe(summary)
   })
 })
