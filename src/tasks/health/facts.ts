@@ -47,6 +47,8 @@ export interface RunFacts {
   readonly error: string | undefined
   /** An operator asked for this run. */
   readonly isRequested: boolean
+  /** The run repeats the time of a run that did not succeed. Such a run is also requested. */
+  readonly isRetry: boolean
   /** A shutdown interrupted this run. Such a run does not count as a failure. */
   readonly isShutdown: boolean
 }
@@ -65,8 +67,12 @@ export interface ScheduleFacts extends KeyFacts {
   readonly failuresInARow: number
   readonly pausedMs: number | undefined
   readonly resumedMs: number | undefined
-  /** The time of a request for a run that has not started yet. */
+  /** When a run was requested, if that run has not started yet. */
   readonly requestedMs: number | undefined
+  /** The scheduled time that the waiting request repeats, if it is a retry. */
+  readonly retryMs: number | undefined
+  /** The scheduled time that a retry would repeat. Undefined if there is nothing to retry. */
+  readonly retryableMs: number | undefined
 }
 
 /**

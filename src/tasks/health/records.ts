@@ -5,7 +5,7 @@ import { electionFactsOf, JUST_WRITTEN_MS, parseTerms, TERMS_SUFFIX } from '../e
 import { parseFailures, unownedOf } from '../partitions/failures.js'
 import { PARTITIONS_MAX } from '../partitions/plan.js'
 import { CONTROL_SUFFIX, parseControl } from '../schedule/control.js'
-import { pastWith, runFactsOf } from '../schedule/history.js'
+import { pastWith, requestFactsOf, runFactsOf } from '../schedule/history.js'
 import { PROGRESS_SUFFIX, parseProgress } from '../schedule/progress.js'
 import type { LateRenewal, PartitionFacts, ScheduleFacts, TaskFacts } from './facts.js'
 import { ENTRIES_MAX, timeOrNone } from './stored-text.js'
@@ -83,6 +83,7 @@ export function scheduleFactsOf(name: string, records: Records): ScheduleFacts |
     ...(hasCrashed && { outcome: 'interrupted' as const, error: CRASHED }),
   }
   const { runs, okAt, failures } = pastWith({ ...progress, ...(run && { run }) })
+  const runFacts = (run ? [run, ...runs.slice(1)] : runs).slice(0, ENTRIES_MAX).map(runFactsOf)
   const control = parseControl(held(records(name + CONTROL_SUFFIX))?.meta ?? null)
   return {
     kind: 'schedule',
@@ -90,12 +91,12 @@ export function scheduleFactsOf(name: string, records: Records): ScheduleFacts |
     pattern: progress.pattern,
     timezone: progress.timezone,
     nextMs: timeOrNone(progress.next),
-    runs: (run ? [run, ...runs.slice(1)] : runs).slice(0, ENTRIES_MAX).map(runFactsOf),
+    runs: runFacts,
     lastSuccessMs: timeOrNone(okAt),
     failuresInARow: failures,
     pausedMs: control.pausedAt,
     resumedMs: control.resumedAt,
-    requestedMs: control.requestedAt,
+    ...requestFactsOf(control, runFacts),
     late: isRunning ? lateOf(lease) : undefined,
   }
 }
