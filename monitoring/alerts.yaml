@@ -16,14 +16,14 @@ groups:
           runbook: docs/guides/operations.md#store-down
           description: Calls to the store are failing. Check the server and the credentials with `holdfast doctor`.
 
-      # A process reported the task in the last day, and none does now. A schedule that was last seen paused is left out.
+      # A process reported the task in the last day, and none does now.
+      # A paused schedule counts too, because no metric would show that it was resumed.
       # After a rollback to Holdfast 0.3, a process reports its tasks only in holdfast_lease_held.
       - alert: HoldfastNoWorker
         expr: |
           max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_active[1d])) > 0
           unless max by (job, namespace, holdfast_group) (holdfast_task_active) > 0
           unless max by (job, namespace, holdfast_group) (holdfast_lease_held{holdfast_kind!="lease"} unless holdfast_task_active)
-          unless last_over_time((max by (job, namespace, holdfast_group) (holdfast_schedule_paused))[1d:1m]) == 1
         for: 5m
         labels:
           severity: critical
@@ -95,9 +95,10 @@ groups:
         annotations:
           summary: "Run failed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-failed
-          description: The last run failed. See the error with `holdfast show NAME`, fix it, then use `holdfast run-now NAME`.
+          description: The last run failed. See the error with `holdfast show NAME`, fix it, then use `holdfast run-now NAME --retry`.
 
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
+      # A skip is left out if a run has succeeded in the same hour, as after a short restart.
       - alert: HoldfastRunMissed
         expr: |
           max by (job, namespace, holdfast_group) (holdfast_task_problem{holdfast_problem="Run missed"}) > 0
@@ -106,13 +107,14 @@ groups:
             or (holdfast_schedule_skips_total{error_type="too-late"} unless holdfast_schedule_skips_total offset 1h)
           ) > 0
           unless max by (job, namespace, holdfast_group) (holdfast_schedule_paused) == 1
+          unless changes((max by (job, namespace, holdfast_group) ({__name__=~"holdfast_schedule_last_success(_seconds)?"}))[1h:30s]) > 0
         for: 3m
         labels:
           severity: warning
         annotations:
           summary: "Run missed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-missed
-          description: A scheduled run did not start. Check for a stopped worker or a hung run with `holdfast show NAME`.
+          description: A scheduled or requested run did not start. Check for a stopped worker or a hung run with `holdfast show NAME`.
 
       - alert: HoldfastPauseIgnored
         expr: |

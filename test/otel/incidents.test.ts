@@ -10,7 +10,13 @@ import { createCache } from '../../src/cache/index.js'
 import { addCheck } from '../../src/cli/commands/check.js'
 import { connectAs } from '../../src/cli/connect.js'
 import { telemetry } from '../../src/core/telemetry.js'
-import { type LeaseClient, systemClock } from '../../src/index.js'
+import {
+  type LeaseClient,
+  type OperatorClient,
+  type Schedule,
+  type ScheduleOptions,
+  systemClock,
+} from '../../src/index.js'
 import { OtelObserver } from '../../src/otel/observer.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { faultyStore } from '../../src/testing/index.js'
@@ -137,6 +143,17 @@ const inTwo = (begin: (leases: LeaseClient) => unknown) => (fleet: Fleet) => {
   return fleet.pass(10)
 }
 
+/** The only worker stops after two minutes, and the next one starts `gapMs` later. */
+const restart = (when: Schedule, options: ScheduleOptions, gapMs: number) => async (fleet: Fleet) => {
+  const launch = () => fleet.launch((leases) => leases.schedule('billing', when, options, () => {}))
+  const worker = launch()
+  await fleet.pass(2)
+  await fleet.finish(worker.leases.close())
+  await fleet.advance(gapMs)
+  launch()
+  await fleet.pass(8)
+}
+
 /** A client whose server has stopped. It is made in real time, before a fleet replaces the system clock. */
 let deadRedis: Redis
 beforeAll(async () => {
@@ -179,6 +196,47 @@ const INCIDENTS: Incident[] = [
     },
     problems: ['No leader mailer', 'No owner orders', 'Run missed billing'],
     alerts: ['HoldfastNoWorker billing', 'HoldfastNoWorker mailer', 'HoldfastNoWorker orders'],
+  },
+  {
+    title: 'a job that shutdowns keep from finishing',
+    async play(fleet) {
+      const work = (leases: LeaseClient) =>
+        leases.schedule('export', '1 0 * * *', { restartInterrupted: true }, untilAborted)
+      for (let starts = 0; starts < 14; starts++) {
+        const worker = fleet.launch(work)
+        await fleet.pass(2)
+        await fleet.finish(worker.leases.close())
+      }
+    },
+    problems: ['Run failed export'],
+    alerts: ['HoldfastRunFailed export'],
+  },
+  {
+    title: 'a resumed job without a worker',
+    async play(fleet) {
+      const worker = fleet.launch((leases) => leases.schedule('billing', MINUTE, () => {}))
+      const operator = fleet.start().leases as OperatorClient
+      await fleet.pass(1)
+      await fleet.finish(operator.pause('billing'))
+      await fleet.pass(3)
+      await fleet.finish(worker.leases.close())
+      await fleet.finish(operator.resume('billing'))
+      await fleet.pass(7, false)
+    },
+    problems: ['Run missed billing'],
+    alerts: ['HoldfastNoWorker billing'],
+  },
+  {
+    title: 'a nightly run that was skipped for good',
+    play: restart('3 0 * * *', { maxLateMs: 10_000 }, 2 * MINUTE),
+    problems: ['Run missed billing'],
+    alerts: ['HoldfastRunMissed billing'],
+  },
+  {
+    title: 'a short restart of the only worker of a frequent job',
+    play: restart(10_000, {}, 25_000),
+    problems: [],
+    alerts: [],
   },
   {
     title: 'a leader that throws',

@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import { problemsOf, THRESHOLDS } from '../../tasks/health/problems.js'
 import { factsOfFailure, LOOK_MS } from '../../tasks/health/reader.js'
+import { counted } from '../../tasks/health/words.js'
 import { parseDuration } from '../duration.js'
 import { EXIT } from '../exit.js'
 import { exactDuration, jsonText } from '../text.js'
@@ -12,6 +13,7 @@ const HELP = `
 Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
 A key counts as stuck only while a caller waits for it, so check watches any key that has been held for over five
 minutes. --look sets how long it watches.`
+const NO_TASKS = 'If you use schedules, elections or partitions, check the store URL and --prefix'
 
 export function addCheck(program: Command): void {
   const command = program
@@ -30,8 +32,11 @@ export function addCheck(program: Command): void {
       return factsOfFailure(asCliError(error).message, Date.now())
     })
     const problems = problemsOf(facts)
-    const text = problems.length === 0 ? 'no problems\n' : `${problemsTable(problems)}\n${nextSteps(problems)}`
-    process.stdout.write(options.json ? jsonText({ problems }) : text)
+    const taskCount = facts.tasks.length
+    const seen = `${counted(problems.length, 'problem').replace(/^0/, 'no')}, ${counted(taskCount, 'task')} seen`
+    const summary = taskCount === 0 && facts.storeError === undefined ? `${seen}. ${NO_TASKS}` : seen
+    const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${nextSteps(problems)}\n`
+    process.stdout.write(options.json ? jsonText({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.nothing
   })
 }

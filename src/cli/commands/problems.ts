@@ -19,7 +19,7 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'No leader': 'start a process that runs the election; holdfast show KEY lists its last terms',
   'No owner': 'fix the error, or start a process that runs the partitions',
   'Key stuck': "check the holder's log; holdfast revoke KEY asks it to stop",
-  'Run failed': 'fix the error that holdfast show KEY prints, then rerun the job with holdfast run-now KEY',
+  'Run failed': 'fix the error that holdfast show KEY prints, then repeat the run with holdfast run-now KEY --retry',
   'Run missed': 'start a worker, or abort a hung run with holdfast revoke KEY',
   'Pause ignored': 'stop or upgrade that process, then resume the schedule and pause it again',
   'Leader keeps changing': 'holdfast show KEY says why each term ended',

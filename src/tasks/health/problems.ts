@@ -1,6 +1,7 @@
 // Turns facts into problems, as a pure function. The page, the command and the metrics all call it.
 // monitoring/alerts.yaml and docs/guides/operations.md use the same names for the problems.
 import type { ElectionFacts, Facts, LockFacts, PartitionFacts, ScheduleFacts, TaskFacts } from './facts.js'
+import { ENTRIES_MAX } from './stored-text.js'
 import { counted, duration } from './words.js'
 
 /** Most urgent first. */
@@ -46,6 +47,8 @@ const RESTART_MS = 300_000
 const STEP_BACK_MS = 60_000
 /** A process that read the records just before a pause can still start the run that is due then. */
 const PAUSE_RACE_MS = 5_000
+/** A request never expires, so a forgotten one would start a run days later, whenever a worker comes up. */
+const REQUEST_WAIT_MS = 3_600_000
 
 type Found = Partial<Record<ProblemName, string | undefined>>
 
@@ -77,9 +80,10 @@ function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Threshol
     }
     case 'schedule': {
       const failed = { ...found, 'Run failed': runFailed(facts, nowMs) }
-      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': runMissed(facts, nowMs, thresholds) }
+      const waits = requestWaits(facts, nowMs)
+      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': waits ?? runMissed(facts, nowMs, thresholds) }
       const ignored = pauseIgnored(facts, facts.pausedMs)
-      return ignored === undefined ? {} : { ...failed, 'Pause ignored': ignored }
+      return { ...(ignored !== undefined && failed), 'Run missed': waits, 'Pause ignored': ignored }
     }
   }
 }
@@ -139,6 +143,8 @@ function noOwner(facts: PartitionFacts, nowMs: number, { noLeaderMs }: Threshold
 function runFailed({ runs, failuresInARow }: ScheduleFacts, nowMs: number): string | undefined {
   const [last] = runs
   if (failuresInARow === 0) {
+    if (runs.length >= ENTRIES_MAX && runs.every(({ outcome }) => outcome !== 'ok'))
+      return `None of the last ${runs.length} runs has finished, because shutdowns keep interrupting them.`
     if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < RESTART_MS) return undefined
     return `The last run was interrupted by a shutdown of ${last.holder}, and no run has started since.`
   }
@@ -153,6 +159,13 @@ function runFailed({ runs, failuresInARow }: ScheduleFacts, nowMs: number): stri
 function pauseIgnored({ runs: [last] }: ScheduleFacts, pausedMs: number): string | undefined {
   if (last === undefined || last.isRequested || last.scheduledMs <= pausedMs + PAUSE_RACE_MS) return undefined
   return `${last.holder} started a run during the pause. Upgrade it if it has Holdfast 0.3.0 or older, or check its permission to read the pause.`
+}
+
+/** A request also waits for a run that is in progress. That time does not count. */
+function requestWaits({ requestedMs, runs: [last] }: ScheduleFacts, nowMs: number): string | undefined {
+  if (requestedMs === undefined || last?.outcome === 'running') return undefined
+  const waitedMs = nowMs - Math.max(requestedMs, last === undefined ? 0 : last.startMs + (last.durationMs ?? 0))
+  return waitedMs < REQUEST_WAIT_MS ? undefined : `A requested run has waited ${duration(waitedMs)} for a worker.`
 }
 
 function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds): string | undefined {

@@ -4,7 +4,8 @@ import { place, waitUntil } from '../harness.js'
 
 it('a failing job is a problem in check and ls, shows its runs, and can be paused and requested', async () => {
   const at = place()
-  expect(await at.holdfast('check')).toMatchObject({ code: 0, stdout: 'no problems\n' })
+  const noTasks = expect.stringMatching(/^no problems, 0 tasks seen\. If you use .* check the store URL/)
+  expect(await at.holdfast('check')).toMatchObject({ code: 0, stdout: noTasks })
   const worker = at.start('schedule', 'job', '* * * * * *', '--holder', 'a', '--', 'sh', '-c', 'exit 3')
   await waitUntil('a failure', () => worker.stderr().includes('exited with 3'))
   await waitUntil('a problem', async () => (await at.holdfast('check')).code === 1)
@@ -14,11 +15,13 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
 
   const check = await at.holdfast('check', '--json')
   const problem = { name: 'Run failed', key: 'job', detail: expect.stringContaining('COMMAND exited with 3') }
-  expect([check.code, JSON.parse(check.stdout).problems[0]]).toEqual([1, problem])
-  expect((await at.holdfast('check')).stdout).toMatch(/\n\nRun failed: fix .* holdfast run-now KEY\n/)
+  const { problems, taskCount } = JSON.parse(check.stdout)
+  expect([check.code, problems[0], taskCount]).toEqual([1, problem, 1])
+  expect((await at.holdfast('check')).stdout).toMatch(/\n\nRun failed: fix .* holdfast run-now KEY --retry\n/)
   expect((await at.holdfast('ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
 
   expect(await at.holdfast('pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
+  expect(await at.holdfast('check')).toMatchObject({ code: 0, stdout: 'no problems, 1 task seen\n' })
   expect((await at.holdfast('run-now', 'job')).code).toBe(0)
   const { stdout } = await at.holdfast('show', 'job')
   expect(stdout).toContain('schedule     * * * * * * (UTC)\n')

@@ -60,6 +60,55 @@ describe('a schedule', () => {
     await world.advance(2 * MINUTE)
     expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
   })
+
+  it('whose run is restarted by ten shutdowns is failed until the run finishes', async () => {
+    const start = (): Node => {
+      const node = world.start()
+      const work = (run: Lease) => Promise.race([pause(node, 10 * MINUTE), untilAborted(run)])
+      node.leases.schedule('job', '1 0 * * *', { restartInterrupted: true }, work)
+      return node
+    }
+    for (let starts = 1; starts < 10; starts++) {
+      const node = start()
+      await world.advance(2 * MINUTE)
+      expect(await world.problems()).toEqual([])
+      await close(node)
+    }
+    start()
+    await world.advance(MINUTE)
+    expect(await world.problems()).toEqual([
+      expect.stringMatching(/^Run failed: None of the last 10 runs has finished/),
+    ])
+    await world.advance(10 * MINUTE)
+    expect(await world.problems()).toEqual([])
+  })
+
+  it.each([false, true])('is missed when a request has waited an hour for a worker (paused: %s)', async (isPaused) => {
+    const node = world.start()
+    node.leases.schedule('job', DAY, () => {})
+    await world.advance(SECOND)
+    await close(node)
+    if (isPaused) await world.act('pause')
+    await world.act('runNow')
+    await world.advance(59 * MINUTE)
+    expect(await world.problems()).toEqual([])
+    await world.advance(2 * MINUTE)
+    expect(await world.problems()).toEqual(['Run missed: A requested run has waited 61 min for a worker.'])
+    world.start().leases.schedule('job', DAY, () => {})
+    await world.advance(SECOND)
+    expect(await world.problems()).toEqual([])
+  })
+
+  it('is not missed while a request waits behind a long run, or for a moment after it', async () => {
+    const node = world.start()
+    node.leases.schedule('job', '1 0 * * *', { ttlMs: HOUR }, untilAborted)
+    await world.advance(2 * MINUTE)
+    await world.act('runNow')
+    await world.advance(1.1 * HOUR)
+    expect(await world.problems()).toEqual([])
+    await close(node)
+    expect(await world.problems()).toEqual([])
+  })
 })
 
 describe('an election', () => {
