@@ -38,10 +38,3 @@ export async function runAsLoader<Result>(work: () => Promise<Result>): Promise<
     if (--runningLoaders === 0) loaderStorage.disable()
   }
 }
-
-/** Like `detached`, but the slots and `isInsideLoader` keep their values. */
-export function detachedWithSlots<Result>(work: () => Result): Result {
-  const [slots, loader] = [storage.getStore(), loaderStorage.getStore()]
-  const withLoader = () => (loader === undefined ? work() : loaderStorage.run(loader, work))
-  return detached(() => (slots === undefined ? withLoader() : storage.run(slots, withLoader)))
-}

@@ -8,6 +8,8 @@ import type { Context } from './context.js'
 import { LocalReader } from './local/local-reader.js'
 import { OwnedKeys } from './local/owned-keys.js'
 import { epochName } from './names.js'
+import { fillingAfterwards } from './read/after-transaction.js'
+import { Discarded } from './read/loads.js'
 import { type Answer, Reader } from './read/reader.js'
 import { type Loader, Source, type Target } from './read/source.js'
 import { Verifier } from './read/verifier.js'
@@ -27,6 +29,7 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
   readonly #owned: OwnedKeys<Key, Value> | undefined
   readonly #writeBehind: WriteBehind<Key, Value> | undefined
   readonly #isStrong: boolean
+  readonly #filling: ((loader: Loader<Key, Value>) => Loader<Key, Value>) | undefined
 
   constructor(context: Context, name: string, options: NamespaceOptions<Key, Value>) {
     this.#context = context
@@ -38,8 +41,10 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     this.#writeBehind = options.writeBehind && new WriteBehind(context, this.#source, this.#update.bind(this))
     this.#isStrong = options.consistency === 'strong'
     context.hasEventual ||= this.#local !== undefined
-    const { verifyRate = context.verifyRate, load, loadMany } = options
-    if (verifyRate > 0 && (load ?? loadMany) !== undefined) this.#source.verifier = this.#verifier(verifyRate)
+    const { verifyRate = context.verifyRate, load, loadMany, hitsInTransactions, owners } = options
+    if ((load ?? loadMany) === undefined) return
+    if (verifyRate > 0) this.#source.verifier = this.#verifier(verifyRate)
+    if (hitsInTransactions && !owners) this.#filling = fillingAfterwards(context, this.#source, this.#reload)
   }
 
   get stats(): NamespaceStats {
@@ -193,23 +198,18 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
 
   readonly #route = (targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> => {
     if (this.#context.transactions.isInside) return this.#readInTransaction(targets, loader)
-    if (this.#context.freshness.isBehind()) return this.#reader.readWithoutStore(targets, loader)
-    return (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
+    const reading = this.#context.freshness.isBehind()
+      ? this.#reader.readWithoutStore(targets, loader)
+      : (this.#owned ?? this.#local ?? this.#reader).read(targets, loader)
+    if (this.#context.ambientTransactions === undefined || loader.isBackground) return reading
+    // If the request has begun a transaction meanwhile, its shared load is discarded, and it loads for itself.
+    return reading.catch((error) =>
+      error instanceof Discarded ? this.#readInTransaction(targets, loader) : Promise.reject(error),
+    )
   }
 
-  /** With `hitsInTransactions`, the namespace's own loader fills the missing entries after the transaction. */
-  async #readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
-    const { hitsInTransactions, load, loadMany, owners } = this.#source.options
-    let misses = targets
-    try {
-      const answers = await this.#reader.readInTransaction(targets, loader)
-      misses = targets.filter((_, i) => answers[i]?.entry === undefined)
-      return answers
-    } finally {
-      // A failed load counts too: it may have waited in vain for a connection of the pool.
-      const fills = hitsInTransactions && (load ?? loadMany) !== undefined && owners === undefined
-      if (fills && misses.length > 0) this.#context.transactions.fillAtEnd(this.#reload, misses)
-    }
+  #readInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+    return this.#reader.readInTransaction(targets, this.#filling?.(loader) ?? loader)
   }
 
   #changesOf(keys: Key | readonly Key[], reloads = false): Change[] {
@@ -225,9 +225,13 @@ export class CacheNamespace<Key extends CacheKey, Value> implements Namespace<Ke
     return this.#context.transactions.hold(names, Math.ceil(this.#source.options.writeTimeoutMs ?? 30_000), lock)
   }
 
-  readonly #reload = async (keys: readonly CacheKey[], loadsMax = RELOADS_MAX): Promise<void> => {
+  readonly #reload = async (
+    keys: readonly CacheKey[],
+    loadsMax = RELOADS_MAX,
+    from = this.#source.loaderForMany(),
+  ): Promise<void> => {
     const context = this.#context
-    const loader = { ...this.#source.loaderForMany(), isBackground: true }
+    const loader = { ...from, isBackground: true }
     const load = async (batch: readonly Key[]) => {
       try {
         await this.#read(

@@ -28,7 +28,7 @@ export class Copies {
    * of the names was invalidated after the generation `since`.
    */
   add(names: readonly string[], since: number, bytes: number, onRemoved: () => void): Item | undefined {
-    if (since < this.#forgottenAt || names.some((name) => (this.#recent.get(name) ?? 0) > since)) return undefined
+    if (this.wasInvalidated(names, since)) return undefined
     const item: Item = {
       bytes: bytes === 0 ? 0 : names.reduce((sum, name) => sum + 2 * name.length + INDEX_BYTES, bytes),
       wasRead: false,
@@ -43,6 +43,10 @@ export class Copies {
     if (!this.#budget.add(item)) return undefined
     for (const name of names) this.#byName.set(name, (this.#byName.get(name) ?? new Set<Item>()).add(item))
     return item
+  }
+
+  wasInvalidated(names: readonly string[], since: number): boolean {
+    return since < this.#forgottenAt || names.some((name) => (this.#recent.get(name) ?? 0) > since)
   }
 
   remove(item: Item | undefined): void {

@@ -1,6 +1,6 @@
 // Runs every load of a namespace: for a miss, a reload or a verification, and with or without the store. Applies
 // `loadTimeoutMs`, counts the loads, and decides which of them wait for a slot of `maxFallbackLoads`.
-import { detachedWithSlots, runAsLoader } from '../async-slot.js'
+import { runAsLoader } from '../async-slot.js'
 import type { Context } from '../context.js'
 import type { CacheKey } from '../types.js'
 import { FAILING_MS, GENERAL_FAILURES } from './failures.js'
@@ -9,7 +9,7 @@ import type { Loader, Target } from './loader.js'
 /** What the loads need from their namespace. */
 interface Source<Key> {
   readonly loadTimeoutMs: number
-  readonly stats: Record<'loads' | 'failedLoads' | 'loadMs', number>
+  readonly stats: Record<'loads' | 'failedLoads' | 'discardedLoads' | 'loadMs', number>
   /** The metrics count a load when it has ended. */
   runningLoads: number
   timeoutError(targets: readonly Target<Key>[], where?: 'transaction' | 'queue'): Error
@@ -21,6 +21,11 @@ interface Turn {
   /** Returns a promise that ends the wait for a slot. See `WaitLimit`. */
   readonly hurried?: () => Promise<void>
   readonly onStart?: () => void
+}
+
+/** Ends a load whose value must be neither cached nor shared. As after an abort, reads that have joined load again. */
+export class Discarded extends Error {
+  override readonly name = 'AbortError'
 }
 
 export class Loads<Key extends CacheKey, Value> {
@@ -85,7 +90,7 @@ export class Loads<Key extends CacheKey, Value> {
     const run = () =>
       new Promise<Value[]>((resolve, fail) => {
         reject = fail
-        const loading = mayJoin ? this.#outsideTransactions(load, controller.signal) : load()
+        const loading = mayJoin ? this.#outsideTransactions(load) : load()
         loading.then(resolve, fail)
       })
     source.stats.loads++
@@ -96,7 +101,7 @@ export class Loads<Key extends CacheKey, Value> {
       if (this.#timedOut.size > 0) this.#timedOut.clear()
       return values
     } catch (error) {
-      source.stats.failedLoads++
+      source.stats[error instanceof Discarded ? 'discardedLoads' : 'failedLoads']++
       throw error
     } finally {
       timer.cancel()
@@ -107,16 +112,14 @@ export class Loads<Key extends CacheKey, Value> {
 
   /**
    * A shared load runs in the async context of the read that started it. That request may have gone on and begun a
-   * transaction, which the loader would join. The load then runs outside of that context, if necessary a second time.
+   * transaction, which the loader would join.
    */
-  async #outsideTransactions(load: () => Promise<Value[]>, signal: AbortSignal): Promise<Value[]> {
-    const isInside = () => Boolean(this.#context.ambientTransactions?.current())
-    if (!isInside()) {
-      const loading = load()
-      await loading.catch(() => {})
-      if (!isInside() || signal.aborted) return loading
+  async #outsideTransactions(load: () => Promise<Value[]>): Promise<Value[]> {
+    const check = (): void => {
+      if (this.#context.ambientTransactions?.current()) throw new Discarded()
     }
-    return detachedWithSlots(load)
+    check()
+    return load().finally(check)
   }
 
   /** The query of a load that has timed out usually stays in the pool's queue. Unlimited, such queries pile up. */

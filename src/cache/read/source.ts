@@ -1,6 +1,7 @@
 // Wraps the functions that the user gave to a namespace, such as its loaders, and checks their results.
 
 import { Buffer } from 'node:buffer'
+import { isDeepStrictEqual } from 'node:util'
 import { checkDuration, checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { chunks } from '../../core/lists.js'
@@ -15,7 +16,7 @@ import { mistake, report } from '../trouble.js'
 import type { CacheKey, Load, NamespaceOptions, NamespaceStats } from '../types.js'
 import { Foreign } from '../write/foreign.js'
 import type { Loader, Target } from './loader.js'
-import { Loads } from './loads.js'
+import { Discarded, Loads } from './loads.js'
 import type { Payload } from './outcome.js'
 
 export type { Loader, Target }
@@ -127,7 +128,7 @@ export class Source<Key extends CacheKey, Value> {
   prepare(key: Key, value: Value): Prepared {
     const { version } = this.options
     return {
-      payload: this.#encode(key, value),
+      payload: this.#encodeEntry(key, value),
       shape: this.shape,
       ttlMs: this.ttlOf(key, value),
       tags: this.tagsOf(key, value),
@@ -166,6 +167,17 @@ export class Source<Key extends CacheKey, Value> {
     }
   }
 
+  encode(value: Value): string {
+    return encode(value, this.options.codec, this.#context.types)
+  }
+
+  /** The texts of equal values can differ: in the order of their fields, or because a codec encrypts. */
+  differs(payload: string, value: Value): boolean {
+    if (value instanceof Foreign) return false
+    const loaded = this.encode(value)
+    return loaded !== payload && !isDeepStrictEqual(this.decode(loaded), this.decode(payload))
+  }
+
   decode(payload: Payload): Value {
     if (typeof payload !== 'string') return payload.uncacheable as Value
     return decode(payload, this.options.codec, this.#context.types) as Value
@@ -173,6 +185,7 @@ export class Source<Key extends CacheKey, Value> {
 
   /** Reports an error that is not thrown to any caller. */
   reportFailure(key: Key, cause: unknown): void {
+    if (cause instanceof Discarded) return
     report(this.#context.events, { type: 'load-failed', namespace: this.namespace, key, cause })
   }
 
@@ -180,8 +193,8 @@ export class Source<Key extends CacheKey, Value> {
     warn(this.#context.time.clock, mistake(this.namespace, summary, nextStep))
   }
 
-  #encode(key: Key, value: Value): string {
-    const payload = encode(value, this.options.codec, this.#context.types)
+  #encodeEntry(key: Key, value: Value): string {
+    const payload = this.encode(value)
     const bytes = Buffer.byteLength(payload)
     if (bytes > VALUE_BYTES_MAX)
       throw new NotCacheableError(

@@ -1,14 +1,11 @@
 // Implements `verifyRate`, which finds entries that the application forgot to invalidate. For a random sample of the
 // hits, the verifier loads the value again and compares it with the entry. One mismatch proves nothing: a correct
 // writer may have just committed and be about to invalidate. So a mismatched entry is checked a second time later.
-import { isDeepStrictEqual } from 'node:util'
 import { detached } from '../async-slot.js'
-import { encode } from '../backend/codec.js'
 import type { Context } from '../context.js'
 import { epochName, tagName } from '../names.js'
 import { report } from '../trouble.js'
 import type { CacheKey } from '../types.js'
-import { Foreign } from '../write/foreign.js'
 import type { Loader, Source, Target } from './source.js'
 
 const RECHECK_MS = 10_000
@@ -118,9 +115,13 @@ export class Verifier<Key extends CacheKey, Value> {
     if (valid.length === 0) return []
     const values = await this.#source.loads.run(
       valid.map(({ check }) => check),
-      { ...loader, isBackground: true },
+      {
+        ...loader,
+        isBackground: true,
+        run: (...args) => this.#context.transactions.isolate(() => loader.run(...args)),
+      },
     )
-    const differing = valid.filter(({ cached }, i) => this.#differs(cached.payload, values[i] as Value))
+    const differing = valid.filter(({ cached }, i) => this.#source.differs(cached.payload, values[i] as Value))
     if (differing.length === 0) return []
 
     const after = await peek(differing.map(({ check }) => check))
@@ -147,14 +148,6 @@ export class Verifier<Key extends CacheKey, Value> {
     const source = this.#source
     const tags = source.tagsOf(key, source.decode(payload)).map(tagName)
     return this.#context.invalidator.willRepeat([name, epochName(source.namespace), ...tags])
-  }
-
-  /** The texts of equal values can differ: in the order of their fields, or because a codec encrypts. */
-  #differs(payload: string, value: Value): boolean {
-    if (value instanceof Foreign) return false
-    const source = this.#source
-    const loaded = encode(value, source.options.codec, this.#context.types)
-    return loaded !== payload && !isDeepStrictEqual(source.decode(loaded), source.decode(payload))
   }
 
   /**

@@ -25,8 +25,14 @@ import type { Hold, WriteLocks } from './write-locks.js'
  */
 const OVERDUE_MS = 30_000
 
+/** A key that a transaction has loaded. `loaded` resolves to undefined if that load fails. */
+export interface Missed {
+  readonly key: CacheKey
+  readonly loaded: Promise<{ readonly payload: string; isCurrent(): boolean } | undefined>
+}
+
 /** Reads keys into the cache, and never rejects. */
-type Fill = (keys: readonly CacheKey[]) => Promise<void>
+export type Fill = (byEntryName: ReadonlyMap<string, Missed>) => Promise<void>
 
 /** The state that an outermost scope shares with all scopes inside it. */
 interface ScopeTree {
@@ -40,7 +46,7 @@ interface ScopeTree {
   readonly markers: Map<string, Promise<Hold[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
   /** The keys to load after the last scope has ended, by entry name. */
-  readonly fills: Map<Fill, Map<string, CacheKey>>
+  readonly fills: Map<Fill, Map<string, Missed>>
 }
 
 interface Scope {
@@ -111,11 +117,14 @@ export class Transactions {
   }
 
   /** Calls `fill` in the background when the outermost scope has ended and its invalidations have been sent. */
-  fillAtEnd(fill: Fill, targets: readonly { readonly name: string; readonly key: CacheKey }[]): void {
+  fillAtEnd(fill: Fill, name: string, missed: Missed): void {
     const tree = this.#scope()?.tree
-    if (tree === undefined) return void detached(() => fill(targets.map(({ key }) => key)))
-    const keys = getOrInsert(tree.fills, fill, () => new Map())
-    for (const { name, key } of targets) keys.set(name, key)
+    if (tree !== undefined) getOrInsert(tree.fills, fill, () => new Map()).set(name, missed)
+  }
+
+  /** Runs a load that has lost its caller's async context. The reads that its loader makes cache nothing. */
+  isolate<Result>(load: () => Promise<Result>): Promise<Result> {
+    return this.run(() => load().finally(() => this.#scope()?.tree.fills.clear()))
   }
 
   async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
@@ -204,8 +213,7 @@ export class Transactions {
       this.#ambient.delete(transaction)
       scope.overdue?.cancel()
       scope.tree.hasFailed ||= isCommitted !== true
-      // The caller's async context may still hold the finished transaction, which a reload must not use.
-      ending = detached(() => this.#end(scope))
+      ending = this.#end(scope)
       return ending
     }
     try {
@@ -260,8 +268,9 @@ export class Transactions {
       }
     }
     await writeLocks.release(holds, changes, tree.hasFailed)
-    if (isLast) for (const [fill, keys] of tree.fills) void detached(() => fill([...keys.values()]))
-    if (outer === undefined) await invalidator.reload(changes)
+    if (isLast) for (const [fill, missed] of tree.fills) void detached(() => fill(missed))
+    // A reload needs its caller's async context, which must not hold the application's finished transaction.
+    if (outer === undefined && scope.ambient === undefined) await invalidator.reload(changes)
   }
 }
 

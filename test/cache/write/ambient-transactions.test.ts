@@ -1,7 +1,12 @@
 // The option `ambientTransactions`, and the fill of `hitsInTransactions`. Each case also runs in `cache.transaction`.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
-import { type AmbientTransactions, createCache, type NamespaceOptions } from '../../../src/cache/index.js'
+import {
+  type AmbientTransactions,
+  createCache,
+  LoadTimeoutError,
+  type NamespaceOptions,
+} from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { Gate, openCache, type Row, Table, versionOf } from '../helpers.js'
 
@@ -44,7 +49,8 @@ function setUp(options: NamespaceOptions<number, Row> = {}, changed: Partial<Amb
   const explicit = <Result>(work: () => Promise<Result>) => cache.transaction(() => inside.run(true, work))
   const outside = AsyncLocalStorage.snapshot()
   const seen = (id: number) => outside(() => versionOf(rows.get(id)))
-  return { clock, table, cache, rows, ambient, explicit, seen }
+  const hidden = <Result>(work: () => Result) => inside.run(true, work)
+  return { clock, table, cache, rows, ambient, explicit, hidden, seen }
 }
 
 type World = ReturnType<typeof setUp>
@@ -57,7 +63,16 @@ const ENTRANCES: Record<string, (world: World, work: () => Promise<unknown>) => 
     ambient(() => cache.transaction(work)),
 }
 
-describe.each(Object.entries(ENTRANCES))('in %s', (_, enter) => {
+/** Rows that only a query with the tenant in its async context can see. */
+function tenantRows(cache: World['cache'], options: NamespaceOptions<number, string[]> = {}, name = 'blocked') {
+  const tenant = new AsyncLocalStorage<string>()
+  const countries = ['XX']
+  const load = async (_: number) => (tenant.getStore() === undefined ? [] : [...countries])
+  const blocked = cache.namespace(name, { load, ...options })
+  return { countries, blocked, load, asTenant: <Result>(work: () => Result) => tenant.run('shop', work) }
+}
+
+describe.each(Object.entries(ENTRANCES))('in %s', (entrance, enter) => {
   it.each(['eventual', 'read-after-write', 'strong'] as const)(
     'a row that is rolled back is not served with %s',
     async (consistency) => {
@@ -107,38 +122,105 @@ describe.each(Object.entries(ENTRANCES))('in %s', (_, enter) => {
     expect(await seen(1)).toBe(2)
   })
 
-  it('a reload caches the committed row', async () => {
+  it("a reload keeps its caller's tenant, and leaves a miss if the outermost transaction is the application's", async () => {
     const world = setUp()
-    const { rows, table, seen } = world
-    await seen(1)
-    await enter(world, () => rows.invalidate(table.write(1).id, { reload: true }))
-    expect([await seen(1), rows.stats.hits]).toEqual([2, 1])
+    const { blocked, countries, asTenant } = tenantRows(world.cache)
+    await asTenant(() => blocked.get(1))
+    countries.push('YY')
+    await asTenant(() => enter(world, () => blocked.invalidate(1, { reload: true })))
+    expect(await asTenant(() => blocked.get(1))).toEqual(['XX', 'YY'])
+    expect(blocked.stats.hits).toBe(entrance.endsWith('cache.transaction') ? 1 : 0)
   })
 
   it("with hitsInTransactions, the namespace's loader fills a miss once, after the transaction", async () => {
     const world = setUp({ hitsInTransactions: true })
     const { clock, rows, table } = world
-    const own = async (id: number) => ({ id, version: 7, org: 'a' })
+    const own = (id: number) => new Table().load(id) as Promise<Row>
     await enter(world, async () => {
-      await rows.update(1, () => rows.get(1, own))
+      await rows.get(1, own)
       await clock.advance(100)
-      expect([await versionOf(rows.get(1, own)), table.loads]).toEqual([7, 0])
-      table.write(1)
+      await rows.get(1, own)
+      expect(table.loads).toBe(0)
     })
     await clock.advance(100)
-    await enter(world, async () => expect(await versionOf(rows.get(1, own))).toBe(2))
+    await enter(world, () => rows.get(1, own))
     await clock.advance(100)
     expect([table.loads, rows.stats.hits]).toEqual([1, 1])
+  })
+
+  it('with hitsInTransactions, a loader that needs the tenant leaves a miss', async () => {
+    const world = setUp()
+    const { blocked, asTenant } = tenantRows(world.cache, { hitsInTransactions: true })
+    await asTenant(() => enter(world, () => blocked.get(1)))
+    await world.clock.advance(100)
+    expect(await asTenant(() => blocked.get(1))).toEqual(['XX'])
+    expect([blocked.stats, world.cache.events]).toMatchObject([{ hits: 0, discardedLoads: 1, failedLoads: 0 }, []])
   })
 })
 
 describe('the fill of hitsInTransactions', () => {
-  it('follows a private load that failed', async () => {
+  it('follows a private load that timed out and finished later', async () => {
+    const { clock, cache, rows, table } = setUp({ hitsInTransactions: true })
+    const gate = table.holdNextLoad()
+    await expect(clock.advanceUntil(cache.transaction(() => rows.get(1)))).rejects.toThrow(LoadTimeoutError)
+    gate.open()
+    await clock.advance(100)
+    expect([await cache.transaction(() => versionOf(rows.get(1))), rows.stats.hits]).toEqual([1, 1])
+  })
+
+  it('is left out if the private load failed', async () => {
     const { clock, rows, table, explicit } = setUp({ hitsInTransactions: true })
     await expect(explicit(() => rows.get(1, () => Promise.reject(new Error('no connection'))))).rejects.toThrow()
     await clock.advance(100)
-    expect([table.loads, await explicit(() => versionOf(rows.get(1)))]).toEqual([1, 1])
+    expect(table.loads).toBe(0)
   })
+
+  it('does not cache the rows of an enclosing transaction that the cache cannot see', async () => {
+    const { clock, cache, rows, hidden, seen } = setUp({ hitsInTransactions: true })
+    await hidden(() => cache.transaction(() => rows.get(1)))
+    await clock.advance(100)
+    expect(await seen(1)).toBe(1)
+  })
+
+  it.each(['key', 'tag', 'namespace'])(
+    "does not take a tenant's empty result as proof after its %s was invalidated",
+    async (what) => {
+      const { clock, cache } = setUp()
+      const { blocked, countries, asTenant } = tenantRows(cache, { hitsInTransactions: true, tags: () => ['all'] })
+      countries.length = 0
+      const insert = async () => {
+        await blocked.get(1)
+        countries.push('YY')
+        await (what === 'key' ? blocked.invalidate(1) : what === 'tag' ? cache.invalidateTag('all') : blocked.clear())
+      }
+      await asTenant(() => cache.transaction(insert))
+      await clock.advance(100)
+      expect([blocked.stats.loads, await asTenant(() => blocked.get(1))]).toEqual([1, ['YY']])
+    },
+  )
+
+  it.each(['returns nothing', 'throws'])(
+    'that %s without a tenant does not answer a read that joins it',
+    async (how) => {
+      const { cache } = setUp()
+      const { load, asTenant } = tenantRows(cache)
+      const gate = new Gate()
+      const blocked = cache.namespace('joined', {
+        hitsInTransactions: true,
+        async load(id: number) {
+          const rows = await load(id)
+          if (rows.length > 0) return rows
+          await gate.pass()
+          return how === 'throws' ? Promise.reject(new Error('no tenant')) : rows
+        },
+      })
+      await asTenant(() => cache.transaction(() => blocked.get(1)))
+      const joining = asTenant(() => blocked.get(1))
+      await gate.reached
+      gate.open()
+      expect(await joining).toEqual(['XX'])
+    },
+  )
 
   it('does not delay the transaction, and reports its failure', async () => {
     const { clock, cache, rows, table, explicit } = setUp({ hitsInTransactions: true })
@@ -240,19 +322,41 @@ it.each([
 })
 
 it.each(['before', 'during'])(
-  'a shared load ignores a transaction that its request begins %s the load',
+  'if a request begins a transaction %s its shared load, it keeps its tenant, and shares and caches nothing',
   async (when) => {
     const request = new AsyncLocalStorage<{ transaction?: object }>()
     const current = () => request.getStore()?.transaction
     const gate = new Gate()
-    const load = (_: number) => gate.pass().then(() => (current() ? 'uncommitted' : 'committed'))
-    const rows = openCache({ ambientTransactions: { current, onEnd() {} } }).namespace('rows', { load })
+    const load = (_: number) =>
+      gate.pass().then(() => (current() ? 'uncommitted' : request.getStore() ? 'committed' : 'no tenant'))
+    const cache = openCache({ ambientTransactions: { current, onEnd() {} } })
+    const rows = cache.namespace('rows', { load })
+    const other = () => request.run({}, () => rows.get(1))
     const state = {}
-    const read = request.run(state, () => rows.get(1))
+    const reads = [request.run(state, () => rows.get(1)), other()]
     if (when === 'during') await gate.reached
     Object.assign(state, { transaction: {} })
     gate.open()
-    expect([await read, await rows.get(1), rows.stats.hits]).toEqual(['committed', 'committed', 1])
+    expect([...(await Promise.all(reads)), await other()]).toEqual(['uncommitted', 'committed', 'committed'])
+    expect(cache.events).toEqual([])
+  },
+)
+
+it.each([{ hitsInTransactions: true }, { verifyRate: 1 }])(
+  'the background load of %o caches nothing that its loader reads from another namespace',
+  async (options) => {
+    const { clock, cache } = setUp()
+    const { blocked, asTenant } = tenantRows(cache, { hitsInTransactions: true })
+    const outer = cache.namespace('outer', { ...options, load: (id: number) => blocked.get(id) })
+    if ('verifyRate' in options) {
+      await asTenant(() => outer.get(1))
+      await blocked.invalidate(1)
+      await asTenant(() => outer.get(1))
+    } else {
+      await asTenant(() => cache.transaction(() => outer.get(1)))
+    }
+    await clock.advance(100)
+    expect([outer.stats.loads, await asTenant(() => blocked.get(1))]).toEqual([2, ['XX']])
   },
 )
 
