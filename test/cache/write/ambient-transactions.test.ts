@@ -240,6 +240,19 @@ describe('the fill of hitsInTransactions', () => {
   })
 })
 
+it('no reload runs in the async context of a finished transaction, whose connection may serve another one', async () => {
+  const connection: Connection = {}
+  let open: Connection | undefined
+  const { rows, ambient, table, seen } = setUp({}, { current: () => open })
+  await seen(1)
+  await ambient(async () => {
+    open = connection
+    await rows.invalidate(table.write(1).id, { reload: true })
+    open = undefined
+  }, connection)
+  expect(await seen(1)).toBe(2)
+})
+
 it('a connection that serves a second transaction defers its invalidations again', async () => {
   const { rows, table, ambient, seen } = setUp()
   const connection: Connection = {}
