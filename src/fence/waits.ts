@@ -72,7 +72,7 @@ const ADVICE: Readonly<Record<BlockReason, string>> = {
   'not-permitted':
     'This database user is not permitted to end that transaction. End it manually, or connect all holders as the same user',
   'other-transaction':
-    'Holdfast does not end that transaction. If its process is frozen, close its connection manually',
+    'Holdfast does not end that transaction. If fence.transaction opened it, the server ends it after 30 idle seconds. Otherwise, if its process is frozen, close its connection manually',
 }
 
 /** What a waiter last learned about its blockers. */
@@ -134,17 +134,22 @@ export class FenceWaits {
     const waitedMs = () => this.#clock.monoMs() - sinceMs
     const isOverdue = ({ idleMs = 0 }: Blocker): boolean => idleMs >= this.idleLimitMs
     let reported: BlockReason | undefined
+    let previous: readonly Blocker[] = []
     // Even with a short limit, the waiter inspects its blockers once. So a caller that retries gets in eventually.
     if (await lock.take(Math.min(SHORT_SLICE_MS, lock.limitMs / 2), false)) return
     while (true) {
       const blockers: Blocker[] = []
-      for (const blocker of await lock.blockers()) {
+      const found = await lock.blockers()
+      for (const blocker of found) {
         const outcome = blocker.token === 'lower' && isOverdue(blocker) ? await lock.end(blocker) : undefined
         if (outcome === 'ended') this.#reportEnd(key, token, blocker)
         else blockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
       }
-      findings.because = reasonOf(blockers)
-      findings.connections = blockers.map(({ connection }) => connection)
+      // If the last blockers have just ended, they remain the cause of the wait until the next inspection.
+      const causes = blockers.length > 0 ? blockers : found.length > 0 ? found : previous
+      previous = found
+      findings.because = reasonOf(causes)
+      findings.connections = causes.map(({ connection }) => connection)
       // These waits do not resolve by themselves, and the application's limit may expire before the first report.
       const isStuck =
         findings.because === 'own-transaction'
@@ -154,7 +159,10 @@ export class FenceWaits {
         reported = findings.because
         report()
       }
-      const [sliceMs, leftMs] = [nextSliceMs(blockers, this.idleLimitMs), Math.max(1, lock.limitMs - waitedMs())]
+      // A blocker that the waiter cannot see may be an earlier holder.
+      const sliceMs =
+        causes.length > 0 ? nextSliceMs(blockers, this.idleLimitMs) : Math.min(LONG_SLICE_MS, this.idleLimitMs)
+      const leftMs = Math.max(1, lock.limitMs - waitedMs())
       if (await lock.take(Math.min(sliceMs, leftMs), leftMs <= sliceMs)) return
     }
   }

@@ -52,6 +52,42 @@ it.each([
   },
 )
 
+/** Waits 60 s for the lock. The nth inspection finds the nth list of blockers, and later inspections find none. */
+async function waitThrough(...inspections: Blocker[][]) {
+  const clock = new VirtualClock()
+  const [events, slices, untilMs] = [[] as FenceEvent[], [] as number[], clock.monoMs() + 60_000]
+  const waiting = new FenceWaits({ onEvent: (event) => events.push(event) }, clock).watch('prices', (acquire) =>
+    acquire(2, {
+      limitMs: Infinity,
+      async take(waitMs) {
+        slices.push(waitMs)
+        await sleep(clock, waitMs)
+        return clock.monoMs() >= untilMs
+      },
+      blockers: async () => inspections.shift() ?? [],
+      end: async () => 'ended',
+    }),
+  )
+  await clock.advanceUntil(waiting, 120_000)
+  return { slices, reports: events.filter((event) => event.type === 'fence-blocked') }
+}
+
+const earlier = (idleMs: number): Blocker[] => [{ connection: 7, token: 'lower', idleMs }]
+
+// The second inspection is after 4 s, and the first report after 5 s.
+it.each([
+  ['the waiter', [earlier(30_000), earlier(32_000)]],
+  ['the server', [earlier(28_000), []]],
+])('right after %s has ended a transaction, a report still names the earlier holder', async (_, inspections) => {
+  const { reports } = await waitThrough(...inspections)
+  expect(reports[0]).toMatchObject({ blockedMs: 5_000, because: 'earlier-holder', connections: [7] })
+  expect(reports[1]).toMatchObject({ blockedMs: 10_000, because: 'other-transaction', connections: [] })
+})
+
+it('a waiter that sees no blocker keeps its place in the queue with long slices', async () => {
+  expect((await waitThrough()).slices).toEqual([2_000, 20_000, 20_000, 20_000])
+})
+
 it("the application's limit ends the wait, but not before the waiter has inspected its blockers", async () => {
   expect(await waitBehind('lower', { limitMs: 7_000 }).within(60_000)).toEqual(['Error: lock timeout', 7_000])
   expect(await waitBehind('lower', { limitMs: 100, idleSinceMs: -30_000 }).within(1_000)).toEqual(['admitted', 50])

@@ -18,6 +18,7 @@ const shared = {
   valueOf: async (name: string) =>
     (await bench.server.sql('select value from register where name = $1', [name]))[0]?.value as string | undefined,
   ending: 'select 1 / 0',
+  keepsPlace: true,
   shortIdleLimit: 'set local idle_in_transaction_session_timeout = 100',
   lockWaits: async () => (await bench.server.sql('select from pg_locks where not granted')).length,
 }
