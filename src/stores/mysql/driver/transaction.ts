@@ -19,6 +19,8 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
 }
 
 const IDLE_SECONDS_MAX = 30
+/** An SQL condition that is true inside `withIdleLimit`. */
+export const HAS_IDLE_LIMIT = '@holdfast_own_timeout IS NOT NULL'
 
 /**
  * Runs `use` on a connection that the server closes after IDLE_SECONDS_MAX without a statement. Rolls back if `use`
@@ -36,7 +38,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
   try {
     // The CAST is for MySQL, where this LEAST returns a decimal. `wait_timeout` accepts only an integer.
     await connection.query(
-      `SET @holdfast_wait_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
+      `SET @holdfast_own_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
       SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_SECONDS_MAX}) AS UNSIGNED)`,
     )
     return await use(connection)
@@ -44,7 +46,8 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
     await connection.query('ROLLBACK').catch(() => connection.destroy())
     throw error
   } finally {
-    await connection.query('SET SESSION wait_timeout = @holdfast_wait_timeout, autocommit = @holdfast_autocommit').then(
+    const restore = 'SESSION wait_timeout = @holdfast_own_timeout, autocommit = @holdfast_autocommit'
+    await connection.query(`SET ${restore}, @holdfast_own_timeout = NULL`).then(
       () => connection.release(),
       () => connection.destroy(),
     )

@@ -1,12 +1,12 @@
-// The check of a grant that `admit` and `fence.transaction` share. It marks the transaction, and then waits for the
-// lock on the resource's row.
+// The check of a grant that `admit` and `fence.transaction` share. It marks the transaction of `admit`, and then waits
+// for the lock on the resource's row.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import type { Blocker, FenceWaits } from '../../../fence/waits.js'
 import { errnoOf } from '../driver/failure.js'
 import { Marks } from './marks.js'
 import { type RaisedToken, raisedTokenOf } from './raised-tokens.js'
-import { type Connection, LOCK_WAIT_TIMEOUT, Session } from './session.js'
+import { type Connection, LOCK_WAIT_TIMEOUT, orElse, type Session, type Thread } from './session.js'
 
 export interface Check {
   readonly resource: string
@@ -42,8 +42,7 @@ export class FenceChecks {
     this.#waits = waits
   }
 
-  async run(tx: Connection, checks: readonly Check[]): Promise<void> {
-    const session = await Session.of(tx, this.#table)
+  async run(tx: Connection, session: Session, checks: readonly Check[]): Promise<void> {
     const mayMark = session.survivesTimeouts && (this.#mayMark.get(session.user) ?? (await session.mayDelete()))
     this.#mayMark.set(session.user, mayMark)
     for (const check of checks) await this.#run(tx, session, check, mayMark)
@@ -52,7 +51,7 @@ export class FenceChecks {
   #run(tx: Connection, session: Session, check: Check, mayMark: boolean): Promise<void> {
     const { resource, token, lock } = check
     const marks = new Marks(resource)
-    let needsMarks = mayMark
+    let needsMarks = mayMark && !session.hasIdleLimit
     let hasBounds = false
     let mustYield = false
     const raised = raisedTokenOf(JSON.stringify([session.database, this.#table, resource]), token)
@@ -76,13 +75,19 @@ export class FenceChecks {
         : takeWithin(waitMs, isLast)
     }
 
+    const mark = async (limited: Connection, keys: Uint8Array[]): Promise<boolean> => {
+      // If rows stay behind, each further check would add more.
+      if (!(await session.lock(limited, keys))) this.#mayMark.set(session.user, false)
+      return true
+    }
+
     const takeWithin = (waitMs: number, isLast: boolean): Promise<boolean> =>
       session
         .within(waitMs, async (limited) => {
-          if (needsMarks) {
-            await session.lock(limited, marks.keysOf(session.id, token))
+          if (needsMarks && !isLast) {
+            const skip = (error: unknown) => (isTimeout(error) ? Promise.reject(error) : orElse(false)(error))
+            hasBounds = await mark(limited, marks.keysOf(session.id, token)).catch(skip)
             needsMarks = false
-            hasBounds = true
           }
           return compare(limited, waitMs, isLast)
         })
@@ -100,14 +105,8 @@ export class FenceChecks {
       ) {
         return [{ connection: latest.connection, token: 'same', idleMs: 0, since: 0 }]
       }
-      hasBounds ||=
-        mayMark &&
-        (await session
-          .within(0, (limited) => session.lock(limited, marks.boundsOf(session.id)))
-          .then(
-            () => true,
-            (error: unknown) => (isTimeout(error) ? false : Promise.reject(error)),
-          ))
+      const bound = (limited: Connection) => mark(limited, marks.boundsOf(session.id))
+      hasBounds ||= mayMark && (await session.within(0, bound).catch(orElse(false)))
       const { marked, suspects } = await inspect(session, hasBounds ? marks : undefined, token)
       // Two waiters would deadlock if each set its marks in the gaps of the other. So this one goes on without marks,
       // but lets a later holder go first.
@@ -125,9 +124,9 @@ export class FenceChecks {
   }
 }
 
-/** Finds the marked transactions. An older Holdfast sets no marks, so any transaction with row locks is a suspect. */
+/** Finds the marked transactions. Not all transactions have marks, so any other with row locks is a suspect. */
 async function inspect(session: Session, marks: Marks | undefined, token: number) {
-  const threads = await session.threads()
+  const threads = await session.threads().catch(orElse(new Map<number, Thread>()))
   const describe = (connection: number, token: Blocker['token']) => {
     const { idleMs, since = 0, isAtFence = false } = threads.get(connection) ?? {}
     return { connection, token, idleMs, since, isAtFence }
@@ -139,10 +138,10 @@ async function inspect(session: Session, marks: Marks | undefined, token: number
       marked.push(describe(id, await marks.compare(session.isLocked, id, token)))
     }
   }
-  await find([...threads.keys()])
+  await find([...threads.keys()]).catch(orElse(undefined))
   if (marked.every(({ isAtFence }) => isAtFence)) {
     const nearby = Array.from({ length: 2 * NEARBY_IDS }, (_, i) => session.id - NEARBY_IDS + i)
-    await find(nearby.filter((id) => id > 0 && id !== session.id && !threads.has(id)))
+    await find(nearby.filter((id) => id > 0 && id !== session.id && !threads.has(id))).catch(orElse(undefined))
   }
   const suspects = async (): Promise<Found[]> =>
     (await session.lockOwners())

@@ -29,6 +29,7 @@ import {
   withIdleLimit,
 } from '../driver/transaction.js'
 import { type Check, FenceChecks } from './check.js'
+import { Session } from './session.js'
 
 /** A connection of `mysql2/promise`. Declares only the method that Holdfast calls. */
 export interface MysqlFenceConnection {
@@ -185,9 +186,6 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
   const readText = `SELECT resource, CAST(token AS CHAR) AS admitted, CAST(? AS CHAR) AS asked, (token = ? AND claim = ?) AS ok
   FROM ${name} WHERE resource = ? AND ${IS_NEW_CALL} FOR UPDATE`
 
-  // Parameters: resource, token. Returns a row if the fence already has this token or a bigger one. Takes no lock.
-  const raisedText = `SELECT 1 FROM ${name} WHERE resource = ? AND token >= ? AND ${IS_NEW_CALL}`
-
   // Parameters: those of `readText`, then the token once more. Like `readText`, but takes a shared lock, and returns a
   // row only if the fence already has this token or a bigger one.
   const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
@@ -242,12 +240,6 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     return { resource, token: grant.token, lock, compare }
   }
 
-  /** The lock that a grant needs: a shared one if its token is in the table already. */
-  async function lockFor(connection: MysqlFenceConnection, { key, token }: Grant): Promise<'shared' | 'exclusive'> {
-    const [rows] = await connection.query(raisedText, withCacheBuster([bytesOf(key), token]))
-    return (rows as unknown[]).length > 0 ? 'shared' : 'exclusive'
-  }
-
   return {
     schema,
     statements,
@@ -265,7 +257,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
     async admit(tx, grant, options) {
       const lock = concurrent ? 'concurrent' : 'exclusive'
       const list = inKeyOrder(grant, options).map((one) => checkOf(one, lock, options))
-      await checks.run(await joinConnection(tx), list).catch(advise)
+      const connection = await joinConnection(tx)
+      await checks.run(connection, await Session.of(connection, name), list).catch(advise)
     },
 
     transaction: (pool, grant, work) =>
@@ -273,17 +266,14 @@ export function mysqlFence(options: MysqlFenceOptions = {}): MysqlFence {
         {
           transact: (grants, use) =>
             withIdleLimit(pool, async (tx) => {
-              // `lockFor` must run before the transaction starts. A transaction takes its snapshot at its first
-              // non-locking read. Inside the transaction, `lockFor` would thus take the snapshot before the fence is
-              // locked. The previous holder could still commit after that, and `work` would not see those writes.
-              const locks = await Promise.all(grants.map((one) => lockFor(tx, one)))
+              // A transaction takes its snapshot at its first non-locking read, so the tokens are read before it starts.
+              // Otherwise the previous holder could commit after the snapshot, and `work` would not see those writes.
+              const session = await Session.of(tx, name, grants)
+              const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive'))
               hasSeenTable = true
               return inTransaction(tx, async () => {
-                await checks.run(
-                  tx,
-                  grants.map((one, i) => checkOf(one, locks[i] ?? 'exclusive')),
-                )
-                return use(tx, locks)
+                await checks.run(tx, session, list)
+                return use(tx, session.locks)
               })
             }),
           async repair(error) {

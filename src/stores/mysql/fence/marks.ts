@@ -3,7 +3,7 @@
 // locked until the transaction ends. MySQL has no other sign that ends with a transaction and needs no privilege.
 //
 // A waiter can only test whether a key is locked. So a transaction marks each prefix of its token's digits, and the
-// waiter tests the prefixes that a lower token can have.
+// waiter tests the prefixes that a lower token can have. docs/internals/mysql-fence.md has an example.
 import { createHash } from 'node:crypto'
 import type { Blocker } from '../../../fence/waits.js'
 
@@ -18,11 +18,11 @@ const prefixOf = (token: number, digits: number): number => Math.floor(token / B
 const lengths = Array.from({ length: DIGITS }, (_, i) => i + 1)
 
 export class Marks {
-  /** The byte FF never occurs in UTF-8, so no resource has such a key. */
-  readonly #namespace: string
+  readonly #resource: string
+  #namespace: string | undefined
 
   constructor(resource: string) {
-    this.#namespace = `ff${createHash('sha256').update(resource).digest('hex').slice(0, 32)}`
+    this.#resource = resource
   }
 
   /**
@@ -64,6 +64,8 @@ export class Marks {
   }
 
   #key(section: number, connection: number, digits = 0, prefix = 0): Uint8Array {
+    // The byte FF never occurs in UTF-8, so no resource has such a key.
+    this.#namespace ??= `ff${createHash('sha256').update(this.#resource).digest('hex').slice(0, 32)}`
     const hex = (value: number, width: number) => value.toString(16).padStart(width, '0')
     return Buffer.from(
       this.#namespace + hex(section, 2) + hex(connection, 14) + hex(digits, 2) + hex(prefix, 14),

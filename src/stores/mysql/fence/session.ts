@@ -1,10 +1,12 @@
-// The statements with which a transaction waits at the fence, and inspects or ends other connections. None of them is
-// a plain read of an InnoDB table, which would fix the transaction's snapshot before the previous holder has committed.
+// The statements with which a transaction waits at the fence, and inspects or ends other connections. A plain read of an
+// InnoDB table would fix the transaction's snapshot before the previous holder has committed, so none runs inside it.
 import { systemClock } from '../../../core/clock.js'
+import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
-import { cellsOf, textOf, type Values } from '../driver/client.js'
+import { bytesOf, cellsOf, textOf, type Values } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
+import { HAS_IDLE_LIMIT } from '../driver/transaction.js'
 
 export interface Connection {
   query(sql: string, values?: Values): Promise<[unknown, ...unknown[]]>
@@ -21,7 +23,14 @@ export interface Thread {
 export const LOCK_WAIT_TIMEOUT = 1205
 /** The errors of NOWAIT, in MariaDB and in MySQL. */
 const LOCKED = [LOCK_WAIT_TIMEOUT, 3572]
-const [NO_SUCH_THREAD, NOT_THE_OWNER, COMMAND_DENIED, NEEDS_PRIVILEGE] = [1094, 1095, 1142, 1227]
+const [NO_SUCH_THREAD, COMMAND_DENIED] = [1094, 1142]
+/** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
+const ROLLS_BACK = [1020, 1206, 1213]
+
+/** Handles the error of a statement that a check can do without, unless the transaction may have ended with it. */
+export function orElse<T>(fallback: T): (error: unknown) => T | Promise<never> {
+  return (error) => (errnoOf(error) && !ROLLS_BACK.includes(errnoOf(error) ?? 0) ? fallback : Promise.reject(error))
+}
 
 /** A transaction can end before its limit is restored. The variable lets the connection's next check restore it. */
 const OWN_LIMIT = 'CAST(COALESCE(@holdfast_lock_wait, @@SESSION.innodb_lock_wait_timeout) AS UNSIGNED)'
@@ -38,16 +47,12 @@ function seenAsleepMs(id: number, since: number, nowMs: number): number {
   return Math.round(nowMs - firstMs)
 }
 
+const textsIn = ([rows]: [unknown, ...unknown[]]) => (rows as object[]).map((row) => cellsOf(row).map(textOf))
+
 /** Runs a query, and returns its cells as text. */
-async function textsOf(
-  tx: Connection,
-  columns: readonly string[],
-  rest: string,
-  values: Values = [],
-): Promise<string[][]> {
+function textsOf(tx: Connection, columns: readonly string[], rest: string, values: Values = []): Promise<string[][]> {
   const list = columns.map((column, i) => `CAST(${column} AS CHAR) AS c${i}`).join(', ')
-  const [rows] = await tx.query(`SELECT ${list} FROM ${rest} AND ${IS_NEW_CALL}`, withCacheBuster(values))
-  return (rows as object[]).map((row) => cellsOf(row).map(textOf))
+  return tx.query(`SELECT ${list} FROM ${rest} AND ${IS_NEW_CALL}`, withCacheBuster(values)).then(textsIn)
 }
 
 export class Session {
@@ -59,26 +64,35 @@ export class Session {
   readonly limitMs: number
   /** False if a lock timeout rolls back the whole transaction. */
   readonly survivesTimeouts: boolean
+  /** True inside `fence.transaction`, where the server ends an idle transaction. */
+  readonly hasIdleLimit: boolean
+  /** For each grant passed to `of`: `shared` if the table has its token or a higher one. */
+  readonly locks: readonly ('shared' | 'exclusive')[]
   readonly #isMariadb: boolean
   readonly #tx: Connection
   readonly #table: string
 
   private constructor(tx: Connection, table: string, cells: string[]) {
-    const [id, user = '', limit, rollsBack, version = '', database = ''] = cells
+    const [id, user = '', limit, rollsBack, version = '', database = '', hasIdleLimit, ...raised] = cells
     this.database = database
     this.id = Number(id)
     this.user = user
     this.limitMs = Number(limit) * 1000
     this.survivesTimeouts = rollsBack === '0'
+    this.hasIdleLimit = hasIdleLimit === '1'
+    this.locks = raised.map((isRaised) => (isRaised === '1' ? 'shared' : 'exclusive'))
     this.#isMariadb = version.includes('MariaDB')
     this.#tx = tx
     this.#table = table
   }
 
-  static async of(tx: Connection, table: string): Promise<Session> {
+  /** With `grants`, this is a plain read of the table, and so must run before the transaction starts. */
+  static async of(tx: Connection, table: string, grants: readonly Grant[] = []): Promise<Session> {
     const columns = ['CONNECTION_ID()', 'CURRENT_USER()', OWN_LIMIT, '@@innodb_rollback_on_timeout + 0', 'VERSION()']
-    const database = "CONCAT_WS(' ', @@hostname, @@port, DATABASE())"
-    return new Session(tx, table, (await textsOf(tx, [...columns, database], 'DUAL WHERE 1'))[0] ?? [])
+    columns.push("CONCAT_WS(' ', @@hostname, @@port, DATABASE())", HAS_IDLE_LIMIT)
+    columns.push(...grants.map(() => `(SELECT token >= ? FROM ${table} WHERE resource = ?)`))
+    const values = grants.flatMap(({ key, token }) => [token, bytesOf(key)])
+    return new Session(tx, table, (await textsOf(tx, columns, 'DUAL WHERE 1', values))[0] ?? [])
   }
 
   /** In MySQL's process list, the time of an idle connection includes its last statement. So a waiter measures it. */
@@ -105,19 +119,24 @@ export class Session {
   mayDelete(): Promise<boolean> {
     return this.#tx.query(`DELETE FROM ${this.#table} WHERE resource = '' LIMIT 0`).then(
       () => true,
-      (error: unknown) => (errnoOf(error) === COMMAND_DENIED ? false : Promise.reject(error)),
+      (error: unknown) => orElse(errnoOf(error) !== COMMAND_DENIED)(error),
     )
   }
 
-  /** Locks the keys until the transaction ends, and leaves no rows. `tx` is the connection of `within`. */
-  async lock(tx: Connection, keys: Uint8Array[]): Promise<void> {
+  /** Locks the keys until the transaction ends. Returns false if it leaves rows. `tx` is the connection of `within`. */
+  async lock(tx: Connection, keys: Uint8Array[]): Promise<boolean> {
     const table = this.#table
     const rows = keys.map(() => "(?, 0, '')").join(', ')
     await tx.query(
       `INSERT INTO ${table} (resource, token, claim) VALUES ${rows} ON DUPLICATE KEY UPDATE token = 0`,
       keys,
     )
-    await this.#tx.query(`DELETE ${table} FROM ${this.#rowsOf(keys.map(() => '?'))}`, keys)
+    // `sql_safe_updates` rejects this join, although it looks up each row by its key.
+    const verb = this.#isMariadb
+      ? `SET STATEMENT sql_safe_updates=0 FOR DELETE`
+      : `DELETE /*+ SET_VAR(sql_safe_updates=0) */`
+    const deleting = this.#tx.query(`${verb} ${table} FROM ${this.#rowsOf(keys.map(() => '?'))}`, keys)
+    return deleting.then(() => true, orElse(false))
   }
 
   /** The join forces a lookup of each key. With `IN (…)`, the server scans a small table and locks all its rows. */
@@ -135,16 +154,26 @@ export class Session {
     )
   }
 
-  /** The other connections that this user may see. */
+  /** The other connections that this user may see: id, command, seconds in that state, server time, and statement. */
+  async #processes(): Promise<(string | undefined)[][]> {
+    const columns = ['ID', 'COMMAND', 'TIME', 'UNIX_TIMESTAMP()', 'LEFT(INFO, 300)']
+    const others = 'information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID()'
+    const listed = await textsOf(this.#tx, columns, others).catch(orElse(undefined))
+    if (listed !== undefined) return listed
+    // MySQL 9 cannot fill that table while any connection runs a statement with an emoji or a binary value.
+    const [[now] = []] = await textsOf(this.#tx, ['UNIX_TIMESTAMP()'], 'DUAL WHERE 1')
+    const rows = textsIn(await this.#tx.query('SHOW FULL PROCESSLIST')).filter(([id]) => Number(id) !== this.id)
+    return rows.map(([id, , , , command, seconds, , statement]) => [id, command, seconds, now, statement])
+  }
+
   async threads(): Promise<Map<number, Thread>> {
-    const columns = ['ID', "COMMAND = 'Sleep'", 'TIME', 'UNIX_TIMESTAMP() - TIME', 'LEFT(INFO, 300)']
-    const rows = await textsOf(this.#tx, columns, 'information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID()')
+    const rows = await this.#processes()
     const nowMs = systemClock.monoMs()
     for (const [key, { lastMs }] of sleeps) if (nowMs - lastMs > FORGET_MS) sleeps.delete(key)
     return new Map(
-      rows.map(([id, isIdle, seconds, start, statement = '']) => {
-        const since = Number(start)
-        const seenMs = isIdle !== '1' ? 0 : this.showsIdleTime ? Infinity : seenAsleepMs(Number(id), since, nowMs)
+      rows.map(([id, command, seconds, now, statement = '']) => {
+        const since = Number(now) - Number(seconds)
+        const seenMs = command !== 'Sleep' ? 0 : this.showsIdleTime ? Infinity : seenAsleepMs(Number(id), since, nowMs)
         // TIME can be the difference of two whole seconds.
         const idleMs = Math.min(seenMs, Math.max(0, Number(seconds) - 1) * 1000)
         return [Number(id), { idleMs, since, isAtFence: statement.includes(this.#table) }]
@@ -155,29 +184,20 @@ export class Session {
   /** The connections whose transactions have row locks and wait for none. Empty without the PROCESS privilege. */
   async lockOwners(): Promise<number[]> {
     const owners = `information_schema.INNODB_TRX WHERE trx_state = 'RUNNING' AND trx_rows_locked + trx_rows_modified > 0`
-    const rows = await textsOf(this.#tx, ['trx_mysql_thread_id'], owners).catch((error: unknown) =>
-      errnoOf(error) === NEEDS_PRIVILEGE ? [] : Promise.reject(error),
-    )
+    const rows = await textsOf(this.#tx, ['trx_mysql_thread_id'], owners).catch(orElse([]))
     return rows.map(([id]) => Number(id))
   }
 
   /** Closes a connection if it has been idle `since` it was inspected, and so is still in the same transaction. */
   async end(id: number, since: number): Promise<'ended' | 'changed' | 'denied'> {
-    const isUnchanged = `ID = ${id} AND COMMAND = 'Sleep' AND UNIX_TIMESTAMP() - TIME <= ${since + 2}`
-    const [[now] = []] = await textsOf(
-      this.#tx,
-      ['UNIX_TIMESTAMP()'],
-      `information_schema.PROCESSLIST WHERE ${isUnchanged}`,
-    )
-    if (now === undefined) return 'changed'
     try {
+      const [, command, seconds, now] = (await this.#processes()).find(([other]) => Number(other) === id) ?? []
+      if (command !== 'Sleep' || Number(now) - Number(seconds) > since + 2) return 'changed'
       // KILL takes no subquery. If this process pauses before the KILL, the time condition turns it into an error.
       await this.#tx.query(`KILL IF(UNIX_TIMESTAMP() <= ${Number(now) + 1}, ${id}, 0)`)
       return 'ended'
     } catch (error) {
-      if (errnoOf(error) === NO_SUCH_THREAD) return 'changed'
-      if (errnoOf(error) === NOT_THE_OWNER) return 'denied'
-      throw error
+      return orElse(errnoOf(error) === NO_SUCH_THREAD ? 'changed' : 'denied')(error)
     }
   }
 }

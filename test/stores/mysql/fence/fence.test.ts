@@ -258,7 +258,7 @@ describe('a server on which a lock timeout rolls back the transaction', () => {
 describe('whileHeld', () => {
   it('no other client is granted the lease before the transaction ends; renewals and the release go on', async () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
-      const store = bench.store()
+      const store = bench.store({ clock: lenientClock() })
       const key = fresh()
       const token = await granted(store, key, 'a')
       const tx = await bench.shared.getConnection()
@@ -270,7 +270,7 @@ describe('whileHeld', () => {
       expect(await store.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
 
       let next: unknown
-      const waits = store.acquire(request(key, 'b'), { timeoutMs: 20_000 }).then((answer) => {
+      const waits = store.acquire(request(key, 'b'), { timeoutMs: 300_000 }).then((answer) => {
         next = answer
       })
       const others = await Promise.all([1, 2, 3].map((n) => granted(store, `${key} ${n}`, 'c')))

@@ -1,0 +1,182 @@
+// What a check sends to the server, and that its marks and its inspection of other connections cannot make it fail.
+import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
+import { describe, expect, it } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { type FenceEvent, IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { isMysql, waitUntil } from '../../../servers/mysql.js'
+import { Bench, fresh, grantOf } from '../harness.js'
+
+const bench = Bench.here({ args: ['--innodb-lock-wait-timeout=300'] })
+
+/** A fence with its own table. Its waiters end a marked transaction as soon as they have seen it idle. */
+async function scene() {
+  const [table, events] = [fresh('fence'), [] as FenceEvent[]]
+  const options = { table, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 1 }
+  const fence = mysqlFence(options)
+  await fence.install(bench.shared)
+  const leftMarks = async () =>
+    (await bench.shared.query<RowDataPacket[]>(`SELECT 1 FROM ${table} WHERE token = 0`))[0].length
+  return { table, events, fence, leftMarks }
+}
+
+const grant = (token: number, key = 'prices') => grantOf(key, `claim ${token}`, token)
+
+async function begin(...settings: string[]): Promise<PoolConnection> {
+  const tx = await bench.shared.getConnection()
+  for (const sql of [...settings, 'BEGIN']) await tx.query(sql)
+  return tx
+}
+
+/** By how much `work` raises a status variable of the connection, or of a pool's only connection. */
+async function growthOf(name: string, db: Pool | PoolConnection, work: () => Promise<unknown>): Promise<number> {
+  const read = async () => Number((await db.query<RowDataPacket[]>('SHOW SESSION STATUS LIKE ?', [name]))[0][0]?.Value)
+  const before = await read()
+  await work()
+  return (await read()) - before
+}
+
+/** A connection on which the server answers each statement that matches with the error `errno`. */
+function failing(tx: PoolConnection, pattern: RegExp, errno = 1644) {
+  const connection = {
+    failures: 0,
+    query(sql: string, values?: Parameters<MysqlFenceConnection['query']>[1]) {
+      if (!pattern.test(sql)) return tx.query(sql, values)
+      connection.failures++
+      return tx.query(`SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = ${errno}`)
+    },
+  }
+  return connection
+}
+
+describe('without contention', () => {
+  // MySQL has no SET STATEMENT, so it takes two statements to limit a lock wait.
+  const LIMITING = isMysql ? 2 : 0
+
+  it.each([
+    ['a new token', grant(3), 5, 8],
+    ['a repeated token', grant(2), 5, 8],
+    ['a new key', grant(3, 'other'), 6, 9],
+  ])('admit and transaction send a fixed number of statements for %s', async (_, asked, byAdmit, byTransaction) => {
+    const pool = bench.pool({ connectionLimit: 1 })
+    const sent = async (db: Pool | PoolConnection, work: () => Promise<unknown>) =>
+      (await growthOf('Questions', db, work)) - 1 - LIMITING
+    const { fence } = await scene()
+    await fence.transaction(pool, grant(2))
+    const tx = await begin()
+    expect(await sent(tx, () => fence.admit(tx, asked))).toBe(byAdmit)
+    await tx.rollback()
+    expect(await sent(pool, () => fence.transaction(pool, asked))).toBe(byTransaction)
+  })
+
+  it('fence.transaction sets no marks, even if its function calls admit, and a later admit sets them', async () => {
+    const pool = bench.pool({ connectionLimit: 1 })
+    const { fence } = await scene()
+    const nested = () => fence.transaction(pool, grant(1), (tx) => fence.admit(tx, grant(1)))
+    expect(await growthOf('Handler_delete', pool, nested)).toBe(0)
+    const tx = await pool.getConnection()
+    await tx.beginTransaction()
+    expect(await growthOf('Handler_delete', tx, () => fence.admit(tx, grant(1)))).toBe(9)
+  })
+
+  it('with sql_safe_updates, admit sets its marks, leaves no rows, and rejects a stale token', async () => {
+    const { fence, leftMarks } = await scene()
+    const tx = await begin('SET sql_safe_updates = 1')
+    expect(await growthOf('Handler_delete', tx, () => fence.admit(tx, grant(7)))).toBe(9)
+    await expect(fence.admit(tx, grant(6))).rejects.toBeInstanceOf(StaleTokenError)
+    await tx.commit()
+    expect(await leftMarks()).toBe(0)
+  })
+
+  it.each([
+    ['INSERT', 'NEW', 0],
+    ['DELETE', 'OLD', 9],
+  ])('admit goes on without marks if a trigger rejects their %s', async (verb, row, left) => {
+    const { fence, table, leftMarks } = await scene()
+    await bench.shared.query(`CREATE TRIGGER ${table} BEFORE ${verb} ON ${table} FOR EACH ROW
+      IF ${row}.token = 0 THEN SIGNAL SQLSTATE '45000'; END IF`)
+    const tx = await begin()
+    for (const key of ['first', 'second']) await fence.admit(tx, grant(7, key))
+    await expect(fence.admit(tx, grant(6, 'first'))).rejects.toBeInstanceOf(StaleTokenError)
+    await tx.commit()
+    expect(await leftMarks()).toBe(left)
+  })
+
+  it('admit is admitted if the server rejects every DELETE for another reason than a privilege', async () => {
+    const { fence } = await scene()
+    await expect(fence.admit(failing(await begin(), /DELETE/), grant(1))).resolves.toBeUndefined()
+  })
+
+  it.each([1020, 1206, 1213])('admit rejects if its marks meet error %i, which rolls back', async (errno) => {
+    const { fence } = await scene()
+    const tx = failing(await begin(), /UPDATE token = 0/, errno)
+    await expect(fence.admit(tx, grant(1))).rejects.toMatchObject({ errno })
+  })
+
+  it("admit gets in if only the gap of its marks stays locked until the application's limit", async () => {
+    const { table } = await scene()
+    const fence = mysqlFence({ table, onEvent() {} })
+    await fence.transaction(bench.shared, grant(1))
+    await (await begin()).query(`SELECT 1 FROM ${table} WHERE resource = X'ff' FOR UPDATE`)
+    await expect(fence.admit(await begin('SET innodb_lock_wait_timeout = 1'), grant(1))).resolves.toBeUndefined()
+  })
+})
+
+describe('a waiter', () => {
+  it('in fence.transaction reads the marks of a frozen admit, and ends it', async () => {
+    const { fence, events, leftMarks } = await scene()
+    const frozen = await begin()
+    await fence.admit(frozen, grant(1))
+    await fence.transaction(bench.shared, grant(2))
+    expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended', connection: frozen.threadId }))
+    await expect(frozen.commit()).rejects.toThrow()
+    expect(await leftMarks()).toBe(0)
+  })
+
+  it('reports fence.transaction as other-transaction, and leaves it to the server', async () => {
+    const { fence, events } = await scene()
+    const tx = await begin()
+    let next: Promise<unknown> | undefined
+    const connection = await fence.transaction(bench.shared, grant(1), async (old) => {
+      await old.query('SET SESSION wait_timeout = 300')
+      next = fence.admit(tx, grant(2))
+      await waitUntil('a report', () => events.some((one) => 'connections' in one && one.connections.length > 0))
+      return old.threadId
+    })
+    await next
+    expect(events.at(-1)).toMatchObject({ because: 'other-transaction', connections: [connection] })
+  })
+
+  it('ends a frozen holder while another connection runs a statement with a binary value', async () => {
+    const { fence, table } = await scene()
+    const [frozen, other] = [await begin(), await begin()]
+    await fence.admit(frozen, grant(1))
+    await frozen.query('DO GET_LOCK(?, 0)', [table])
+    const running = other.execute('DO GET_LOCK(?, 300), LENGTH(?), "👍"', [table, Buffer.from('ffa1b2c3', 'hex')])
+    await fence.admit(await begin(), grant(2))
+    await running
+    await expect(frozen.commit()).rejects.toThrow()
+  })
+
+  it('is admitted after the holder commits, whichever of its inspections the server rejects', async () => {
+    const waitWithout = async (pattern: RegExp, isMarked: boolean) => {
+      const { fence, table } = await scene()
+      const pool = bench.pool()
+      const [holder, waiter] = [await pool.getConnection(), await pool.getConnection()]
+      for (const tx of [holder, waiter]) await tx.beginTransaction()
+      if (isMarked) await fence.admit(holder, grant(1))
+      else await holder.query(`INSERT INTO ${table} (resource, token, claim) VALUES ('prices', 1, 'old')`)
+      const tx = failing(waiter, pattern)
+      const commit = waitUntil(`two errors for ${pattern}`, () => tx.failures > 1).then(() => holder.commit())
+      await Promise.all([fence.admit(tx, grant(2)), commit])
+      await expect(fence.admit(waiter, grant(1))).rejects.toBeInstanceOf(StaleTokenError)
+    }
+    await Promise.all([
+      waitWithout(/PROCESSLIST/, true),
+      waitWithout(/NOWAIT/, true),
+      waitWithout(/^KILL/, true),
+      waitWithout(/INNODB_TRX/, false),
+      waitWithout(/UPDATE token = 0/, false),
+    ])
+  })
+})
