@@ -96,7 +96,7 @@ class ClientWithTasks extends Client implements OperatorClient {
       inspect: (key) => this.#inspectForTask(key),
     }
     this.#schedules = new Schedules(this.#host)
-    this.#operator = new Operator(this.#host, this.#schedules)
+    this.#operator = new Operator(this.#host, this.#schedules.active)
     const ownFacts = new OwnFacts(this.#host)
     this.#host.context.taskHealth = () => ownFacts.readings()
   }

@@ -50,6 +50,8 @@ export interface ScheduleDetails {
   readonly pausedAt: Date | undefined
   /** Set while a request of `runNow` waits for a process. */
   readonly requestedAt: Date | undefined
+  /** If that request is a retry, the scheduled time that it repeats. */
+  readonly retryFor?: Date | undefined
 }
 
 /** How a scheduled run finished. */
@@ -73,6 +75,8 @@ export interface RecordedRun extends LastRun {
   readonly error: string | undefined
   /** Whether `runNow` requested the run. */
   readonly requested: boolean
+  /** True if the run is a retry of an earlier run with the same `scheduledFor`. */
+  readonly retry?: boolean
 }
 
 /** A process that holds a key. */

@@ -20,7 +20,7 @@ export type ScheduleFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDeta
 export function scheduleInfoOf(name: string, records: Records): ScheduleFields | undefined {
   const facts = scheduleFactsOf(name, records)
   if (facts === undefined) return undefined
-  const runs = facts.runs.map(({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested }) => ({
+  const runs = facts.runs.map(({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested, isRetry }) => ({
     scheduledFor: new Date(scheduledMs),
     startedAt: new Date(startMs),
     durationMs,
@@ -28,8 +28,9 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleFields |
     outcome: outcome === 'running' ? undefined : outcome,
     error,
     requested: isRequested,
+    ...(isRetry && { retry: true }),
   }))
-  const [lastRun] = runs.map(({ error: _, requested: __, ...run }) => run)
+  const [lastRun] = runs.map(({ error: _, requested: __, retry: ___, ...run }) => run)
   const scheduleDetails = {
     pattern: facts.pattern,
     timezone: facts.timezone,
@@ -38,6 +39,7 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleFields |
     failuresInARow: facts.failuresInARow,
     pausedAt: dateOf(facts.pausedMs),
     requestedAt: dateOf(facts.requestedMs),
+    ...(facts.retryMs !== undefined && { retryFor: new Date(facts.retryMs) }),
   }
   return { schedule: { lastRun, nextRun: dateOf(facts.nextMs) }, scheduleDetails }
 }

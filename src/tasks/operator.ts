@@ -16,7 +16,7 @@ import { Calendar } from './schedule/calendar.js'
 import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
 import { retryableOf } from './schedule/history.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
-import type { Schedules } from './schedule/schedule.js'
+import type { Scheduler } from './schedule/scheduler.js'
 
 /** How long `forget` waits for a process to say that it has the schedule. */
 const ANSWER_MS = CONTROL_POLL_MS + 5_000
@@ -28,11 +28,12 @@ export class Operator {
   readonly #host: ClientInternals
   readonly #calendar: Calendar
   readonly #times: CallTimes
-  readonly #schedules: Schedules | undefined
+  /** The schedules of the operator's own client. */
+  readonly #local: ReadonlyMap<string, Scheduler>
 
-  constructor(host: ClientInternals, schedules?: Schedules) {
+  constructor(host: ClientInternals, local: ReadonlyMap<string, Scheduler> = new Map()) {
     this.#host = host
-    this.#schedules = schedules
+    this.#local = local
     this.#calendar = new Calendar(host.context)
     this.#times = host.settings(undefined)
   }
@@ -128,7 +129,7 @@ export class Operator {
   /** `change` returns the fields to set, or false if there is nothing to do. */
   async #control(name: string, change: (control: Control, nowMs: number) => Control | false): Promise<boolean> {
     this.#host.checkKey(name)
-    const local = this.#schedules?.get(name)
+    const local = this.#local.get(name)
     const progress = await this.#read(name + PROGRESS_SUFFIX)
     if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress)) {
       const rule = 'must be the name of a schedule that has been started on this store'
@@ -143,7 +144,7 @@ export class Operator {
       const fields = change(control, this.#calendar.now())
       return fields ? encodeControl({ ...control, ...fields }) : undefined
     }, this.#patience())
-    this.#schedules?.get(name)?.wake()
+    this.#local.get(name)?.wake()
     return written !== undefined
   }
 

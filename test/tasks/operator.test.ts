@@ -1,6 +1,6 @@
 // An operator's actions on tasks, in virtual time.
 import { beforeEach, describe, expect, it } from 'vitest'
-import { type ScheduleOptions, StoreError } from '../../src/index.js'
+import { type OperatorClient, type ScheduleOptions, StoreError } from '../../src/index.js'
 import { seededRandom } from '../../src/testing/index.js'
 import { type Node, untilAborted } from './cluster.js'
 import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from './health/world.js'
@@ -28,6 +28,13 @@ function worker(everyMs: number, runMs = SECOND, options: ScheduleOptions = {}, 
 
 const shown = async () => (await world.finish(world.observer.leases.inspect('job'))).scheduleDetails
 const minutes = () => starts.map((ms) => Math.round((10 * ms) / MINUTE) / 10)
+
+async function loseData(): Promise<void> {
+  for (const key of await world.keys()) {
+    const replaces = (await world.store.inspect(key))?.claim ?? ''
+    await world.store.acquire({ key, claim: 'loss', holder: 'loss', ttlMs: 1, meta: {}, replaces })
+  }
+}
 
 describe('runNow', () => {
   it('starts one run within 30 seconds, for the time of the first request, and leaves the schedule alone', async () => {
@@ -77,6 +84,69 @@ describe('runNow', () => {
     worker(10 * MINUTE, SECOND, { maxLateMs: 0 })
     await world.advance(MINUTE)
     expect(minutes()).toEqual([9])
+  })
+
+  it('does not wait for the minHoldMs of the last run, also if the process of that run is gone', async () => {
+    const first = worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE })
+    await world.advanceTo(HOUR + MINUTE)
+    await world.finish(first.leases.close())
+    worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE })
+    await world.act('runNow')
+    await world.advance(30 * SECOND)
+    expect([minutes(), world.events('lost')]).toEqual([[60, 61], []])
+  })
+
+  it('waits for a run that has called markDone, and for another holder of the key', async () => {
+    const node = world.start()
+    node.leases.schedule('job', HOUR, { minHoldMs: 10 * MINUTE }, (run) => {
+      run.markDone()
+      return starts.push(sinceMidnight(run.scheduledFor)) === 1 && pause(node, 2 * MINUTE)
+    })
+    worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE }, world.start({ aheadMs: -SECOND }))
+    await world.advanceTo(HOUR + 6 * SECOND)
+    await world.act('runNow')
+    await world.advanceTo(HOUR + 2 * MINUTE - SECOND)
+    expect(minutes()).toEqual([60])
+    await world.advanceTo(HOUR + 15 * MINUTE)
+    const lock = await world.finish(world.observer.leases.acquire('job'))
+    await world.act('runNow')
+    await world.advance(2 * MINUTE)
+    expect([minutes(), lock.held]).toEqual([[60, 60.1], true])
+  })
+
+  it.each([
+    ['that is missed is served by that run', 13 * MINUTE, [10]],
+    ['that is only due starts both', 10.5 * MINUTE, [10, 10.5]],
+  ])('without a process, after a time %s', async (_, requestMs, expected) => {
+    const first = worker(10 * MINUTE)
+    await world.advanceTo(MINUTE)
+    await world.finish(first.leases.close())
+    await world.advanceTo(requestMs)
+    await world.act('runNow')
+    await world.advanceTo(14 * MINUTE)
+    worker(10 * MINUTE)
+    await world.advance(2 * MINUTE)
+    expect([minutes(), (await shown())?.requestedAt, await world.problems()]).toEqual([expected, undefined, []])
+  })
+
+  it('is an extra run if a process is up, and a late run only waits for the key', async () => {
+    worker(10 * MINUTE)
+    await world.advanceTo(9 * MINUTE)
+    const lock = await world.finish(world.observer.leases.acquire('job'))
+    await world.advanceTo(13 * MINUTE)
+    await world.act('runNow')
+    await world.finish(lock.release())
+    await world.advance(MINUTE)
+    expect(minutes()).toEqual([10, 13])
+  })
+
+  it('runs once if a pause follows it', async () => {
+    worker(10 * MINUTE)
+    await world.advanceTo(MINUTE)
+    await world.act('runNow')
+    await world.act('pause')
+    await world.advanceTo(HOUR)
+    expect(minutes()).toEqual([1])
   })
 
   it('is served by a job that is always due', async () => {
@@ -140,7 +210,118 @@ describe('runNow', () => {
   })
 })
 
+describe('an action of the client that has the schedule', () => {
+  const own = () => worker(MINUTE).leases as OperatorClient
+
+  it('runNow works at the very first start, and never waits for the poll', async () => {
+    const leases = own()
+    for (const count of [1, 2]) {
+      expect(await world.finish(leases.runNow('job'))).toBe(true)
+      await world.advance(2 * SECOND)
+      expect(starts).toHaveLength(count)
+    }
+  })
+
+  it('pause works at the very first start, and shows as soon as it has returned', async () => {
+    const node = worker(MINUTE)
+    node.network.next('acquire', { delayBeforeMs: 500 })
+    expect(await world.finish((node.leases as OperatorClient).pause('job'))).toBe(true)
+    expect((await shown())?.pausedAt).toBeInstanceOf(Date)
+    await world.advance(5 * MINUTE)
+    expect(starts).toEqual([])
+  })
+
+  it('returns while a lock of the same key keeps the schedule from writing its record', async () => {
+    await world.finish(world.observer.leases.acquire('job'))
+    expect(await world.finish(own().pause('job'))).toBe(true)
+  })
+
+  it('is rejected if the schedule was stopped before its first start', async () => {
+    const leases = world.start().leases as OperatorClient
+    void leases.schedule('job', MINUTE, () => {}).stop()
+    await expect(world.finish(leases.runNow('job'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+  })
+})
+
 describe('a pause', () => {
+  it.each([0, 1])('stops a due run whose write number %i is still on its way to a slow store', async (write) => {
+    const { network } = worker(MINUTE, SECOND, { restartInterrupted: true })
+    await world.advanceTo(MINUTE - SECOND)
+    network.next('acquire', ...Array(write).fill({}), { delayBeforeMs: 800 })
+    await world.advanceTo(MINUTE + 100)
+    await world.act('pause')
+    await world.advanceTo(2.5 * MINUTE)
+    await world.act('resume')
+    await world.advanceTo(3.5 * MINUTE)
+    expect([minutes(), (await shown())?.runs.length, world.events('run-interrupted')]).toEqual([[3], 1, []])
+  })
+
+  it('lets one request start one run after a revoke, and keeps the restart for its end', async () => {
+    worker(HOUR, MINUTE, { restartInterrupted: true })
+    await world.advanceTo(HOUR + SECOND)
+    await world.act('pause')
+    await world.finish(world.observer.leases.revoke('job'))
+    await world.advanceTo(62 * MINUTE)
+    await world.act('runNow')
+    await world.advanceTo(70 * MINUTE)
+    expect(minutes()).toEqual([60, 62])
+    await world.act('resume')
+    await world.advanceTo(80 * MINUTE)
+    expect(minutes()).toEqual([60, 62, 60])
+  })
+
+  it('that outlasts the limit for a restart leaves the outcome of a requested run alone', async () => {
+    worker(30 * HOUR, MINUTE, { restartInterrupted: true })
+    await world.advanceTo(SECOND)
+    await world.act('runNow')
+    await world.until(() => running)
+    await world.act('pause')
+    await world.finish(world.observer.leases.revoke('job'))
+    await world.advanceTo(25 * HOUR)
+    await world.act('runNow')
+    await world.advance(2 * MINUTE)
+    await world.act('resume')
+    await world.advance(MINUTE)
+    expect((await shown())?.runs.map(({ outcome }) => outcome)).toEqual(['ok', 'interrupted'])
+    expect(world.events('run-given-up')).toHaveLength(1)
+  })
+
+  it('that the store loses is reported once, is not made up for, and can be set again', async () => {
+    worker(HOUR)
+    await world.advanceTo(MINUTE)
+    for (const action of ['pause', 'resume', 'pause'] as const) {
+      await world.act(action)
+      await world.advance(HOUR)
+    }
+    expect([minutes(), world.events('schedule-misconfigured')]).toEqual([[120], []])
+    await loseData()
+    await world.advance(10 * MINUTE)
+    expect(world.events('schedule-misconfigured')).toMatchObject([
+      { problem: expect.stringContaining('lost its pause') },
+    ])
+    expect([minutes(), await world.act('pause')]).toEqual([[120], true])
+  })
+
+  it('can be set within 30 seconds after the store has lost the record of an idle job', async () => {
+    worker(HOUR)
+    await world.advanceTo(MINUTE)
+    await loseData()
+    await world.advance(30 * SECOND)
+    expect(await world.act('pause')).toBe(true)
+  })
+
+  it.each([true, false])('hides a time of the old pattern from a new process (resumed: %s)', async (isResumed) => {
+    const first = worker(5 * MINUTE)
+    await world.advanceTo(MINUTE)
+    await world.act('pause')
+    await world.finish(first.leases.close())
+    await world.advanceTo(6 * MINUTE)
+    if (isResumed) await world.act('resume')
+    worker(HOUR)
+    await world.advance(MINUTE)
+    expect([(await shown())?.pattern, world.events('run-skipped')]).toEqual(['every 1 h', []])
+  })
+
   it('survives a deploy, is no problem, allows a requested run, and is not made up for', async () => {
     const first = worker(5 * MINUTE)
     await world.advanceTo(10 * MINUTE - 100)

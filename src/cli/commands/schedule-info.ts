@@ -24,19 +24,24 @@ function runCells(lastRun: LastRun | undefined): string[] {
 }
 
 function nextOf(
-  { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt } }: ScheduleFields,
+  { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt, retryFor } }: ScheduleFields,
   nowMs: number,
 ): string {
   const age = (date: Date): string => duration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_MS
   const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? ' (overdue)' : ''}`
-  return requestedAt ? `${next}; a requested run has waited ${age(requestedAt)}` : next
+  const request = retryFor ? `a retry of ${timeOf(retryFor)}` : 'a requested run'
+  return requestedAt ? `${next}; ${request} has waited ${age(requestedAt)}` : next
 }
 
 export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
     const [time, ...cells] = runCells(run)
-    return [`${time}${run.requested ? ' (requested)' : ''}`, ...cells, printable(run.error ?? '')]
+    return [
+      `${time}${run.retry ? ' (retry)' : run.requested ? ' (requested)' : ''}`,
+      ...cells,
+      printable(run.error ?? ''),
+    ]
   })
   return table(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
 }

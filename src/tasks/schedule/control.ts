@@ -35,6 +35,10 @@ export function parseControl(value: Json): Control {
   }
 }
 
+/** Whether a pause has ended without a `resume`. */
+export const isLostPause = (before: Control, { pausedAt, resumedAt = before.resumedAt }: Control): boolean =>
+  before.pausedAt !== undefined && pausedAt === undefined && resumedAt === before.resumedAt
+
 /** The field `control` tells the record from an application's lock of the same key. */
 export const encodeControl = (control: Control): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
 

@@ -8,7 +8,7 @@ import type { Past, PastRun, Progress } from './progress.js'
 /** The past, including the latest run. */
 export function pastWith({ past = { runs: [], failures: 0 }, run }: Pick<Progress, 'past' | 'run'>): Past {
   if (run === undefined) return past
-  const { token: _, ...entry } = run
+  const { token: _, kept: __, ...entry } = run
   const runs = [{ ...entry, holder: shortened(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
   if (run.outcome === 'ok') return { runs, okAt: run.startedAt + (run.durationMs ?? 0), failures: 0 }
   return { ...past, runs, failures: past.failures + Number(run.outcome !== undefined && !isShutdown(run)) }

@@ -27,9 +27,11 @@ export type RunRecord = {
   readonly retry?: true
   /** A shutdown interrupted the run. */
   readonly shutdown?: true
+  /** The function has returned, and only `minHoldMs` keeps the lease. An outcome alone can come from `markDone`. */
+  readonly kept?: true
 }
 
-export type PastRun = Omit<RunRecord, 'token'>
+export type PastRun = Omit<RunRecord, 'token' | 'kept'>
 
 /**
  * The runs before `Progress.run`. The outcome of that run can still change, so it enters these fields only when the

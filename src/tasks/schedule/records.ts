@@ -5,7 +5,15 @@ import type { LeaseRecord } from '../../protocol/contract.js'
 import { CasRegister, type RegisterVersion } from '../cas-register.js'
 import { isRegister } from '../health/records.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
-import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl, unlessDenied } from './control.js'
+import {
+  CONTROL_POLL_MS,
+  CONTROL_SUFFIX,
+  type Control,
+  encodeControl,
+  isLostPause,
+  parseControl,
+  unlessDenied,
+} from './control.js'
 import { encodeProgress } from './history.js'
 import type { Job } from './job.js'
 import { AHEAD_MS_MAX, afterPause, type Progress, parseProgress, type Rules } from './progress.js'
@@ -21,6 +29,8 @@ export interface Stored {
 
 /** Stored progress that lies more than this far in the future is reported. */
 const AHEAD_MS_NORMAL = 60_000
+/** A client with more tasks than this reads their progress only at some of the polls, to limit the load on the store. */
+const POLLED_TASKS_MAX = 1_000
 
 export class JobRecords {
   markStarted = (): void => {}
@@ -34,8 +44,12 @@ export class JobRecords {
   readonly #control: CasRegister
   /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
   #knownLast: number | undefined
-  /** The version of the operator's record that the latest `read` returned. */
+  /** The operator's record and its version, as the latest `read` returned them. */
+  #knownControl: Control = {}
   #controlClaim: string | undefined
+  /** The version of the progress that this process has last read or written. */
+  #progressClaim = ''
+  #polls = 0
   #controlReadMs = Number.NEGATIVE_INFINITY
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job) {
@@ -50,6 +64,7 @@ export class JobRecords {
     const [version, record] = await Promise.all([register.read(), this.#readControl()])
     const control = this.#controlOf(record)
     this.#controlClaim = record?.claim
+    this.#progressClaim = version.claim
     // If this write fails, the next read tries again.
     if (control.askedAt !== undefined) this.#answer().catch(() => {})
     const nowMs = calendar.now()
@@ -58,7 +73,10 @@ export class JobRecords {
     if (aheadMs > AHEAD_MS_NORMAL) reports.recordFromFuture(aheadMs)
     const exists = found !== undefined && aheadMs <= AHEAD_MS_MAX
     const known = exists ? found : { last: Math.min(this.#knownLast ?? rules.upSinceMs, nowMs) }
-    const progress = afterPause(known, control, nowMs, rules)
+    const isPauseLost = isLostPause(this.#knownControl, control)
+    if (isPauseLost) reports.misconfigured('the store has lost its pause, so it runs again', 'Pause it again')
+    this.#knownControl = control
+    const progress = afterPause(known, isPauseLost ? { resumedAt: nowMs } : control, nowMs, rules)
     this.#knownLast = progress.last
     return { progress, version, control, isCurrent: progress === found }
   }
@@ -69,6 +87,7 @@ export class JobRecords {
     const version = await register.write(encodeProgress(progress, description), previous.version, this.#patience(lease))
     if (version === undefined) return undefined
     this.#knownLast = progress.last
+    this.#progressClaim = version.claim
     this.markStarted()
     return { ...previous, progress, version, isCurrent: true }
   }
@@ -83,8 +102,13 @@ export class JobRecords {
     return written !== undefined
   }
 
-  /** Polls the operator's record. Resolves when it differs from the latest `read`, or when the signal aborts. */
-  async controlChange(signal: AbortSignal): Promise<void> {
+  /** If the store fails, the answer is false: the job was not paused a moment ago. */
+  async isPaused(): Promise<boolean> {
+    return this.#controlOf(await this.#control.held().catch(() => undefined)).pausedAt !== undefined
+  }
+
+  /** Polls the records. Resolves when one differs from the latest `read`, or when the signal aborts. */
+  async change(signal: AbortSignal): Promise<void> {
     const { alarms, timeline } = this.#host.context
     for (;;) {
       await sleep(alarms, Math.max(0, this.#controlReadMs + CONTROL_POLL_MS - timeline.now()), { signal })
@@ -92,6 +116,9 @@ export class JobRecords {
       try {
         const record = await this.#readControl()
         if (record?.claim !== this.#controlClaim || this.#controlOf(record).askedAt !== undefined) return
+        // The store may have lost the progress, or a process with another schedule may have written it.
+        const isTurn = ++this.#polls % Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX) === 0
+        if (isTurn && !signal.aborted && (await this.#job.register.read()).claim !== this.#progressClaim) return
       } catch {
         // The client reports a store that keeps failing, and the next poll tries again.
       }

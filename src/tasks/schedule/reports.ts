@@ -83,7 +83,7 @@ export class Reports {
     this.#skew(-aheadMs, `the last run of ${this.#name} is recorded ${describeDuration(aheadMs)} in the future`)
   }
 
-  misconfigured(problem: string): void {
+  misconfigured(problem: string, nextStep = 'Correct the schedule'): void {
     const key = this.#key
     this.#events.report(
       { type: 'schedule-misconfigured', key, problem },
@@ -91,7 +91,7 @@ export class Reports {
         code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
         key,
         summary: `the schedule ${this.#name} may not run as intended: ${problem}`,
-        nextStep: 'Correct the schedule',
+        nextStep,
       },
     )
   }

@@ -88,7 +88,13 @@ export class Runs {
     }
     if (started === undefined) return false
     // The request is removed after the start is recorded, so that a crash cannot lose it unnoticed.
-    if (requested && !(await this.#records.takeRequest(lease, run.time)) && is === 'start') return false
+    if (requested && is === 'start') {
+      if (!(await this.#records.takeRequest(lease, run.time))) return false
+    } else if (await this.#records.isPaused()) {
+      // The pause came after the decision to run, so the start is taken back.
+      await this.#records.write(lease, before.progress, started)
+      return false
+    }
     if (!lease.held) {
       reportLostRun()
       return false
@@ -108,13 +114,9 @@ export class Runs {
     const toRestart = restartInterrupted &&
       outcome === 'interrupted' && { unfinished: { ...run, starts: run.starts - Number(isShutdown) } }
     const error = this.#errorOf(lease, result, isShutdown)
-    const ended = {
-      last: passed,
-      run: { ...record, durationMs, outcome, ...error },
-      ...past,
-      ...toRestart,
-      ...heldBack,
-    }
+    const kept = this.#job.minHoldMs > durationMs && { kept: true as const }
+    const endedRun = { ...record, durationMs, outcome, ...error, ...kept }
+    const ended = { last: passed, run: endedRun, ...past, ...toRestart, ...heldBack }
     // This write is safe even if the lease is lost, because it fails if another process has written the register in the
     // meantime.
     this.#unrecorded = withNext(ended, Math.max(passed, afterMs), rules)

@@ -17,17 +17,11 @@ const SAME_NAME =
 /** The schedules of one client. */
 export class Schedules {
   readonly #host: TaskHost
-  /** For each schedule name, the loop that was added last. A loop is removed when it ends. */
-  readonly #schedulers = new Map<string, Scheduler>()
+  /** For each schedule name, the loop that was added last, until it is stopped or ends. */
+  readonly active = new Map<string, Scheduler>()
 
   constructor(host: TaskHost) {
     this.#host = host
-  }
-
-  /** The loop of a schedule that this client has and has not stopped. */
-  get(name: string): Scheduler | undefined {
-    const scheduler = this.#schedulers.get(name)
-    return scheduler?.isStopped ? undefined : scheduler
   }
 
   add(name: string, when: Schedule, options: ScheduleOptions, work: (run: CurrentRun) => unknown): Task {
@@ -63,10 +57,12 @@ export class Schedules {
     const task = new BackgroundTask(host, name, () => scheduler.run())
     const scheduler: Scheduler = new Scheduler(host, task, job)
     for (const problem of problemsOf(when)) reports.misconfigured(problem)
-    if (this.get(name) !== undefined) reports.misconfigured(SAME_NAME)
-    this.#schedulers.set(name, scheduler)
+    if (this.active.has(name)) reports.misconfigured(SAME_NAME)
+    this.active.set(name, scheduler)
     host.context.taskKinds.add(name, 'schedule', task.done)
-    void task.done.then(() => this.#schedulers.get(name) === scheduler && this.#schedulers.delete(name))
+    const remove = () => this.active.get(name) === scheduler && this.active.delete(name)
+    task.signal.addEventListener('abort', remove)
+    void task.done.then(remove)
     return task
   }
 }

@@ -3,6 +3,7 @@
 // other process starts a run for the same time.
 
 import { FINISH_SHARE } from '../../client/close.js'
+import { awaitRecord } from '../../client/inspect.js'
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
 import { backoffMs } from '../../core/backoff.js'
@@ -11,12 +12,16 @@ import { Backoff } from '../backoff.js'
 import { CRASHED } from '../health/records.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
 import { type Job, sleepUntil } from './job.js'
-import { decide, dueAfter, isForeign, ON_TIME_MS, type Rules, withNext } from './progress.js'
+import { decide, dueAfter, isForeign, ON_TIME_MS, type Progress, type Rules, withNext } from './progress.js'
 import { JobRecords, type Stored } from './records.js'
 import { Runs } from './runs.js'
 
 /** The pause between checks while a run is due or running, and another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
+/** If the next time of another schedule is overdue by this much, no process has that schedule any more. */
+const FOREIGN_LATE_MS = 20_000
+/** A process releases the lease within this time after the end of its run. */
+const RELEASE_MS = 1_000
 
 export class Scheduler {
   readonly #host: TaskHost
@@ -36,10 +41,12 @@ export class Scheduler {
   #rules!: Rules
   /**
    * True once the register has held the next time of this process's schedule. While the flag is false, this process
-   * tries to write that time. The flag is never reset. If it were, two processes with different schedules would
-   * overwrite each other's next time again and again.
+   * tries to write that time. The flag is reset only at `#announceAt`. Otherwise two processes with different
+   * schedules would overwrite each other's next time again and again.
    */
   #isAnnounced = false
+  /** When the stored next time counts as abandoned, if it belongs to another schedule. */
+  #announceAt = Number.POSITIVE_INFINITY
   /** The reason for the next `run-skipped` events. */
   #missedBecause: SkipReason = 'too-late'
   /** Ends the sleep after the current check. */
@@ -62,10 +69,6 @@ export class Scheduler {
       else abort()
       if (this.#runs.hasUnrecorded) this.#recordBeforeClose()
     })
-  }
-
-  get isStopped(): boolean {
-    return this.#task.stopped
   }
 
   /** Resolves when the job's record is written, or the first check has ended without a write. */
@@ -105,6 +108,7 @@ export class Scheduler {
         task.reportFailure(cause, pauseMs)
       }
       this.#records.markStarted()
+      if (this.#announceAt > this.#now()) pauseMs = Math.min(pauseMs, this.#announceAt - this.#now())
       await this.#sleepUntilChange(Math.min(nextTime + this.#stepBackMs(nextTime), this.#now() + pauseMs))
     }
   }
@@ -151,6 +155,9 @@ export class Scheduler {
     if ('time' in decision) reports.skippedBetween(next, afterMs, decision.time, this.#missedBecause)
     // A new or changed job must write its next time to the register, even if no run is due. If all processes are down
     // at that time, a process that starts later can then see the missed run and start it.
+    const foreignMs = control.pausedAt === undefined && isForeign(progress, this.#rules) ? progress.next : undefined
+    this.#announceAt = (foreignMs ?? Number.POSITIVE_INFINITY) + FOREIGN_LATE_MS
+    if (this.#announceAt <= this.#now()) this.#isAnnounced = false
     const isDescribed = progress.pattern === undefined || progress.pattern === this.#job.description.pattern
     this.#isAnnounced ||= isCurrent && isDescribed && (progress.next === undefined || progress.next === next(afterMs))
     if (isCurrent && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
@@ -161,7 +168,10 @@ export class Scheduler {
       signal,
     })) as LeaseHandle | null
     // If another process holds the lease, check again soon. That process may die before the run is complete.
-    if (lease === null) return false
+    if (lease === null) {
+      if (control.requestedAt !== undefined) await this.#endMinHold(progress)
+      return false
+    }
     const runsBefore = this.#runs.count
     try {
       // The two records are not read atomically, so another process may have served the request meanwhile.
@@ -172,6 +182,15 @@ export class Scheduler {
       await (this.#runs.count > runsBefore ? lease.release() : lease.releaseUnused())
       this.#task.mayFinish = undefined
     }
+  }
+
+  /** Frees the key for a requested run, if only the `minHoldMs` of the last run keeps it taken. */
+  async #endMinHold({ run }: Progress): Promise<void> {
+    if (!run?.kept || this.#now() < run.startedAt + (run.durationMs ?? 0) + RELEASE_MS) return
+    const { context, settings } = this.#host
+    const key = context.prefix + this.#task.key
+    const record = await awaitRecord(context, key, this.#job.callTimes)
+    if (record?.token === run.token) context.withdrawals.add(key, record.claim, settings(this.#job.leaseOptions))
   }
 
   /**
@@ -223,7 +242,7 @@ export class Scheduler {
   /**
    * Writes the next time of this process's schedule to the register. After a change of the schedule, the register still
    * holds the time of the old schedule's next run. If that old run was already due before this process came up, the run
-   * is reported as skipped.
+   * is reported as skipped, unless it fell into a pause.
    */
   async #announce(lease: Lease, stored: Stored): Promise<boolean> {
     const { progress } = stored
@@ -231,17 +250,18 @@ export class Scheduler {
     if ((await this.#records.write(lease, withNext(progress, dueAfter(progress, rules), rules), stored)) === undefined)
       return false
     this.#isAnnounced = true
-    const { next } = progress
-    if (next !== undefined && next < rules.upSinceMs && isForeign(progress, rules))
-      this.#job.reports.skipped(next, 'too-late')
+    const { next = Number.POSITIVE_INFINITY } = progress
+    const { pausedAt, resumedAt = 0 } = stored.control
+    const wasDue = next < rules.upSinceMs && pausedAt === undefined && next > resumedAt
+    if (wasDue && isForeign(progress, rules)) this.#job.reports.skipped(next, 'too-late')
     return true
   }
 
-  /** Sleeps until a time of day, or until an operator has changed something. */
+  /** Sleeps until a time of day, or until the records have changed. */
   async #sleepUntilChange(time: number): Promise<void> {
     const woken = this.#woken
     if (woken.signal.aborted) return
-    void this.#records.controlChange(woken.signal).then(() => woken.abort(null))
+    void this.#records.change(woken.signal).then(() => woken.abort(null))
     await sleepUntil(this.#host.context, this.#job, time, woken.signal)
     woken.abort(null)
   }

@@ -30,6 +30,33 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   expect(await at.holdfast('resume', 'job')).toMatchObject({ code: 0, stdout: 'job is resumed\n' })
 })
 
+it('run-now --retry repeats the failed run with its time, and says if there is nothing to retry', async () => {
+  const at = place()
+  const schedule = (script: string) => at.start('schedule', 'job', '0 0 29 2 *', '--', 'sh', '-c', script)
+  const shows = (text: RegExp) => waitUntil(`${text}`, async () => text.test((await at.holdfast('show', 'job')).stdout))
+  const stop = (worker: ReturnType<typeof schedule>) => {
+    worker.kill('SIGTERM')
+    return worker.ended
+  }
+  const first = schedule('true')
+  await shows(/^schedule /m)
+  await stop(first)
+  await at.holdfast('run-now', 'job')
+  const broken = schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs; exit 3')
+  await shows(/\(requested\) +failed/)
+  await stop(broken)
+
+  const retry = () => at.holdfast('run-now', 'job', '--retry')
+  expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('has a retry requested') })
+  expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('already has a run requested') })
+  await shows(/; a retry of \S+Z has waited/)
+  schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs')
+  await shows(/\(retry\) +ok/)
+  const [time] = at.lines('runs')
+  expect(at.lines('runs')).toEqual([time, time])
+  expect(await retry()).toMatchObject({ code: 1, stderr: expect.stringContaining('"job" has nothing to retry') })
+})
+
 it('show prints the terms of an election, and forget deletes them', async () => {
   const at = place()
   const leader = at.start('elect', 'mailer', '--holder', 'a', '--', 'sh', '-c', 'echo x > started; exec sleep 600')

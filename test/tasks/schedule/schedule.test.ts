@@ -34,12 +34,12 @@ it('five processes with clocks 3 s apart start each of 1,000 scheduled times onc
   expect(skipped()).toEqual([])
 })
 
-it('a minute costs two polls, and its run six commands for the winner, five if refused, and two if late', async () => {
+it('a minute costs two polls of two reads, and its run seven commands for the winner, five if refused, and two if late', async () => {
   const nodes = [0, -1, -500].map((aheadMs) => worker({}, cluster.start({ aheadMs })))
   await advanceTo(1.5)
   const sent = nodes.map(({ network }) => network.calls.length)
   await advanceTo(2.5)
-  expect(nodes.map(({ network }, i) => network.calls.length - (sent[i] ?? 0))).toEqual([2 + 6, 2 + 5, 2 + 2])
+  expect(nodes.map(({ network }, i) => network.calls.length - (sent[i] ?? 0))).toEqual([4 + 7, 4 + 5, 4 + 2])
 })
 
 it('minHoldMs of a scheduled job counts from a run, and does not delay the first one', async () => {
