@@ -1,7 +1,8 @@
 import { setTimeout } from 'node:timers/promises'
 import { eq } from 'drizzle-orm'
+import { drizzle } from 'drizzle-orm/node-postgres'
 import type { FastifyBaseLogger } from 'fastify'
-import { db, fence, leases } from './database.js'
+import { fence, leases, pool } from './database.js'
 import { payments } from './schema.js'
 
 /** One process at a time settles the open payments. */
@@ -9,10 +10,10 @@ export function startSettlement(log: FastifyBaseLogger) {
   leases.elect('settlement', async ({ grant, signal }) => {
     log.info('this process settles the payments')
     while (!signal.aborted) {
-      await db.transaction(async (tx) => {
-        await fence.admit(tx, grant) // refuses a leader that froze and was replaced
-        await tx.update(payments).set({ settled: true }).where(eq(payments.settled, false))
-      })
+      // The fence rejects a leader that froze and was replaced.
+      await fence.transaction(pool, grant, (tx) =>
+        drizzle(tx).update(payments).set({ settled: true }).where(eq(payments.settled, false)),
+      )
       await setTimeout(1_000)
     }
   })

@@ -45,6 +45,7 @@ export class PricesService {
     return this.holdfast.leases.hold(`price:${product}`, ({ grant }) => this.raiseWith(grant, product, cents))
   }
 
+  // Await one statement at a time: a statement that outlives a rollback would commit without the fence.
   @Transactional()
   private async raiseWith(grant: Grant, product: string, cents: number) {
     await this.holdfast.fence.admit(this.dataSource.manager, grant)

@@ -20,20 +20,39 @@ import * as sqliteCore from 'drizzle-orm/sqlite-core'
 import knex from 'knex'
 import { CamelCasePlugin, Kysely, MysqlDialect, ParseJSONResultsPlugin, PostgresDialect, SqliteDialect } from 'kysely'
 import { createPool } from 'mysql2'
+import type { PoolConnection } from 'mysql2/promise'
 import pg from 'pg'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { Sequelize, STRING } from 'sequelize'
 import { DataSource, EntitySchema } from 'typeorm'
-import type { Opened, Openers, Place } from '../../stores/shared/sql/opened-orm.js'
+import { type Opened, type Openers, type Place, PRISMA_TIMEOUT_MS } from '../../stores/shared/sql/opened-orm.js'
 import * as sqlite3 from './sqlite3.js'
 
 const require = createRequire(import.meta.url)
+const requirePrisma7 = createRequire(new URL('../prisma7/', import.meta.url))
 const LONG_MS = 180_000
 
-function prisma({ engine, url }: Place): Opened {
-  const Client: typeof PrismaClient =
-    engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${engine}`).PrismaClient
+const prisma6 = (place: Place) =>
+  prisma(place, {
+    Client: place.engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${place.engine}`).PrismaClient,
+    PrismaPg,
+    PrismaMariaDb,
+  })
+
+const prisma7 = (place: Place) =>
+  prisma(place, {
+    Client: requirePrisma7(`./node_modules/.prisma/${place.engine === 'mysql' ? 'mysql' : 'postgresql'}`).PrismaClient,
+    ...requirePrisma7(place.engine === 'mysql' ? '@prisma/adapter-mariadb' : '@prisma/adapter-pg'),
+  })
+
+interface PrismaVersion {
+  readonly Client: typeof PrismaClient
+  readonly PrismaPg: typeof PrismaPg
+  readonly PrismaMariaDb: typeof PrismaMariaDb
+}
+
+function prisma({ engine, url }: Place, { Client, PrismaPg, PrismaMariaDb }: PrismaVersion): Opened {
   const { hostname: host, port, username: user, pathname } = new URL(url, 'file:')
   const adapter = {
     postgres: () => new PrismaPg({ connectionString: url }),
@@ -41,7 +60,7 @@ function prisma({ engine, url }: Place): Opened {
       new PrismaMariaDb({ host, port: Number(port), user, database: pathname.slice(1), connectTimeout: LONG_MS }),
     sqlite: () => new PrismaLibSQL({ url: `file:${url}` }),
   }[engine]()
-  const db = new Client({ adapter, transactionOptions: { maxWait: LONG_MS, timeout: LONG_MS } })
+  const db = new Client({ adapter, transactionOptions: { maxWait: LONG_MS, timeout: PRISMA_TIMEOUT_MS } })
   return {
     db,
     transaction: (work) => db.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
@@ -50,6 +69,7 @@ function prisma({ engine, url }: Place): Opened {
 }
 
 const pgNotes = pgCore.pgTable('notes', { id: pgCore.text() })
+const mysqlNotes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
 const sqliteNotes = sqliteCore.sqliteTable('notes', { id: sqliteCore.text() })
 
 function drizzle({ engine, url }: Place): Opened {
@@ -64,10 +84,9 @@ function drizzle({ engine, url }: Place): Opened {
   if (engine === 'mysql') {
     const pool = createPool(url).promise()
     const db = drizzleMysql(pool)
-    const notes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
     return {
       db,
-      transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(notes).values({ id }))),
+      transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(mysqlNotes).values({ id }))),
       close: () => pool.end(),
     }
   }
@@ -177,7 +196,8 @@ async function mikroOrm({ engine, url }: Place): Promise<Opened> {
 }
 
 export const openers: Openers = {
-  Prisma: prisma,
+  Prisma: prisma6,
+  'Prisma 7': prisma7,
   Drizzle: drizzle,
   'Drizzle on postgres.js': ({ url }) => drizzleOnPostgresJs(postgres(url)),
   // Drizzle's types come from the package named postgres, which is version 3 here.
@@ -189,7 +209,7 @@ export const openers: Openers = {
   Knex: openKnex,
   MikroORM: mikroOrm,
   prismaWithTenant(place) {
-    const { db, close } = prisma(place)
+    const { db, close } = prisma6(place)
     const plain = db as PrismaClient
     const extended = plain.$extends({
       query: {
@@ -206,6 +226,16 @@ export const openers: Openers = {
       transaction: (work) => extended.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
       close,
     }
+  },
+  drizzleOn(engine, connection) {
+    if (engine === 'postgres') {
+      const db = drizzlePg(connection as pg.PoolClient)
+      const write = (id: string) => db.insert(pgNotes).values({ id })
+      return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }
+    }
+    const db = drizzleMysql(connection as PoolConnection)
+    const write = (id: string) => db.insert(mysqlNotes).values({ id })
+    return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }
   },
   synchronousDrizzle(path) {
     const db = drizzleSqlite(path)

@@ -1,9 +1,9 @@
-// Generates a Prisma client for each database, unless its schema is unchanged since the last run.
+// Generates a Prisma client for each provider in the arguments, unless its schema is unchanged since the last run.
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, existsSync, readFileSync } from 'node:fs'
 import { OFFLINE } from './environment.mjs'
 
-for (const provider of ['postgresql', 'mysql', 'sqlite']) {
+for (const provider of process.argv.slice(2)) {
   const [schema, generated] = [`prisma/${provider}.prisma`, `node_modules/.prisma/${provider}.prisma`]
   if (existsSync(generated) && readFileSync(generated).equals(readFileSync(schema))) continue
   const args = ['generate', '--no-hints', '--schema', schema]

@@ -1,6 +1,8 @@
 // The interface to the real ORMs of test/clients/orms. That folder is compiled separately, since its packages are heavy.
+
 import type { Engine, OrmObject } from '../../../../src/stores/shared/sql/orms.js'
 import type { SynchronousDrizzle } from '../../../../src/stores/sqlite/driver/orm.js'
+import type { LIBRARIES, Library, Recipes } from '../../../cache/write/ambient-library.js'
 
 export const ORMS = ['Prisma', 'Drizzle', 'TypeORM', 'Sequelize', 'Kysely', 'Knex', 'MikroORM'] as const
 export const ONLY_ON_POSTGRES = [
@@ -8,7 +10,8 @@ export const ONLY_ON_POSTGRES = [
   'Drizzle on postgres.js 4',
   'TypeORM with a QueryRunner',
 ] as const
-export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES)[number]
+/** `Prisma` is version 6. Version 7 is installed with the adapters for Postgres and MySQL. */
+export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES)[number] | 'Prisma 7'
 
 export interface Place {
   readonly engine: Engine
@@ -33,8 +36,39 @@ export type Openers = Record<OrmName, (place: Place) => Opened | Promise<Opened>
   /** Prisma with an extension for row-level security, which runs each statement in a transaction of its own. */
   prismaWithTenant(place: Place): Opened
   synchronousDrizzle(path: string): OpenedSynchronously
+  /** Drizzle on the `tx` of `fence.transaction`, with pg or mysql2. */
+  drizzleOn(engine: Engine, tx: never): Pick<Opened, 'transaction'> & { write(id: string): PromiseLike<unknown> }
 }
+
+/** `write` is for a library whose `query` does not send a write the way an application does. */
+type WritingLibrary = Library & { write?(sql: string): Promise<unknown> }
+
+/** The libraries of ambient.ts. The cache's guide has no `ambientTransactions` for the last two. */
+export type WritingLibraries = Record<
+  (typeof LIBRARIES)[number],
+  (url: string, recipes: Recipes) => Promise<WritingLibrary>
+> &
+  Record<
+    `nestjs-cls with ${'Prisma' | 'Drizzle'}`,
+    (url: string) => Promise<Omit<WritingLibrary, 'ambientTransactions'>>
+  >
+
+/** Entities of the table `counters (id, n)`, for the guides' statements about one ORM. */
+export interface Counters {
+  /** Sets `n` to 1 with one `save` of TypeORM, on MySQL. */
+  saveAll(url: string, ids: readonly number[], admit: (tx: OrmObject) => Promise<void>): Promise<void>
+  /** Loads counter 1 with MikroORM, calls `between`, and then reads `n` in a transaction with these options. */
+  readAgain(url: string, between: () => Promise<unknown>, options: { clear?: boolean }): Promise<number>
+}
+
+export const PRISMA_TIMEOUT_MS = 179_000
 
 export const ORMS_FOLDER = new URL('../../../clients/orms/', import.meta.url)
 
 export const loadOrms = async (): Promise<Openers> => (await import(new URL('open.ts', ORMS_FOLDER).href)).openers
+
+export const loadCounters = async (): Promise<Counters> =>
+  (await import(new URL('counters.ts', ORMS_FOLDER).href)).counters
+
+export const loadLibraries = async (): Promise<WritingLibraries> =>
+  (await import(new URL('ambient.ts', ORMS_FOLDER).href)).libraries

@@ -1,0 +1,80 @@
+// The transactions that docs/guides/cache-transactions.md says to wrap in `cache.transaction`, on Postgres.
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import type { AmbientTransactions } from '../../../src/cache/types.js'
+import { Bench } from '../../stores/postgres/harness.js'
+import { loadLibraries } from '../../stores/shared/sql/opened-orm.js'
+import { Gate, LONG_MS, openCache } from '../helpers.js'
+import type { Library } from './ambient-library.js'
+
+const RECIPE = new URL('../../../examples/nestjs/src/typeorm-transactions.ts', import.meta.url)
+
+const bench = Bench.here()
+beforeAll(() =>
+  bench.server.sql(`
+    create table counters (id int primary key, n int);
+    insert into counters select id, 0 from generate_series(1, 10) id`),
+)
+
+let lastId = 0
+
+/** Sets a counter from 0 to 1 in a transaction, and calls `invalidate` before the commit. */
+type Change = (id: number, invalidate: () => Promise<unknown>) => Promise<unknown>
+
+/** Returns the cached counter after `change`. Another request reads it between the invalidation and the commit. */
+async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactions?: AmbientTransactions) {
+  const id = ++lastId
+  const cache = openCache(ambientTransactions ? { ambientTransactions } : {})
+  const load = async () => (await bench.server.sql('select n from counters where id = $1', [id]))[0]?.n
+  const counters = cache.namespace('counters', { load, loadTimeoutMs: LONG_MS, ttlMs: 600_000 })
+  const gate = new Gate()
+  const otherRequest = gate.pass().then(() => counters.get(id))
+  const run = () =>
+    change(id, async () => {
+      await counters.invalidate(id)
+      gate.open()
+      await otherRequest
+    })
+  await (isWrapped ? cache.transaction(run) : run())
+  return counters.get(id)
+}
+
+describe('outside @Transactional()', () => {
+  let library: Library
+  beforeAll(async () => {
+    library = await (await loadLibraries())['typeorm-transactional'](bench.server.url, await import(RECIPE.href))
+  }, 180_000)
+  afterAll(() => library?.close())
+
+  const changes: Record<string, Change> = {
+    'dataSource.transaction': (id, invalidate) =>
+      Object(library.tx()).dataSource.transaction(async (tx: Pick<Library, 'query'>) => {
+        await tx.query(`update counters set n = 1 where id = ${id}`)
+        await invalidate()
+      }),
+    async 'save with a subscriber'(id, invalidate) {
+      const manager = Object(library.tx())
+      manager.dataSource.subscribers.push({ afterUpdate: invalidate })
+      await manager.save('counters', { id, n: 1 })
+      manager.dataSource.subscribers.pop()
+    },
+  }
+
+  it.each(Object.entries(changes))(
+    "TypeORM's %s leaves the old row cached, unless it is wrapped",
+    async (_, change) => {
+      expect(await cachedAfter(change, false, library.ambientTransactions)).toBe(0)
+      expect(await cachedAfter(change, true, library.ambientTransactions)).toBe(1)
+    },
+  )
+})
+
+it.each(['nestjs-cls with Prisma', 'nestjs-cls with Drizzle'] as const)(
+  '%s leaves the old row cached, unless its transaction is wrapped',
+  async (name) => {
+    const { transactional, query, close } = await (await loadLibraries())[name](bench.server.url)
+    onTestFinished(async () => void (await close()))
+    const change: Change = (id, invalidate) =>
+      transactional(() => query(`update counters set n = 1 where id = ${id}`).then(invalidate))
+    expect([await cachedAfter(change, false), await cachedAfter(change, true)]).toEqual([0, 1])
+  },
+)

@@ -1,0 +1,33 @@
+// What mysql2 and ORMs do on MySQL and MariaDB with a statement whose fenced transaction was rolled back.
+import { beforeAll } from 'vitest'
+import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { lateStatementCases } from '../../shared/sql/late-statements.js'
+import { ormCases } from '../../shared/sql/orm-cases.js'
+import { Bench } from '../harness.js'
+
+const bench = Bench.here()
+const fence = mysqlFence()
+const place = () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }) as const
+const rowsOf = async (sql: string) => (await bench.shared.query(sql))[0] as unknown[]
+
+beforeAll(async () => {
+  await bench.shared.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)')
+  await fence.install(bench.shared)
+})
+
+lateStatementCases('mysql', {
+  place,
+  fence,
+  pool: () => bench.shared,
+  connect: () => bench.shared.getConnection(),
+  rowsOf,
+})
+
+ormCases(['Prisma 7'], {
+  place,
+  fence: (table) => mysqlFence({ table }),
+  records: (table) => mysqlRecords(bench.pool(), { table }),
+  store: mysqlStore,
+  leases: () => bench.store(),
+  has: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
+})

@@ -1,0 +1,313 @@
+// Checks each cell of the table "Writes after a rollback" in docs/guides/orms.md, for Postgres or MySQL.
+import { inspect } from 'node:util'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { FenceWaits } from '../../../../src/fence/waits.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { GUIDE, lateTable, type Outcome, outcomeOf } from './late-table.js'
+import {
+  loadCounters,
+  loadLibraries,
+  loadOrms,
+  type OrmName,
+  type Place,
+  PRISMA_TIMEOUT_MS,
+  type WritingLibraries,
+} from './opened-orm.js'
+
+type Write = (id: string) => PromiseLike<unknown>
+
+/** One way to run a fenced transaction. `write` inserts a row into `notes`. */
+export interface Entrance {
+  fenced(grant: Grant, work: (write: Write, tx: unknown) => Promise<unknown>): Promise<unknown>
+  close?(): unknown
+}
+
+export interface Subject {
+  place(): Place
+  readonly fence: {
+    admit(tx: never, grant: Grant): Promise<void>
+    transaction(pool: never, grant: Grant, work: (tx: never) => Promise<unknown>): Promise<unknown>
+  }
+  /** A pool of pg or mysql2. */
+  pool(): unknown
+  /** Opens a connection of pg or mysql2, which is closed after the test. */
+  connect(): Promise<{ query(sql: string): Promise<unknown> }>
+  readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => Entrance>>
+  rowsOf(sql: string): Promise<unknown[]>
+}
+
+const LOCKS = {
+  postgres: {
+    lock: 'begin; lock table notes',
+    unlock: 'rollback',
+    sessions: 'select wait_event from pg_stat_activity',
+    waiting: 'relation',
+  },
+  mysql: {
+    lock: 'LOCK TABLES notes WRITE',
+    unlock: 'UNLOCK TABLES',
+    // MySQL 9 cannot fill information_schema.PROCESSLIST while a statement has a binary value.
+    sessions: 'SHOW PROCESSLIST',
+    waiting: 'Waiting for table metadata lock',
+  },
+}
+
+/** Unlike the list of InnoDB's transactions, this counter is not cached. */
+const ROW_WAITS = "SHOW GLOBAL STATUS WHERE Variable_name = 'Innodb_row_lock_current_waits' AND Value > 0"
+const isDeadlock = (error: unknown) => /deadlock/i.test(inspect(error))
+
+export const insert = (id: string): string => `insert into notes values ('${id}')`
+
+let names = 0
+const fresh = () => `note ${++names}`
+const freshGrant = (): Grant => ({ key: fresh(), token: 1, claim: 'old', holder: 'a test' })
+const FAILURE = new Error('another branch has failed')
+
+/** Runs `write` immediately, although the statements of some ORMs wait for their `then`. */
+const send = (write: Write, id: string) => Promise.resolve(write(id))
+
+/** One call that Prisma sends as a SELECT and an INSERT. */
+const upsert = (tx: unknown, id: string): Promise<unknown> =>
+  Promise.resolve(Object(tx).notes.upsert({ where: { id: 'none' }, create: { id }, update: {} }))
+
+export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subject): void {
+  const { fence } = subject
+  const has = async (id: string) => (await subject.rowsOf(`select 1 from notes where id = '${id}'`)).length > 0
+
+  const orm = (name: OrmName) => async (): Promise<Entrance> => {
+    const { transaction, close } = await (await loadOrms())[name](subject.place())
+    return {
+      fenced: (grant, work) => transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
+      close,
+    }
+  }
+
+  const ambient = (name: keyof WritingLibraries) => async (): Promise<Entrance> => {
+    const libraries = await loadLibraries()
+    const noRecipes = new Proxy({}, { get: () => () => undefined }) as never
+    const { transactional, tx, query, write = query, close } = await libraries[name](subject.place().url, noRecipes)
+    return {
+      fenced: (grant, work) =>
+        transactional(() => fence.admit(tx() as never, grant).then(() => work((id) => write(insert(id)), tx()))),
+      close,
+    }
+  }
+
+  const inFence = (writeOn: (tx: never) => Write | Promise<Write>) => (): Entrance => ({
+    fenced: (grant, work) =>
+      fence.transaction(subject.pool() as never, grant, async (tx) => work(await writeOn(tx), tx)),
+  })
+
+  const driver = (): Entrance => ({
+    async fenced(grant, work) {
+      const tx = await subject.connect()
+      await tx.query('begin')
+      try {
+        await fence.admit(tx as never, grant)
+        await work((id) => tx.query(insert(id)), tx)
+        await tx.query('commit')
+      } catch (error) {
+        await tx.query('rollback')
+        throw error
+      }
+    },
+  })
+
+  // The ambient libraries come last, because they patch the classes of their ORMs.
+  const rows: Record<string, Record<string, () => Entrance | Promise<Entrance>>> = {
+    'fence.transaction, also with drizzle(tx)': {
+      'fence.transaction': inFence((tx) => (id) => Object(tx).query(insert(id))),
+      'drizzle(tx) in fence.transaction': inFence(async (tx) => (await loadOrms()).drizzleOn(engine, tx).write),
+      ...subject.postgresJs?.transaction,
+    },
+    'pg, mysql2': { 'the driver with admit': driver },
+    Prisma: { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
+    'postgres.js, also with Drizzle':
+      engine === 'postgres'
+        ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': orm('Drizzle on postgres.js 4') }
+        : {},
+    Drizzle: { Drizzle: orm('Drizzle') },
+    TypeORM: { TypeORM: orm('TypeORM') },
+    'Sequelize, Knex': { Sequelize: orm('Sequelize'), Knex: orm('Knex') },
+    'Kysely, MikroORM': { Kysely: orm('Kysely'), MikroORM: orm('MikroORM'), "MikroORM's orm.em": ambient('MikroORM') },
+    "typeorm-transactional, nestjs-cls, Sequelize's CLS": {
+      'typeorm-transactional': ambient('typeorm-transactional'),
+      'nestjs-cls with TypeORM': ambient('nestjs-cls'),
+      'nestjs-cls with Prisma': ambient('nestjs-cls with Prisma'),
+      'nestjs-cls with Drizzle': ambient('nestjs-cls with Drizzle'),
+      "Sequelize's CLS": ambient('Sequelize'),
+    },
+  }
+
+  /** Locks `notes`. The returned function calls `interrupt` once a statement waits for the lock, and then unlocks. */
+  async function lockNotes(): Promise<(interrupt: () => unknown) => Promise<void>> {
+    const { lock, unlock, sessions, waiting } = LOCKS[engine]
+    const locker = await subject.connect()
+    await locker.query(lock)
+    return async (interrupt) => {
+      await waitUntil('a statement waits for the table', async () =>
+        JSON.stringify(await subject.rowsOf(sessions)).includes(`"${waiting}"`),
+      )
+      interrupt()
+      await locker.query(unlock)
+    }
+  }
+
+  /** One branch fails while the first statement of `branch` runs, so ROLLBACK comes before its second statement. */
+  async function during(entrance: Entrance, branch: (write: Write, tx: unknown, id: string) => Promise<unknown>) {
+    const [id, whileBlocked] = [fresh(), await lockNotes()]
+    let late = Promise.resolve<unknown>(undefined)
+    let unlocked = Promise.resolve()
+    const running = entrance.fenced(freshGrant(), (write, tx) => {
+      late = branch(write, tx, id)
+      const failing = new Promise((_, reject) => {
+        unlocked = whileBlocked(() => reject(FAILURE))
+      })
+      return Promise.all([late, failing])
+    })
+    await expect(running).rejects.toBe(FAILURE)
+    await unlocked
+    return outcomeOf(late, () => has(id))
+  }
+
+  const twoWrites = (write: Write, _: unknown, id: string) => send(write, fresh()).then(() => write(id))
+
+  /** One branch fails, and the other writes once the transaction's call has rejected. */
+  async function after(entrance: Entrance): Promise<Outcome> {
+    const id = fresh()
+    let late = Promise.resolve<unknown>(undefined)
+    const running: Promise<unknown> = entrance.fenced(freshGrant(), (write) => {
+      late = running.catch(() => write(id))
+      return Promise.all([late, Promise.reject(FAILURE)])
+    })
+    await expect(running).rejects.toBe(FAILURE)
+    return outcomeOf(late, () => has(id))
+  }
+
+  /** A write waits for a lock, with another write queued behind it, and then deadlocks. Nothing catches the error. */
+  async function deadlock(entrance: Entrance): Promise<Outcome> {
+    const [mine, theirs, id] = [fresh(), fresh(), fresh()]
+    const rival = await heavyRival(insert(theirs))
+    let late = Promise.resolve<unknown>(undefined)
+    let crossing = late
+    const running = entrance.fenced(freshGrant(), async (write) => {
+      await write(mine)
+      const first = send(write, theirs)
+      await statementWaits()
+      late = send(write, id)
+      crossing = rival.query(insert(mine))
+      return Promise.all([first, late])
+    })
+    await expect(running).rejects.toSatisfy(isDeadlock)
+    await crossing
+    await rival.query('rollback')
+    return outcomeOf(late, () => has(id))
+  }
+
+  /** Opens a transaction that survives a deadlock, because InnoDB rolls back the one that has written less. */
+  async function heavyRival(sql: string) {
+    const rival = await subject.connect()
+    await rival.query('begin')
+    await rival.query(insert(Array.from({ length: 200 }, fresh).join("'), ('")))
+    await rival.query(sql)
+    return rival
+  }
+
+  const statementWaits = () =>
+    waitUntil('a statement waits for a row', async () => (await subject.rowsOf(ROW_WAITS)).length > 0)
+
+  const table = lateTable()
+
+  it('every row of the table has a test, and has advice if a statement can commit', () => {
+    expect([...table.keys()].sort()).toEqual([...Object.keys(rows), 'Mongoose'].sort())
+    for (const [name, { branch, deadlock, advice }] of table) {
+      if ([branch, deadlock].includes('commits')) expect(advice, name).not.toBe('')
+    }
+  })
+
+  for (const [row, entrances] of Object.entries(rows)) {
+    describe.each(Object.entries(entrances))('%s', (name, open) => {
+      const cells = table.get(row)
+      let entrance: Entrance
+      beforeAll(async () => {
+        entrance = await open()
+      }, 180_000)
+      afterAll(() => entrance?.close?.())
+
+      it(`${name} ${cells?.branch} a write of a branch that outlives the transaction`, async () => {
+        const outcomes = [await during(entrance, twoWrites), await after(entrance)]
+        if (row === 'Prisma') {
+          expect(outcomes).toEqual(['rejects', 'rejects'])
+          outcomes.push(await during(entrance, (_, tx, id) => upsert(tx, id)))
+        }
+        if (cells?.branch === 'commits') expect(outcomes).toContain('commits')
+        else expect(outcomes).toEqual([cells?.branch, cells?.branch])
+      })
+
+      if (engine === 'mysql') {
+        it(`${name} ${cells?.deadlock} a write that is queued behind a deadlock`, async () => {
+          expect(await deadlock(entrance)).toBe(cells?.deadlock)
+        })
+      }
+
+      if (row === 'Prisma') {
+        it(`${name} commits the rest of a call that its timeout interrupts`, async () => {
+          const timers = vi.spyOn(globalThis, 'setTimeout')
+          onTestFinished(() => timers.mockRestore())
+          const [id, whileBlocked] = [fresh(), await lockNotes()]
+          const running = entrance.fenced(freshGrant(), (_, tx) => upsert(tx, id))
+          const failed = expect(running).rejects.toMatchObject({ code: 'P2028' })
+          await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
+          await failed
+          expect(await has(id)).toBe(true)
+        })
+      }
+    })
+  }
+
+  it("the timeout of the guide's Prisma example lets a waiter end a frozen transaction first", () => {
+    expect(Number(/\btimeout: ([\d_]+)/.exec(GUIDE)?.[1]?.replaceAll('_', ''))).toBeGreaterThan(
+      new FenceWaits().idleLimitMs,
+    )
+  })
+
+  it('the transaction method of drizzle(tx) commits the fenced transaction early', async () => {
+    const id = fresh()
+    const running = fence.transaction(subject.pool() as never, freshGrant(), async (tx) => {
+      await (await loadOrms()).drizzleOn(engine, tx).transaction(async (_, write) => write(id))
+      throw FAILURE
+    })
+    await expect(running).rejects.toBe(FAILURE)
+    expect(await has(id)).toBe(true)
+  })
+
+  if (engine === 'postgres') {
+    it('Drizzle on postgres.js 3 rejects a late write, or never sends it', async () => {
+      const entrance = await orm('Drizzle on postgres.js')()
+      const id = fresh()
+      const isSettled = vi.fn()
+      await during(entrance, async (write) => {
+        await write(fresh())
+        send(write, id).then(isSettled, isSettled)
+      })
+      expect([await after(entrance), await has(id), isSettled.mock.calls]).toEqual(['rejects', false, []])
+      await entrance.close?.()
+    })
+    return
+  }
+
+  it("TypeORM's save of several entities commits those that are queued behind a deadlock", async () => {
+    await subject.rowsOf('create table counters (id int primary key, n int)')
+    await subject.rowsOf('insert into counters values (1, 0), (2, 0), (3, 0)')
+    const rival = await heavyRival('update counters set n = 9 where id = 2')
+    const { saveAll } = await loadCounters()
+    const saving = saveAll(subject.place().url, [1, 2, 3], (tx) => fence.admit(tx as never, freshGrant()))
+    const failed = expect(saving).rejects.toSatisfy(isDeadlock)
+    await statementWaits()
+    await rival.query('update counters set n = 9 where id = 1')
+    await failed
+    await rival.query('rollback')
+    expect(await subject.rowsOf('select id from counters where n = 1')).toEqual([{ id: 3 }])
+  })
+}
