@@ -96,7 +96,7 @@ export interface MysqlFence {
    * grants. Creates the fence's table if it is missing.
    *
    * If a later holder has written, the call rolls back and rejects with StaleTokenError. If `work` fails, the call
-   * rolls back and rejects with that error.
+   * rolls back and rejects with that error. `tx` rejects statements once `work` has finished.
    *
    * A holder's first transaction locks the fence exclusively. Further transactions of that holder can run concurrently.
    * The server aborts a transaction that is idle for 30 seconds.
@@ -112,7 +112,8 @@ export interface MysqlFence {
    * error roll the transaction back. Rejects with InvalidArgumentError if `tx` is a pool or has no open transaction.
    *
    * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. If `tx` is idle for 30
-   * seconds while a newer holder waits, that holder terminates the connection of `tx`.
+   * seconds while a newer holder waits, that holder terminates the connection of `tx`. Await one statement at a time in
+   * `tx`: a statement that runs after a rollback or a deadlock can commit without the fence.
    */
   admit(tx: MysqlFenceConnection | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /**

@@ -1,6 +1,5 @@
 // Remembers the tokens that this process has admitted. With `concurrent`, a lock may be shared only if the fence already
 // has the grant's token. Reading that token without a lock would fix the transaction's snapshot too early.
-// docs/internals/mysql-fence.md has an example.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 
