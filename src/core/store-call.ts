@@ -123,6 +123,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   readonly #what: string
   readonly #send: Send<T>
   readonly #options: RunOptions<T>
+  #limit: RequestLimit | undefined
   #controller: AbortController | undefined
   #timeout: StoreError | undefined
   /** Fires when `lateMs` is over. */
@@ -134,6 +135,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     this.#what = what
     this.#send = send
     this.#options = options
+    this.#limit = options.limit
     this.timeoutMs = timeoutMs
     this.lateMs = options.lateMs ?? 0
     this.keepAlive = options.keepAlive ?? true
@@ -167,6 +169,13 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     }
   }
 
+  leaveLimit(): void {
+    const limit = this.#limit
+    this.#limit = undefined
+    if (this.#timeout === undefined) limit?.answered(this.atMs - this.#waitMs)
+    else limit?.answeredLate()
+  }
+
   /** The timeout has passed. */
   fire(): void {
     const message = `the store did not respond to ${this.#what} within ${Math.round(this.#waitMs)} ms; check that it is reachable and not overloaded`
@@ -180,7 +189,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
 
   #endLate(): void {
     this.#giveUp()
-    this.#options.limit?.failedLate(this)
+    this.#limit?.failedLate(this)
   }
 
   #giveUp(): void {
@@ -196,12 +205,12 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     if (this.#timeout === undefined) {
       if (this.#waitMs > this.timeoutMs) this.#markSlowIfLate(this.atMs - this.lateMs)
       this.#resolve(answer)
-      this.#options.limit?.answered(this.atMs - this.#waitMs)
+      this.#limit?.answered(this.atMs - this.#waitMs)
     } else {
       this.#shared.alarms.cancel(this.#lateAlarm)
       this.#markSlowIfLate(this.atMs)
       this.#options.onLate?.(answer)
-      this.#options.limit?.answeredLate()
+      this.#limit?.answeredLate()
     }
   }
 
@@ -219,18 +228,25 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     if (this.#timeout === undefined) this.#fail(error)
     else if (!this.#isOver) {
       this.#shared.lateError = error
-      this.#options.limit?.failedLate(this)
+      this.#limit?.failedLate(this)
     }
     this.#options.onFailure?.(error)
   }
 
   #fail(error: HoldfastError, runsOn = false): void {
-    const { key, limit } = this.#options
     this.reject(error)
-    if (runsOn) limit?.overdue(this)
-    else limit?.failed(this)
-    this.#shared.observer?.failed(error, key)
+    if (runsOn) this.#limit?.overdue(this)
+    else this.#limit?.failed(this)
+    this.#shared.observer?.failed(error, this.#options.key)
   }
+}
+
+/**
+ * A store calls this if a pending request is waiting for a lock on its key. The request then stops counting as in
+ * flight, so that the requests for other keys do not queue behind it.
+ */
+export function reportBlocked(call: CallOptions | undefined): void {
+  if (call instanceof Call) call.leaveLimit()
 }
 
 /** Whether the request that failed with this error may have reached the store, or may still reach it. */

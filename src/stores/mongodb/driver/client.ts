@@ -29,8 +29,9 @@ export interface Collection {
   find(filter: Document, options: object): { toArray(): Promise<Document[]> }
   findOne(filter: Document, options: object): Promise<Document | null>
   findOneAndUpdate(filter: Document, update: Document, options: object): Promise<Document>
+  insertOne(document: Document, options: object): Promise<unknown>
   updateOne(filter: Document, update: object, options: object): Promise<{ matchedCount: unknown }>
-  updateMany(filter: Document, update: Document, options: object): Promise<unknown>
+  updateMany(filter: Document, update: Document, options: object): Promise<{ modifiedCount: unknown }>
   deleteMany(filter: Document, options: object): Promise<{ deletedCount: unknown }>
   bulkWrite(operations: readonly Document[], options: object): Promise<unknown>
   createIndex(keys: Document, options: object): Promise<unknown>
@@ -38,6 +39,8 @@ export interface Collection {
 
 export interface Session extends MongodbSession {
   readonly client?: unknown
+  /** Not a public part of the driver. */
+  readonly transaction?: { readonly state?: unknown }
   withTransaction<T>(run: (session: Session) => Promise<T>, options: object): Promise<T>
   commitTransaction(): Promise<unknown>
 }
@@ -45,7 +48,7 @@ export interface Session extends MongodbSession {
 export interface Db {
   readonly client: {
     withSession<T>(run: (session: Session) => Promise<T>): Promise<T>
-    readonly options?: { readonly driverInfo?: { readonly name?: string } }
+    readonly options?: { readonly driverInfo?: { readonly name?: string }; readonly timeoutMS?: number }
     /** Not a public part of the driver, so it is read only to explain a timeout. */
     readonly topology?: { readonly description?: { readonly servers?: Map<string, ServerDescription> } }
   }

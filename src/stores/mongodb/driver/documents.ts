@@ -7,17 +7,21 @@ import { backoffMs } from '../../../core/backoff.js'
 import { StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
+import { reportBlocked } from '../../../core/store-call.js'
 import { foreignValueError } from '../../shared/common.js'
 import type { Collection, Document, Session } from './client.js'
-import type { MongodbDriver, Request } from './driver.js'
+import { type MongodbDriver, PRIMARY_ONLY, type Request } from './driver.js'
 import { checkSameId, codeOf, DUPLICATE_KEY, explainStandalone } from './failure.js'
+import { BLOCKED, sendInTurn } from './turns.js'
 
 /** How one kind of state is stored. */
 export interface Layout<State> {
   /** The value of the field `format`. Documents with another value are never changed. */
   readonly format: string
-  /** The write concern of a stamp. */
-  readonly stampConcern: object
+  /** Whether the application's transactions write these documents, and so can block a stamp. */
+  readonly isLockable?: boolean
+  /** Whether a step that changes nothing waits until a majority has the state. A swap always does. */
+  readonly confirmsReads?: boolean
   /** Further fields of a new document. */
   readonly initial?: Document
   decode(document: Document): State
@@ -40,12 +44,21 @@ export type Decide<State, Answer> = (state: State, nowMs: number) => { readonly 
 interface Pending<State> {
   readonly request: Request
   readonly decide: Decide<State, unknown>
+  readonly isLikelyNew: boolean
   resolve(answer: unknown): void
   reject(error: unknown): void
 }
 
+/** The steps on one key that run together. */
+interface Group<State> {
+  readonly steps: Set<Pending<State>>
+  /** The steps that have arrived since. A stamp that was sent before a step must not serve it. */
+  readonly next: Pending<State>[]
+  isBlocked: boolean
+}
+
 /** Steps wait this long at most for the earlier steps on their key, whose connection may be half-open. */
-const TURN_MS = 500
+const OVERTAKE_MS = 500
 const AFTER_LOST_SWAP = { minMs: 5, maxMs: 50, jitter: 1 }
 export const UPSERT: object = { upsert: true, returnDocument: 'after' }
 const FIELDS = { format: 1, version: 1, stamp: 1, state: 1, request: 1, requestedAt: 1, now: '$$NOW' }
@@ -54,8 +67,8 @@ export class Documents<State> {
   readonly driver: MongodbDriver
   readonly layout: Layout<State>
   readonly #random: Random
-  /** For each key with steps in flight, the steps that wait for their turn. */
-  readonly #waiting = new Map<string, Pending<State>[]>()
+  /** The latest group of each key with steps in flight. */
+  readonly #groups = new Map<string, Group<State>>()
 
   constructor(driver: MongodbDriver, layout: Layout<State>, random: Random) {
     this.driver = driver
@@ -64,10 +77,13 @@ export class Documents<State> {
   }
 
   /** One atomic step. The steps that have waited for the same key share one stamp and one swap. */
-  step<Answer>(key: string, request: Request, decide: Decide<State, Answer>): Promise<Answer> {
+  step<Answer>(key: string, request: Request, decide: Decide<State, Answer>, isLikelyNew = false): Promise<Answer> {
     return new Promise((resolve, reject) => {
-      const pending = { request, decide, resolve, reject }
-      if (this.#waiting.get(key)?.push(pending) === undefined) this.#takeTurn(key, [pending])
+      const pending = { request, decide, isLikelyNew, resolve, reject }
+      const group = this.#groups.get(key)
+      if (group === undefined) return this.#start(key, [pending])
+      group.next.push(pending)
+      if (group.isBlocked) reportBlocked(request.call)
     })
   }
 
@@ -117,31 +133,40 @@ export class Documents<State> {
     return { state: this.layout.decode(document), version: document.version, nowMs }
   }
 
-  #takeTurn(key: string, steps: Pending<State>[]): void {
-    const next: Pending<State>[] = []
-    this.#waiting.set(key, next)
-    const passTurn = (): void => {
+  #start(key: string, steps: Pending<State>[]): void {
+    const group: Group<State> = { steps: new Set(steps), next: [], isBlocked: false }
+    this.#groups.set(key, group)
+    const startNext = (): void => {
       timer.cancel()
-      if (this.#waiting.get(key) !== next) return
-      if (next.length === 0) this.#waiting.delete(key)
-      else this.#takeTurn(key, next)
+      if (this.#groups.get(key) !== group) return
+      if (group.next.length === 0) this.#groups.delete(key)
+      else this.#start(key, group.next.splice(0))
     }
-    const timer = this.driver.clock.setTimer(TURN_MS, passTurn)
-    void this.#run(key, new Set(steps)).then(passTurn)
+    const timer = this.driver.clock.setTimer(OVERTAKE_MS, () => group.isBlocked || startNext())
+    void this.#run(key, group).then(startNext)
   }
 
   /** Settles every step. After an unknown outcome nothing is repeated: a second revoke could hit the next holder. */
-  async #run(key: string, steps: Set<Pending<State>>): Promise<void> {
+  async #run(key: string, group: Group<State>): Promise<void> {
     const { clock } = this.driver
+    const { steps, next } = group
     try {
-      for (let attempt = 1; steps.size > 0; attempt++) {
+      for (let turn = 0, lost = 0; steps.size > 0; ) {
         const sentMs = clock.monoMs()
         const { request } = [...steps].reduce((a, b) => (b.request.deadlineMs > a.request.deadlineMs ? b : a))
-        const before = await this.#stamp(key, request)
-        this.#dropOverdue(key, steps, 0)
+        const inserts = lost > 0 || [...steps].some(({ isLikelyNew }) => isLikelyNew)
+        const before = await this.#stamp(key, request, turn, inserts)
+        if (before === BLOCKED) {
+          turn++
+          group.isBlocked = true
+          for (const step of next.splice(0)) steps.add(step)
+          for (const step of steps) reportBlocked(step.request.call)
+        }
+        this.#dropOverdue(key, group, 0)
+        if (before === BLOCKED) continue
         if (before !== undefined && (await this.#apply(key, request, steps, before, sentMs))) return
-        const pauseMs = backoffMs(attempt, AFTER_LOST_SWAP, this.#random.unit())
-        this.#dropOverdue(key, steps, pauseMs + clock.monoMs() - sentMs)
+        const pauseMs = backoffMs(++lost, AFTER_LOST_SWAP, this.#random.unit())
+        this.#dropOverdue(key, group, pauseMs + clock.monoMs() - sentMs)
         await sleep(clock, pauseMs)
       }
     } catch (error) {
@@ -157,36 +182,62 @@ export class Documents<State> {
       state = decided.state
       return decided.answer
     })
-    const version = state === before.state ? before.version : await this.swap(key, request, before, state)
+    const version = await (state === before.state
+      ? this.#confirm(key, request, before)
+      : this.swap(key, request, before, state))
     if (version === undefined) return false
     this.layout.onSettled?.(key, { state, version, nowMs: before.nowMs }, sentMs)
     for (const [i, step] of [...steps].entries()) step.resolve(answers[i])
     return true
   }
 
+  /** Returns undefined if the version has changed. A write that changes nothing still waits for a majority. */
+  async #confirm(key: string, request: Request, { version }: Snapshot<State>): Promise<string | undefined> {
+    if (!this.layout.confirmsReads) return version
+    const { matchedCount } = await this.driver.send(request, (to, limits) =>
+      to.updateOne({ _id: key, version }, { $set: { version } }, limits),
+    )
+    return Number(matchedCount) === 1 ? version : undefined
+  }
+
   /** Rejects the steps that have less than `neededMs` left. */
-  #dropOverdue(key: string, steps: Set<Pending<State>>, neededMs: number): void {
+  #dropOverdue(key: string, { steps, isBlocked }: Group<State>, neededMs: number): void {
+    const suspect = isBlocked ? `an open transaction has written "${key}"` : `many clients write "${key}"`
     for (const step of steps) {
       if (this.driver.clock.monoMs() + neededMs < step.request.deadlineMs) continue
       steps.delete(step)
-      const message = `${step.request.what} was not applied in time: check whether MongoDB is slow, or many clients write "${key}"`
+      const message = `${step.request.what} was not applied in time: check whether MongoDB is slow, or ${suspect}`
       step.reject(new StoreError(message, { outcome: 'none' }))
     }
   }
 
-  /** Returns undefined if another client created the document at the same moment. */
-  async #stamp(key: string, request: Request): Promise<Snapshot<State> | undefined> {
+  /** Returns undefined if the document was missing, or another client created it at the same moment. */
+  async #stamp(key: string, request: Request, turn: number, inserts: boolean) {
+    const { driver, layout } = this
     try {
-      const stamped = await this.driver.send(request, (collection, limits) =>
-        this.#sendStamp(collection, key, { ...this.layout.stampConcern, ...limits }),
-      )
-      return this.snapshotOf(key, stamped)
+      const stamped = await (layout.isLockable
+        ? sendInTurn(driver, request, turn, (to, limits) => this.#sendLimitedStamp(to, key, inserts, limits))
+        : driver.send(request, (to, limits) => this.#sendStamp(to, key, { ...PRIMARY_ONLY, ...limits })))
+      if (stamped !== null) return stamped === BLOCKED ? BLOCKED : this.snapshotOf(key, stamped)
     } catch (error) {
       if (codeOf(error) !== DUPLICATE_KEY) throw error
-      if (!/index: _id_ /.test(String(error))) throw uniqueIndexError(this.driver.name, error)
-      await this.read(key, request) // throws for a document of another format
-      return undefined
+      if (!isSameId(error)) throw uniqueIndexError(driver.name, error)
     }
+    await this.read(key, request) // throws for a document of another format
+    return undefined
+  }
+
+  /** An upsert ignores `maxTimeMS` while it waits for a transaction that has created the document. An insert does not. */
+  async #sendLimitedStamp(to: Collection, key: string, inserts: boolean, limits: object): Promise<Document | null> {
+    const { format, initial } = this.layout
+    const options = { ...PRIMARY_ONLY, ...limits }
+    if (inserts) {
+      const empty = { ...initial, _id: key, format, version: this.#random.claim(), stamp: new Date(0) }
+      await to.insertOne(empty, options).catch((error: unknown) => {
+        if (!isSameId(error)) throw error
+      })
+    }
+    return this.#sendStamp(to, key, { ...options, upsert: false })
   }
 
   /** `$currentDate` is the clock of the shard that has the document, whereas `$$NOW` is the clock of a router. */
@@ -212,6 +263,8 @@ export class Documents<State> {
     return foreignValueError(key, `the collection ${this.driver.name}`, remedy)
   }
 }
+
+const isSameId = (error: unknown): boolean => codeOf(error) === DUPLICATE_KEY && /index: _id_ /.test(String(error))
 
 const uniqueIndexError = (collection: string, error: unknown): StoreError =>
   new StoreError(`the collection ${collection} has a unique index: use a collection that only Holdfast uses`, {

@@ -37,6 +37,7 @@ export interface Request {
   readonly deadlineMs: number
   /** Whether the request can change a lease or a record. If not, a failure has the outcome `none`. */
   readonly writes?: boolean
+  readonly call?: CallOptions | undefined
 }
 
 export class MongodbDriver {
@@ -60,7 +61,7 @@ export class MongodbDriver {
 
   /** The deadline is shortly before the caller stops accepting a response, so that the caller gets the error. */
   request(what: string, call?: CallOptions): Request {
-    return { what, deadlineMs: this.clock.monoMs() + (statementMsOf(call) ?? TIMEOUT_MS) + spareMsOf(call) }
+    return { what, call, deadlineMs: this.clock.monoMs() + (statementMsOf(call) ?? TIMEOUT_MS) + spareMsOf(call) }
   }
 
   /** Mongoose's own collections are avoided, because they buffer a write and send it after its deadline. */

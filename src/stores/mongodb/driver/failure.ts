@@ -5,10 +5,15 @@ import type { Db } from './client.js'
 
 export const DUPLICATE_KEY = 11_000
 export const WRITE_CONFLICT = 112
+const MAX_TIME_EXPIRED = 50
 
 /** The code of a server's error, which may be the cause of a StoreError. Classes differ between copies of the driver. */
 export const codeOf = (error: unknown): unknown =>
   Object(error instanceof StoreError ? error.cause : error).code as unknown
+
+/** Whether a command has reached its `maxTimeMS`. With `timeoutMS`, the driver wraps the server's error. */
+export const isTimeExpired = (error: unknown): boolean =>
+  error instanceof Error && (codeOf(error) === MAX_TIME_EXPIRED || isTimeExpired(error.cause))
 
 export const hasLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true

@@ -30,8 +30,9 @@ export function pruningOf<State>(
     rowsPerPass: 500,
     async pass(limit, after) {
       const request = driver.request('pruning', call)
-      if (!after) {
-        // The index would create the collection. A transaction that is creating it too would then fail at its commit.
+      // An index build would fail the application's transactions on a lockable collection.
+      if (!after && !layout.isLockable) {
+        // The index would create the collection, perhaps in a wrong database.
         const any = await driver.send(request, (to, limits) => to.findOne({}, { projection: { _id: 1 }, ...limits }))
         if (any === null) return { forgotten: 0, last: undefined }
         // Dropping the collection removes the index, so each pass creates it. Without it, a pass is only slower.

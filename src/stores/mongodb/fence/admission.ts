@@ -7,6 +7,8 @@ import { deferred } from '../../../core/deferred.js'
 import { StaleTokenError } from '../../../core/errors.js'
 import { getOrInsert } from '../../../core/maps.js'
 import { systemRandom } from '../../../core/random.js'
+import { singleFlight } from '../../../core/single-flight.js'
+import { sleep } from '../../../core/sleep.js'
 import { admits } from '../../../fence/fence.js'
 import { type FenceEventOptions, FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -14,10 +16,10 @@ import type { Collection, Db, Session } from '../driver/client.js'
 import { UPSERT } from '../driver/documents.js'
 import { type MongodbDriver, PRIMARY_ONLY } from '../driver/driver.js'
 import { checkSameId, codeOf, explainStandalone, WRITE_CONFLICT } from '../driver/failure.js'
+import { LATER_TURN_MS_MIN, sendInTurn } from '../driver/turns.js'
 
 /** Never change this number: a process with fewer documents would not conflict with a process with more. */
 const DOCUMENTS = 16
-const ANNOUNCE_MS = 500
 /** `withTransaction` pauses for at most half a second. After a longer pause, the caller has stopped waiting. */
 const RETRY_WITHIN_MS = 1_000
 const ADVICE =
@@ -26,8 +28,12 @@ const ADVICE =
 /** MongoDB has no lock waits. A wait at the fence is a series of checks that end in a write conflict. */
 interface Wait {
   readonly end: () => void
+  readonly announce: () => Promise<void>
   timer?: Timer
 }
+
+/** What a check found in the fence: the same token, a lower one, or none. */
+type Found = 'same' | 'lower' | 'none'
 
 const idsOf = (resource: string): string[] => Array.from({ length: DOCUMENTS }, (_, n) => `${n} ${resource}`)
 
@@ -42,19 +48,25 @@ export class Admissions {
     this.#reports = new FenceWaits(options, driver.clock, ADVICE)
   }
 
-  /** Returns whether the token is new. The driver's errors pass unchanged, so that `withTransaction` retries. */
-  async admit(db: Db, session: Session, resource: string, grant: Grant): Promise<boolean> {
+  /** The driver's errors pass unchanged, so that `withTransaction` retries. */
+  async admit(db: Db, session: Session, resource: string, grant: Grant): Promise<Found> {
     const id = `${grant.token} ${resource}`
     this.#waits.get(id)?.timer?.cancel()
     try {
-      const isNew = await this.#check(this.#driver.collection(db), session, resource, grant)
+      const found = await this.#check(this.#driver.collection(db), session, resource, grant)
       this.#waits.get(id)?.end()
-      return isNew
+      return found
     } catch (error) {
       if (codeOf(error) === WRITE_CONFLICT) await this.#afterConflict(id, resource, grant)
       else this.#waits.get(id)?.end()
       throw explainStandalone(error)
     }
+  }
+
+  /** Whether the transaction sees another resource's document, and so has not just created the collection. */
+  async seesOthers(db: Db, session: Session, resource: string): Promise<boolean> {
+    const others = { _id: { $nin: idsOf(resource) } }
+    return (await this.#driver.collection(db).findOne(others, { projection: { _id: 1 }, session })) !== null
   }
 
   async #afterConflict(id: string, resource: string, grant: Grant): Promise<void> {
@@ -65,15 +77,17 @@ export class Admissions {
         if (this.#waits.get(id)?.end === end) this.#waits.delete(id)
         ended.resolve()
       }
-      return { end }
+      let turn = 0
+      return { end, announce: singleFlight(() => this.#announce(resource, grant, turn++)) }
     })
-    await this.#announce(resource, grant)
+    wait.timer?.cancel()
+    await wait.announce()
     wait.timer?.cancel()
     wait.timer = this.#driver.clock.setTimer(RETRY_WITHIN_MS, wait.end)
     wait.timer.keepAlive(false)
   }
 
-  async #check(collection: Collection, session: Session, resource: string, { token, claim }: Grant): Promise<boolean> {
+  async #check(collection: Collection, session: Session, resource: string, { token, claim }: Grant): Promise<Found> {
     const ids = idsOf(resource)
     const _id = ids[this.#turn++ % DOCUMENTS] as string
     const seen = await collection.findOneAndUpdate({ _id }, { $inc: { admissions: 1 } }, { ...UPSERT, session })
@@ -81,25 +95,26 @@ export class Admissions {
     const admitted = { token: Number(seen.token ?? 0), claim: String(seen.claim) }
     const highest = Math.max(admitted.token, Number(seen.announced ?? 0))
     if (token < highest || !admits(admitted, { token, claim })) throw new StaleTokenError(resource, token, highest)
-    if (token === admitted.token) return false
+    if (token === admitted.token) return 'same'
     const raise = (id: string) => ({
       updateOne: { filter: { _id: id }, update: { $set: { token, claim } }, upsert: true },
     })
     await collection.bulkWrite(ids.map(raise), { session })
-    return true
+    return admitted.token === 0 ? 'none' : 'lower'
   }
 
   /**
    * An old holder whose transactions overlap would keep the new holder out for good. So the new holder stores its token
-   * outside the transaction, which the conflict has aborted, and lower tokens are stale from then on.
+   * outside the transaction, which the conflict has aborted, and lower tokens are stale from then on. The write waits
+   * for open transactions, and so sets the pace of the next check.
    */
-  async #announce(resource: string, { token }: Grant): Promise<void> {
+  async #announce(resource: string, { token }: Grant, turn: number): Promise<void> {
+    const driver = this.#driver
     const lower = { _id: { $in: idsOf(resource) }, token: { $lt: token } }
-    const request = this.#driver.request('the announcement of a token', { timeoutMs: ANNOUNCE_MS })
-    await this.#driver
-      .send(request, (to, limits) =>
-        to.updateMany(lower, { $max: { announced: token } }, { ...PRIMARY_ONLY, ...limits }),
-      )
-      .catch(() => {}) // It waits for open transactions. The next conflict tries again.
+    await sendInTurn(driver, driver.request('the announcement of a token'), turn, async (to, limits) => {
+      const written = await to.updateMany(lower, { $max: { announced: token } }, { ...PRIMARY_ONLY, ...limits })
+      // Documents that the open transaction has created do not block the write. Many such waits would flood the pool.
+      if (turn > 1 && Number(written.modifiedCount) === 0) await sleep(driver.clock, LATER_TURN_MS_MIN)
+    }).catch(() => {}) // The next conflict tries again.
   }
 }

@@ -66,6 +66,7 @@ export interface MongodbFence<ClientSession = MongodbSession> {
 
 const AFTER_CONFLICT = { minMs: 5, maxMs: 200, jitter: 1 }
 const NAMESPACE_EXISTS = 48
+const MAY_BE_DROPPED = new Error("the fence's collection may have been dropped")
 
 /**
  * Creates a fence that rejects a stale holder's writes to your collections. `db` must belong to the client that writes
@@ -109,15 +110,23 @@ export function mongodbFence<ClientSession = MongodbSession>(
 
   /** Repeats the check while other transactions hold the fence. Each of them ends within the server's own limit. */
   async function transact<T>(grants: readonly Grant[], use: (get: () => Session, locks: FenceLock[]) => Promise<T>) {
+    let hasInstalled = false
     for (let attempt = 1; ; attempt++) {
-      if (!isInstalled) await install()
+      if (!isInstalled) {
+        await install()
+        hasInstalled = true
+      }
       const opened = await driver.opened(driver.request('a fenced transaction'))
       let isAdmitted = false
       try {
-        return await inOneTransaction(driver.source, async (session) => {
+        return await inOneTransaction(driver, async (session) => {
           const locks: FenceLock[] = []
           for (const grant of grants) {
-            locks.push((await admissions.admit(opened, session, grant.key, grant)) ? 'exclusive' : 'shared')
+            const found = await admissions.admit(opened, session, grant.key, grant)
+            if (found === 'none' && !hasInstalled && !(await admissions.seesOthers(opened, session, grant.key))) {
+              throw MAY_BE_DROPPED
+            }
+            locks.push(found === 'same' ? 'shared' : 'exclusive')
           }
           isAdmitted = true
           // An object would be wrapped in a guard for SQL connections, and the driver compares sessions by identity.
@@ -125,7 +134,8 @@ export function mongodbFence<ClientSession = MongodbSession>(
         })
       } catch (error) {
         if (isAdmitted) throw error
-        if (codeOf(error) !== WRITE_CONFLICT) throw failure(error, 'the check of the fence', false)
+        if (error === MAY_BE_DROPPED) isInstalled = false
+        else if (codeOf(error) !== WRITE_CONFLICT) throw failure(error, 'the check of the fence', false)
       }
       await sleep(systemClock, backoffMs(attempt, AFTER_CONFLICT, systemRandom.unit()))
     }

@@ -1,11 +1,18 @@
 // Runs a function in one transaction, exactly once.
+import { backoffMs } from '../../../core/backoff.js'
 import { messageOf } from '../../../core/causes.js'
+import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { type Connection, type Db, isMongoose, type Session } from '../driver/client.js'
-import { MAJORITY } from '../driver/driver.js'
-import { failure, hasLabel } from '../driver/failure.js'
+import { sleep } from '../../../core/sleep.js'
+import { isMongoose, type Session } from '../driver/client.js'
+import { MAJORITY, type MongodbDriver } from '../driver/driver.js'
+import { failure, hasLabel, isTimeExpired } from '../driver/failure.js'
 
 const OPTIONS = { ...MAJORITY, readConcern: { level: 'snapshot' }, readPreference: 'primary' }
+
+/** The time for which `withTransaction` repeats a commit. */
+const COMMIT_FOR_MS = 120_000
+const AFTER_UNKNOWN_COMMIT = { minMs: 10, maxMs: 1_000 }
 
 export const isTransient = (error: unknown): boolean => hasLabel(error, 'TransientTransactionError')
 
@@ -16,12 +23,15 @@ export const isTransient = (error: unknown): boolean => hasLabel(error, 'Transie
  * A session without a transaction commits each write by itself. The session therefore ends with its transaction, with
  * no I/O in between, and the driver rejects a late write.
  */
-export async function inOneTransaction<T>(source: Db | Connection, run: (session: Session) => Promise<T>): Promise<T> {
+export async function inOneTransaction<T>(
+  { source, clock }: MongodbDriver,
+  run: (session: Session) => Promise<T>,
+): Promise<T> {
   let failed: Error | undefined
   const once = async (session: Session): Promise<T> => {
     try {
       const result = await run(session)
-      await commit(session)
+      await commit(session, clock)
       return result
     } catch (cause) {
       failed = new Error('the transaction failed', { cause })
@@ -38,20 +48,34 @@ export async function inOneTransaction<T>(source: Db | Connection, run: (session
   }
 }
 
-async function commit(session: Session): Promise<void> {
+async function commit(session: Session, clock: Clock): Promise<void> {
   if (!session.inTransaction()) {
     const message = 'the function ended the fenced transaction itself, so its later writes were not fenced'
     throw new StoreError(`${message}: return to commit, and throw to roll back`, { outcome: 'unknown' })
   }
-  await session.commitTransaction().catch((cause: unknown) => {
-    if (!isTransient(cause)) throw failure(cause, 'the commit of a fenced transaction', true)
+  const untilMs = clock.monoMs() + COMMIT_FOR_MS
+  const open = { state: session.transaction?.state }
+  for (let attempt = 1; ; attempt++) {
+    try {
+      await session.commitTransaction()
+      return
+    } catch (cause) {
+      const isUnknown = hasLabel(cause, 'UnknownTransactionCommitResult') && !isTimeExpired(cause)
+      if (!isUnknown || clock.monoMs() >= untilMs) throw commitError(cause, attempt > 1)
+    }
+    // The driver considers the transaction ended, and would send a late write of the function without it.
+    Object.assign(session.transaction ?? {}, open)
+    await sleep(clock, backoffMs(attempt, AFTER_UNKNOWN_COMMIT))
+  }
+}
+
+function commitError(cause: unknown, wasRepeated: boolean): Error {
+  if (isTransient(cause)) {
     const why = 'a statement in it failed, it exceeded transactionLifetimeLimitSeconds, or the primary changed'
-    throw new StoreError(
-      `MongoDB rolled the fenced transaction back, because ${why}: ${messageOf(cause)}. Run the transaction again`,
-      {
-        outcome: 'none',
-        cause,
-      },
-    )
-  })
+    const message = `MongoDB rolled the fenced transaction back, because ${why}: ${messageOf(cause)}`
+    return new StoreError(`${message}. Run the transaction again`, { outcome: 'none', cause })
+  }
+  const error = failure(cause, 'the commit of a fenced transaction', true)
+  // Even if the server has rejected this attempt, an earlier one may have committed.
+  return wasRepeated ? new StoreError(error.message, { outcome: 'unknown', cause }) : error
 }

@@ -11,7 +11,7 @@ import { recordsClosedError } from '../../shared/common.js'
 import { Pruning, pruneAll } from '../../shared/pruning.js'
 import { type Db, type MongodbDatabase, type MongodbSession, transactionOf } from '../driver/client.js'
 import { Documents, type Layout } from '../driver/documents.js'
-import { MAJORITY, MongodbDriver, type Request } from '../driver/driver.js'
+import { MongodbDriver, READING, type Request } from '../driver/driver.js'
 import { type Expiry, microsecondsOf, pruningOf } from '../driver/prune.js'
 
 /** The options of `mongodbRecords`. */
@@ -40,7 +40,8 @@ type Decide<Answer> = (record: State, nowMs: number) => protocol.RecordStep<Answ
 const LAYOUT: Layout<State> = {
   format: 'holdfast record 1',
   // A response such as `done` needs no swap. Without a majority, it could report a result that a failover then undoes.
-  stampConcern: MAJORITY,
+  confirmsReads: true,
+  isLockable: true,
   initial: { keepMs: 0 },
   decode: ({ state }) => (typeof state === 'string' ? JSON.parse(state) : undefined),
   encode: (record) => ({ state: JSON.stringify(record), keepMs: record?.keepMs ?? 0 }),
@@ -73,6 +74,7 @@ export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptio
   const driver = new MongodbDriver(db, collection, clock)
   const documents = new Documents(driver, LAYOUT, random)
   const pruning = new Pruning(pruningOf(documents, EXPIRY), { clock, name: 'the idempotency records in MongoDB' })
+  let indexed: Promise<void> | undefined
   let closed = false
 
   function begin(what: string, call?: CallOptions): Request {
@@ -80,8 +82,12 @@ export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptio
     return driver.request(what, call)
   }
 
-  const step = async <Answer>(key: string, call: CallOptions | undefined, decide: Decide<Answer>) =>
-    documents.step(key, begin('a write of a record', call), onState(decide))
+  async function step<Answer>(key: string, call: CallOptions | undefined, decide: Decide<Answer>, isLikelyNew = false) {
+    const request = begin('a write of a record', call)
+    indexed ??= createWithIndex(driver, request)
+    await indexed
+    return documents.step(key, request, onState(decide), isLikelyNew)
+  }
 
   async function stepIn<Answer>(tx: MongodbSession, key: string, decide: Decide<Answer>): Promise<Answer> {
     if (closed) throw recordsClosedError()
@@ -98,7 +104,7 @@ export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptio
     name: 'mongodb',
     contract: 1,
     capabilities: mongodbRecordsCapabilities,
-    begin: (request, call) => step(request.key, call, beginning(request)).then(counted),
+    begin: (request, call) => step(request.key, call, beginning(request), true).then(counted),
     extend: ({ key, claim }, ttlMs, retentionMs, call) =>
       step(key, call, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
     finish: ({ key, claim }, end, retentionMs, call) =>
@@ -126,6 +132,21 @@ export function mongodbRecords(db: MongodbDatabase, options: MongodbRecordsOptio
       await pruning.close()
     },
   }
+}
+
+/**
+ * Creates the collection with the index for pruning, unless the collection exists. An index build waits for the open
+ * transactions on its collection, and new ones fail meanwhile. Without the index, pruning is only slower, so this leaves
+ * half of the time and all errors to the request.
+ */
+async function createWithIndex(driver: MongodbDriver, { what, deadlineMs }: Request): Promise<void> {
+  const half = { what, deadlineMs: (driver.clock.monoMs() + deadlineMs) / 2 }
+  const listing = { listCollections: 1, filter: { name: driver.name }, nameOnly: true }
+  try {
+    const { cursor } = await driver.send(half, (_, limits, db) => db.command(listing, { ...READING, ...limits }))
+    if (Object(cursor).firstBatch.length > 0) return
+    await driver.send(half, (to, limits) => to.createIndex({ [EXPIRY.field]: 1 }, limits))
+  } catch {}
 }
 
 const beginning = (request: BeginRequest) => (record: State, nowMs: number) =>

@@ -4,7 +4,6 @@ import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js
 import * as protocol from '../../../protocol/protocol.js'
 import type { Document } from '../driver/client.js'
 import type { Layout } from '../driver/documents.js'
-import { PRIMARY_ONLY } from '../driver/driver.js'
 import { microsecondsOf } from '../driver/prune.js'
 
 export const RULES: protocol.Rules = {
@@ -34,8 +33,6 @@ export function applyRequest(document: Document): protocol.Step<unknown> {
 
 export const LAYOUT: Layout<protocol.KeyState> = {
   format: 'holdfast lease 1',
-  // A step that grants or renews ends with a swap, which waits for a majority.
-  stampConcern: PRIMARY_ONLY,
   decode: (document) => (document.request ? applyRequest(document).state : storedState(document)),
   encode: (state, nowMs) => ({
     state: JSON.stringify(state),

@@ -160,15 +160,50 @@ export function fenceCases(h: Harness): void {
     await expect(ending).rejects.toThrow('ended the fenced transaction itself')
   })
 
-  it('the check is repeated after a lost connection, and a commit without a response has an unknown outcome', async () => {
+  it('the check and the commit are repeated after lost connections, and the work runs once', async () => {
     const appName = fresh()
     const fence = mongodbFence(h.connect({ appName }))
+    const lose = (command: string, times: number) =>
+      failCommand(h.server, { times }, { appName, failCommands: [command], closeConnection: true })
+    let runs = 0
+    h.defer(await lose('findAndModify', 1))
+    expect(await fence.transaction(grantOf(fresh(), 1), () => ++runs)).toBe(1)
+    await lose('commitTransaction', 5)
+    expect(await fence.transaction(grantOf(fresh(), 1), () => ++runs)).toBe(2)
+  })
+
+  it('a commit is repeated after a write concern timeout, and a late write stays out', async () => {
+    const [appName, key] = [fresh(), fresh()]
+    const db = h.connect({ appName, monitorCommands: true })
+    const writeConcernError = { code: 64, errmsg: 'waiting for replication timed out' }
     h.defer(
-      await failCommand(h.server, { times: 1 }, { appName, failCommands: ['findAndModify'], closeConnection: true }),
+      await failCommand(h.server, { times: 2 }, { appName, failCommands: ['commitTransaction'], writeConcernError }),
     )
-    expect(await fence.transaction(grantOf(fresh(), 1), () => 'done')).toBe('done')
-    await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], closeConnection: true })
-    await expect(fence.transaction(grantOf(fresh(), 1))).rejects.toMatchObject({ outcome: 'unknown' })
+    let late: Promise<unknown> | undefined
+    await mongodbFence(db).transaction(grantOf(key, 1), async (session) => {
+      await set(key, 'in time', session, db)
+      let commits = 0
+      db.client.on('commandStarted', ({ commandName }) => {
+        if (commandName === 'commitTransaction' && ++commits === 2) late = set(key, 'late', session, db).catch(Object)
+      })
+    })
+    expect(await late).toBeInstanceOf(Error)
+    expect(await storedValue(key)).toBe('in time')
+  })
+
+  it('concurrent fenced transactions commit after their database was dropped, and run their work once', async () => {
+    const db = h.db.client.db(fresh())
+    const fence = mongodbFence(db)
+    for (const _ of ['before', 'after']) {
+      let runs = 0
+      const meet = () => {
+        runs++
+        return waitUntil('three open transactions', () => runs === 3)
+      }
+      await Promise.all(['a', 'b', 'c'].map((key) => fence.transaction(grantOf(key, 1), meet)))
+      expect(runs).toBe(3)
+      await db.dropDatabase()
+    }
   })
 
   it('admit rejects a session without a transaction, a session of another client, and what is no session', async () => {

@@ -2,10 +2,12 @@
 import type { ClientSession } from 'mongodb'
 import { Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
-import { StaleTokenError } from '../../../../src/index.js'
+import { StaleTokenError, systemClock } from '../../../../src/index.js'
+import { MongodbDriver } from '../../../../src/stores/mongodb/driver/driver.js'
+import { inOneTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { fresh, grantOf, named, useMongodb } from '../harness.js'
+import { failCommand, fresh, grantOf, named, useMongodb } from '../harness.js'
 import { fenceCases } from './cases.js'
 
 const h = useMongodb()
@@ -30,6 +32,36 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
   await expect(frozen).rejects.toMatchObject({ outcome: 'none' })
   const advice = expect.stringContaining('transactionLifetimeLimitSeconds')
   for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
+})
+
+it.each([
+  ['two minutes have passed', { writeConcernError: { code: 64, errmsg: 'timed out' } }, 3],
+  ['its maxTimeMS has expired', { errorCode: 50 }, 1],
+])('a commit is not repeated once %s, and has an unknown outcome', async (_, failure, attempts) => {
+  const appName = fresh()
+  const db = h.connect({ appName, monitorCommands: true })
+  let commits = 0
+  db.client.on('commandStarted', ({ commandName }) => commandName === 'commitTransaction' && commits++)
+  const driver = new MongodbDriver(db, fresh(), { ...systemClock, monoMs: () => 50_000 * commits })
+  h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], ...failure }))
+  const committing = inOneTransaction(driver, (session) => driver.collection(db as never).findOne({}, { session }))
+  await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
+  expect(commits).toBe(attempts)
+})
+
+it('a commit has an unknown outcome if the client is closed before it is repeated', async () => {
+  const appName = fresh()
+  const db = h.connect({ appName })
+  const writeConcernError = { code: 64, errmsg: 'timed out' }
+  h.defer(
+    await failCommand(h.server, { times: 1 }, { appName, failCommands: ['commitTransaction'], writeConcernError }),
+  )
+  // The only timer is the pause before the repetition.
+  const setTimer: typeof systemClock.setTimer = (_, repeat) =>
+    systemClock.setTimer(0, () => db.client.close().then(repeat))
+  const driver = new MongodbDriver(db, fresh(), { ...systemClock, setTimer })
+  const committing = inOneTransaction(driver, (session) => driver.collection(db as never).findOne({}, { session }))
+  await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
 })
 
 it("the Db of a Mongoose connection is rejected, because models would write outside the fence's transaction", async () => {

@@ -1,7 +1,12 @@
 // Idempotency records in MongoDB, on a replica set of one member.
 import { expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
-import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
+import {
+  type MongodbRecords,
+  mongodbFence,
+  mongodbRecords,
+  mongodbStore,
+} from '../../../../src/stores/mongodb/index.js'
 import { asking, fresh, grantOf, useMongodb } from '../harness.js'
 import { recordsCases } from './cases.js'
 
@@ -32,6 +37,27 @@ it('the first record commits in a fenced transaction, although pruning runs befo
   })
   expect(await records.inspect('k')).toMatchObject({ state: 'done' })
   await records.close()
+})
+
+it('once creates the collection with its index, and no call builds the index beside an open transaction', async () => {
+  const [created, existing] = [fresh(), fresh()]
+  const records = [created, existing].map((collection) => mongodbRecords(h.db, { collection }))
+  const [own, shared] = records as [MongodbRecords, MongodbRecords]
+  await once(own, { key: 'k', fingerprint: 'f' }, () => 1)
+  expect(await h.db.collection(created).indexExists('keepMs_1')).toBe(true)
+
+  const run = (key: string, work = async () => {}) =>
+    mongodbFence(h.db).transaction(grantOf(key, 1), (session) =>
+      onceInTransaction(session, shared, { key, fingerprint: 'f' }, work),
+    )
+  await run(fresh())
+  await run(fresh(), async () => {
+    await once(shared, { key: 'k', fingerprint: 'f' }, () => 1)
+    await shared.prune()
+    await run(fresh())
+  })
+  expect(await h.db.collection(existing).indexExists('keepMs_1')).toBe(false)
+  await Promise.all(records.map((one) => one.close()))
 })
 
 it('records in the collection of the leases are rejected, and leave the lease alone', async () => {
