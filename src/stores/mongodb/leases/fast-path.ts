@@ -13,7 +13,7 @@ import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { Documents, type Snapshot, UPSERT } from '../driver/documents.js'
 import type { MongodbDriver, Request } from '../driver/driver.js'
 import { codeOf, DUPLICATE_KEY } from '../driver/failure.js'
-import { applyRequest, LAYOUT, type StoredRequest } from './layout.js'
+import { applyRequest, LAYOUT, storing } from './layout.js'
 
 /** A lease without waiters, which certainly has not expired before `untilMs` on the local clock. */
 interface Uncontended {
@@ -108,8 +108,3 @@ export class FastPath {
     else this.#busy.set(key, isUncontended ? { snapshot, untilMs: sentMs + (state.expiresMs - nowMs) / 2 } : null)
   }
 }
-
-const storing = (request: StoredRequest, fields: object) => ({
-  $set: { ...fields, busy: true, request: JSON.stringify(request) },
-  $currentDate: { stamp: true, requestedAt: true },
-})

@@ -15,9 +15,13 @@ const storedState = ({ state }: Document): protocol.KeyState =>
   typeof state === 'string' ? JSON.parse(state) : protocol.unknownKey()
 
 /** What the fast path stores as `request`. */
-export type StoredRequest =
-  | { readonly acquire: Omit<AcquireRequest, 'key'> }
-  | { readonly renew: Omit<RenewRequest, 'key'> }
+type StoredRequest = { readonly acquire: Omit<AcquireRequest, 'key'> } | { readonly renew: Omit<RenewRequest, 'key'> }
+
+/** The update that stores a request, with its time of arrival. */
+export const storing = (request: StoredRequest, fields: object): Document => ({
+  $set: { ...fields, busy: true, request: JSON.stringify(request) },
+  $currentDate: { stamp: true, requestedAt: true },
+})
 
 /**
  * The fast path does not know the server's time in advance. So it stores a request and its time of arrival, instead of

@@ -16,6 +16,7 @@ import { type Expiry, pruningOf } from '../driver/prune.js'
 import { FastPath } from './fast-path.js'
 import { RULES } from './layout.js'
 import { Renewals } from './renewals.js'
+import { Waiters } from './waiters.js'
 
 /** The options of `mongodbStore`. */
 export interface MongodbStoreOptions {
@@ -83,20 +84,9 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   const { documents } = fastPath
   const pruning = new Pruning(pruningOf(documents, expiryAfter(retentionMs)), { clock, name: 'the leases in MongoDB' })
   const renewals = new Renewals(fastPath, clock)
+  const waiters = new Waiters(documents, random)
   // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
-  const watches = new PolledWatches({
-    clock,
-    intervalMs: 50,
-    batchMax: 500,
-    async poll(watched) {
-      const $in = [...new Set(watched.map(({ key }) => key))]
-      const found = await documents.readAll(driver.request('a poll', { timeoutMs: 2_000 }), { _id: { $in } })
-      return watched.map(({ key, claim }) => {
-        const seen = found.get(key)
-        return seen === undefined || protocol.mayBeFree(seen.state, claim, seen.nowMs)
-      })
-    },
-  })
+  const watches = new PolledWatches({ clock, intervalMs: 50, batchMax: 500, poll: (watched) => waiters.poll(watched) })
   let closed = false
 
   function begin(what: string, call?: CallOptions): Request {
@@ -106,6 +96,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
 
   /** Wakes the waiters of this process that a stored step names. */
   function finish<Answer>(key: string, { answer, wake = [] }: protocol.Step<Answer>): Answer {
+    waiters.forget(key)
     for (const claim of wake) watches.wake(key, claim)
     return answer
   }
@@ -130,6 +121,8 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     async acquire(asked, call) {
       const request = begin('an acquire', call)
       const { key } = asked
+      const refused = await waiters.repeat(asked, call)
+      if (refused !== undefined) return refused
       const fast = await fastPath.acquire(asked, request)
       const answer = fast
         ? finish(key, fast)
