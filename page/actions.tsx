@@ -3,7 +3,7 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { duration } from '../src/tasks/health/words.js'
 import type { KeyView, LeaseAction, TaskAction } from '../src/ui/views.js'
-import { shown } from './format.js'
+import { moment, shown } from './format.js'
 import { act, messageOf } from './server.js'
 
 type Action = LeaseAction | TaskAction
@@ -13,10 +13,9 @@ const CHANGED_HANDS = 'Nothing was done, because the holder has changed. Check t
 const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
   stop: ['The holder is asked to stop. It will notice at its next renewal.', CHANGED_HANDS],
   free: ['The key was freed.', CHANGED_HANDS],
-  runNow: [
-    'A run is requested. A process starts it within 30 seconds, or after the current run.',
-    'A run was already requested.',
-  ],
+  // The page shows a request for as long as it waits.
+  runNow: ['', 'A run was already requested.'],
+  retry: ['', 'There is no run to retry, or a run was already requested.'],
   pause: ['The schedule is paused. A run that has started continues.', 'The schedule was already paused.'],
   resume: ['The schedule is resumed.', 'The schedule was not paused.'],
   forget: ['Its records were deleted.', 'It has no records.'],
@@ -25,7 +24,9 @@ const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
 /** A question is about the holder at the time when it was asked. */
 type Question = { action: 'free'; token: number; ttlMs: number; holder: string } | { action: 'forget' }
 
-export function Actions({ view: { row, lease }, onResult }: { view: KeyView; onResult(text: string): void }) {
+type ActionsProps = { view: KeyView; nowMs: number; onResult(text: string): void }
+
+export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps) {
   const [question, setQuestion] = useState<Question>()
   const { key, kind, holders, schedule, partitions } = row
   const run = (action: Action, token?: number) => {
@@ -40,11 +41,16 @@ export function Actions({ view: { row, lease }, onResult }: { view: KeyView; onR
     </button>
   )
   const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
+  const isRequested = schedule?.requestedMs !== undefined
   const holder = holders.map(({ holder }) => holder).join(', ')
   const dialog = { name: key, onClose: () => setQuestion(undefined) }
   return (
     <div class="actions">
-      {schedule && button('Run now', () => run('runNow'), { isDisabled: schedule.requestedMs !== undefined })}
+      {schedule?.retryableMs !== undefined &&
+        button(`Retry the run of ${moment(schedule.retryableMs, nowMs)}`, () => run('retry'), {
+          isDisabled: isRequested,
+        })}
+      {schedule && button('Run now', () => run('runNow'), { isDisabled: isRequested })}
       {schedule &&
         (schedule.pausedMs === undefined ? button('Pause', () => run('pause')) : button('Resume', () => run('resume')))}
       {kind !== 'partition' && (

@@ -12,6 +12,12 @@ const OUTCOMES: Record<RunFacts['outcome'], string> = {
   'given-up': 'abandoned',
 }
 
+export const PatternText = ({ schedule: { pattern = '', timezone = '' } }: { schedule: Schedule }) => (
+  <>
+    <code>{shown(pattern)}</code> <span class="quiet">{shown(timezone)}</span>
+  </>
+)
+
 export function LastRunText({ run, nowMs }: { run: RunFacts | undefined; nowMs: number }) {
   if (run === undefined) return <span class="quiet">none recorded</span>
   return (
@@ -33,12 +39,13 @@ export function tookText(run: RunFacts | undefined, nowMs: number): string {
 
 /** A time that has only just passed is `due`: the page may not have seen its run yet. */
 export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: number }) {
-  const { nextMs, pausedMs, requestedMs } = schedule
-  const paused = pausedMs !== undefined && <span class="tag">paused for {duration(nowMs - pausedMs)}</span>
+  const { nextMs, pausedMs, requestedMs, retryMs } = schedule
+  const paused = pausedMs !== undefined && <span class="tag">paused since {moment(pausedMs, nowMs)}</span>
   if (requestedMs !== undefined) {
     return (
       <>
-        <span class="tag">requested, waiting for {duration(nowMs - requestedMs)}</span> {paused}
+        <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${duration(nowMs - requestedMs)} ago`}</span>{' '}
+        {paused}
       </>
     )
   }

@@ -67,8 +67,8 @@ const ADVICE: Record<ProblemName, string> = {
     'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
     'removed the partitions from the code, forget them, here or with "holdfast forget".',
   'Run failed':
-    'Fix the error, and then run the job again, here or with "holdfast run-now". The log of the process has the stack ' +
-    'trace. The problem stays until a run succeeds.',
+    'Fix the error, and then retry the run, here or with "holdfast run-now --retry". The log of the process has the ' +
+    'stack trace. The problem stays until a run succeeds.',
   'Run missed':
     'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
     'have removed the schedule from the code, forget it, here or with "holdfast forget".',

@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import { counted, duration } from '../src/tasks/health/words.js'
 import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../src/ui/views.js'
 import { Actions } from './actions.js'
-import { LastRunText, NextRunText } from './cells.js'
+import { LastRunText, NextRunText, PatternText } from './cells.js'
 import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
 import { Past } from './past.js'
@@ -14,6 +14,7 @@ import { groupPartitions, rangeOf, type TermGroup, Timeline } from './timeline.j
 const TERMS_SHOWN = 200
 /** A shorter time without a holder is within the error of polling. */
 const GAP_MS_MIN = 1_000
+const REQUESTED = 'A run is requested. A running worker starts it within 30 seconds, or after the current run.'
 
 const ENDINGS: Record<Ending, [text: string, explanation: string]> = {
   released: ['released', ''],
@@ -40,6 +41,7 @@ export function KeyPage({ name }: { name: string }) {
   const terms = allTerms.filter(({ end }) => end === undefined || end.atMs > nowMs - rangeMs)
   // A free key that the page has never seen held may also be an election.
   const isKindKnown = view?.row.kind !== 'lease' || allTerms.length > 0
+  const notice = result.text || (view?.row.schedule?.requestedMs === undefined ? '' : REQUESTED)
   return (
     <Frame polled={polled}>
       <a class="back" href="#all">
@@ -52,10 +54,14 @@ export function KeyPage({ name }: { name: string }) {
         {view && isKindKnown && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
         {view?.row.isStopping && <span class="tag is-bad">asked to stop</span>}
         {view?.hasActions && (
-          <Actions view={view} onResult={(text) => setResult(({ count }) => ({ text, count: count + 1 }))} />
+          <Actions
+            view={view}
+            nowMs={nowMs}
+            onResult={(text) => setResult(({ count }) => ({ text, count: count + 1 }))}
+          />
         )}
       </div>
-      <div role="status">{result.text && <p class="notice">{shown(result.text)}</p>}</div>
+      <div role="status">{notice && <p class="notice">{shown(notice)}</p>}</div>
       {view?.error !== undefined && <Problems problems={[{ name: 'Store down', key: '', detail: view.error }]} />}
       {view?.polledMs !== undefined && (
         <>
@@ -126,9 +132,9 @@ function Facts({ view: { row, task, lease, lastHolder }, nowMs }: { view: KeyVie
       {partitions && <Fact name="No owner">{numberRanges(partitions.unowned) || <span class="quiet">none</span>}</Fact>}
       {schedule && task?.kind === 'schedule' && (
         <>
-          {task.pattern !== undefined && (
+          {schedule.pattern !== undefined && (
             <Fact name="Schedule">
-              {shown(task.pattern)} <span class="quiet">{shown(task.timezone ?? '')}</span>
+              <PatternText schedule={schedule} />
             </Fact>
           )}
           <Fact name="Last run">

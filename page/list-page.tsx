@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { counted, duration } from '../src/tasks/health/words.js'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
-import { LastRunText, NextRunText, Shares, tookText } from './cells.js'
+import { LastRunText, NextRunText, PatternText, Shares, tookText } from './cells.js'
 import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Problems, Process } from './frame.js'
 import { usePolled } from './server.js'
@@ -57,11 +57,7 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
           )}
         </div>
         {view.rows.length > 0 ? (
-          <Table
-            rows={view.rows}
-            range={rangeOf(view, nowMs, view.rangeMs)}
-            isOfSchedules={filter.kind === 'schedule'}
-          />
+          <Tables rows={view.rows} range={rangeOf(view, nowMs, view.rangeMs)} />
         ) : (
           <p class="empty">
             {search
@@ -83,15 +79,8 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   )
 }
 
-function Table({
-  rows,
-  range,
-  isOfSchedules,
-}: {
-  rows: readonly RowWithTerms[]
-  range: Range
-  isOfSchedules: boolean
-}) {
+/** Schedules have a table of their own. The table with the most urgent row comes first. */
+function Tables({ rows, range }: { rows: readonly RowWithTerms[]; range: Range }) {
   // While the pointer is over the rows, they keep their places.
   const [isPointedAt, setPointedAt] = useState(false)
   const placed = useRef(rows)
@@ -99,12 +88,28 @@ function Table({
   const gone = (row: RowWithTerms): RowWithTerms => ({ ...row, holders: [], waiting: undefined, problems: [] })
   const isSteady = isPointedAt && document.activeElement?.tagName !== 'INPUT'
   placed.current = isSteady ? placed.current.map((row) => current.get(row.key) ?? gone(row)) : rows
+  const isSchedule = ({ kind }: RowWithTerms): boolean => kind === 'schedule'
+  return (
+    <div onPointerEnter={() => setPointedAt(true)} onPointerLeave={() => setPointedAt(false)}>
+      {[...new Set(placed.current.map(isSchedule))].map((isOfSchedules) => (
+        <Table
+          key={isOfSchedules}
+          rows={placed.current.filter((row) => isSchedule(row) === isOfSchedules)}
+          range={range}
+          isOfSchedules={isOfSchedules}
+        />
+      ))}
+    </div>
+  )
+}
+
+function Table({ rows, range, isOfSchedules }: { rows: RowWithTerms[]; range: Range; isOfSchedules: boolean }) {
   const last = `Last ${RANGE_NAMES[range.rangeMs]?.replace(/^1 /, '')}`
   const headings = isOfSchedules
-    ? ['Schedule', 'On', 'Took', 'Last run', 'Next run']
+    ? ['Schedule', 'Pattern', 'Last run', 'Next run', last]
     : ['Key', 'Held by', 'For', 'Waiting', last]
   return (
-    <table class="keys">
+    <table class={isOfSchedules ? 'schedules' : 'keys'}>
       <thead>
         <tr>
           {headings.map((heading) => (
@@ -112,8 +117,8 @@ function Table({
           ))}
         </tr>
       </thead>
-      <tbody onPointerEnter={() => setPointedAt(true)} onPointerLeave={() => setPointedAt(false)}>
-        {placed.current.map((row) => (
+      <tbody>
+        {rows.map((row) => (
           <tr key={row.key}>
             <td>
               <a class={row.problems.length > 0 ? 'key warning' : 'key'} href={linkTo(row.key)}>
@@ -134,7 +139,7 @@ function Table({
 type CellsProps = { row: RowWithTerms; range: Range }
 
 function Cells({ row, range }: CellsProps) {
-  const { holders, partitions, schedule } = row
+  const { holders, partitions } = row
   const { nowMs } = range
   if (partitions !== undefined) {
     return (
@@ -149,30 +154,15 @@ function Cells({ row, range }: CellsProps) {
     )
   }
   const [oldest] = holders
-  const vacancy = schedule ? 'no run yet' : row.kind === 'leader' ? 'no leader' : 'free'
   return (
     <>
       <td>
         {oldest && <Process name={oldest.holder} />}
         {holders.length > 1 && <span class="quiet"> +{holders.length - 1}</span>}
-        {!oldest && schedule?.lastRun && (
-          <>
-            <span class="quiet">last</span> <LastRunText run={schedule.lastRun} nowMs={nowMs} />
-          </>
-        )}
-        {!oldest && !schedule?.lastRun && <span class="quiet">{vacancy}</span>}
+        {!oldest && <span class="quiet">{row.kind === 'leader' ? 'no leader' : 'free'}</span>}
       </td>
       <td>{oldest && duration(nowMs - oldest.sinceMs)}</td>
-      <td>
-        {schedule ? (
-          <>
-            {(schedule.pausedMs ?? schedule.requestedMs) === undefined && <span class="quiet">next </span>}
-            <NextRunText schedule={schedule} nowMs={nowMs} />
-          </>
-        ) : (
-          waitingText(row, nowMs)
-        )}
-      </td>
+      <td>{waitingText(row, nowMs)}</td>
       <td>
         <Track terms={row.terms} range={range} />
       </td>
@@ -180,16 +170,24 @@ function Cells({ row, range }: CellsProps) {
   )
 }
 
-function ScheduleCells({ row: { schedule }, range: { nowMs } }: CellsProps) {
+function ScheduleCells({ row: { schedule, terms }, range }: CellsProps) {
+  const { nowMs } = range
   const run = schedule?.lastRun
   return (
     <>
-      <td>{run && <Process name={run.holder} />}</td>
-      <td>{tookText(run, nowMs)}</td>
+      <td>{schedule && <PatternText schedule={schedule} />}</td>
       <td>
         <LastRunText run={run} nowMs={nowMs} />
+        {run && (
+          <div class="is-minor">
+            <Process name={run.holder} /> <span class="quiet">{tookText(run, nowMs)}</span>
+          </div>
+        )}
       </td>
       <td>{schedule && <NextRunText schedule={schedule} nowMs={nowMs} />}</td>
+      <td>
+        <Track terms={terms} range={range} />
+      </td>
     </>
   )
 }

@@ -31,7 +31,10 @@ function linesOf(task: TaskFacts, nowMs: number): Line[] {
       took: tookText(run, nowMs),
       outcome: (
         <>
-          <Outcome run={run} /> {run.isRequested && <span class="tag">requested</span>}
+          <Outcome run={run} />{' '}
+          {run.isRequested && (
+            <span class="tag">{run.isRetry ? `retry of ${moment(run.scheduledMs, nowMs)}` : 'requested'}</span>
+          )}
         </>
       ),
     }))

@@ -14,7 +14,7 @@ const LINGER_MS = 3_600_000
 export interface UiOptions {
   /** The client whose store and prefix the page shows. */
   readonly leases: LockClient
-  /** Adds buttons to stop holders, free keys, run or pause schedules, and forget tasks. Default false. */
+  /** Adds buttons to stop holders, free keys, run, retry or pause schedules, and forget tasks. Default false. */
   readonly actions?: boolean | undefined
 }
 

@@ -125,7 +125,9 @@ export class Dashboard {
   /** Returns false if there was nothing to do. */
   async act(action: TaskAction, name: string): Promise<boolean> {
     const { poller } = this
-    const isDone = await this.#operator[action](name)
+    const isDone = await (action === 'retry'
+      ? this.#operator.runNow(name, { retry: true })
+      : this.#operator[action](name))
     // Read the task's records again, so that the page shows the effect before the next listing.
     const registers = REGISTER_SUFFIXES.map((suffix) => name + suffix)
     const changed = action === 'forget' ? registers : [name + CONTROL_SUFFIX]

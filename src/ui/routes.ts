@@ -94,7 +94,8 @@ async function act(dashboard: Dashboard, call: Call, query: URLSearchParams): Pr
   return json(200, { isDone })
 }
 
-const isTaskAction = (name: string): name is TaskAction => ['runNow', 'pause', 'resume', 'forget'].includes(name)
+const isTaskAction = (name: string): name is TaskAction =>
+  ['runNow', 'retry', 'pause', 'resume', 'forget'].includes(name)
 
 /**
  * Detects a cross-site request by its Sec-Fetch-Site header. Browsers send that header only over HTTPS or to localhost.

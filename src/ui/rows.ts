@@ -112,8 +112,9 @@ function partitionsOf(history: History, name: string): (KeyHistory | undefined)[
   return Array.from({ length }, (_, number) => history.keys.get(`${name}#${number}`))
 }
 
-function summaryOf({ runs: [lastRun], nextMs, pausedMs, requestedMs }: ScheduleFacts): Schedule {
-  return { lastRun, nextMs, pausedMs, requestedMs }
+function summaryOf(facts: ScheduleFacts): Schedule {
+  const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
+  return { lastRun: runs[0], pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs }
 }
 
 function ownersOf(histories: readonly (KeyHistory | undefined)[]): Partitions {

@@ -1,7 +1,7 @@
 // The data that the server sends to the dashboard page. It never includes a lease's claim, because any client that
 // knows the claim can release the lease. Points in time are milliseconds since 1970, by the server's clock.
 import type { LeaseKind } from '../core/telemetry.js'
-import type { RunFacts, TaskFacts } from '../tasks/health/facts.js'
+import type { RunFacts, ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
 import type { Problem } from '../tasks/health/problems.js'
 
 export type Kind = LeaseKind
@@ -34,12 +34,12 @@ export interface Waiting {
   readonly holders: readonly string[]
 }
 
-export interface Schedule {
+export interface Schedule
+  extends Pick<
+    ScheduleFacts,
+    'pattern' | 'timezone' | 'nextMs' | 'pausedMs' | 'requestedMs' | 'retryMs' | 'retryableMs'
+  > {
   readonly lastRun: RunFacts | undefined
-  readonly nextMs: number | undefined
-  readonly pausedMs: number | undefined
-  /** The time of a request for a run that has not started yet. */
-  readonly requestedMs: number | undefined
 }
 
 export interface Partitions {
@@ -115,7 +115,7 @@ export interface LeaseView {
 
 /** The actions on the holder of a key. Their requests name the holder's token. */
 export type LeaseAction = 'stop' | 'free'
-export type TaskAction = 'runNow' | 'pause' | 'resume' | 'forget'
+export type TaskAction = 'runNow' | 'retry' | 'pause' | 'resume' | 'forget'
 
 /** A request for an action must have this header. That prevents CSRF, because an HTML form cannot set headers. */
 export const ACTION_HEADER = 'x-holdfast-action'

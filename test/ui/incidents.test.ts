@@ -69,9 +69,12 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
     .first()
     .waitFor()
   await page.getByRole('button', { name: 'Pause' }).click()
-  await page.getByText(/^paused for \d+ s$/).waitFor()
+  await page.getByText(/^paused since [\d:]+$/).waitFor()
   await page.getByRole('button', { name: 'Run now' }).click()
   await page.getByRole('cell', { name: /^failed requested/ }).waitFor()
+  await page.getByText('A run is requested').waitFor({ state: 'hidden' })
+  await page.getByRole('button', { name: /^Retry the run of / }).click()
+  await page.getByRole('cell', { name: /^failed retry of / }).waitFor()
   await page.getByRole('button', { name: 'Resume' }).click()
   await page.getByText('The schedule is resumed.').waitFor()
 

@@ -350,12 +350,12 @@ describe('protection', () => {
     const { client, ui, watch } = world(actions)
     client('a').schedule('report', 3_600_000, () => {})
     await watch(2_000)
-    for (const action of ['runNow', 'pause', 'resume', 'forget']) {
+    for (const action of ['runNow', 'retry', 'pause', 'resume', 'forget']) {
       const headers = { 'x-holdfast-action': action, ...more }
       expect((await ask(ui, { key: 'report' }, { method: 'POST', headers })).status).toBe(403)
     }
     await watch(2_000)
-    expect(Object.keys((await keyOf(ui, 'report')).row.schedule ?? {})).toEqual(['nextMs'])
+    expect(Object.keys((await keyOf(ui, 'report')).row.schedule ?? {})).toEqual(['pattern', 'nextMs'])
   })
 
   it('a schedule is paused, run and resumed, and forgotten only when no process has it', async () => {
@@ -375,12 +375,33 @@ describe('protection', () => {
     expect(await watch(30_000)).toEqual([])
     await post('resume')
     expect(await shown()).toEqual({
+      pattern: 'every 1 h',
       nextMs: expect.any(Number),
       lastRun: expect.objectContaining({ isRequested: true }),
     })
     expect([await post('forget'), await post('pause', 'other')]).toEqual([409, 400])
     await task.stop()
     expect([await post('forget'), await shown()]).toEqual([{ isDone: true }, undefined])
+  })
+
+  it('the retry action repeats a failed run with its time, and does nothing after a success', async () => {
+    const { client, ui, watch, clock } = world(true)
+    const init = { method: 'POST', headers: { 'x-holdfast-action': 'retry' } }
+    const retry = async () => (await clock.advanceUntil(ask(ui, { key: 'report' }, init))).json()
+    const shown = async () => (await listOf(ui)).rows[0]?.schedule
+    const times: number[] = []
+    client('a').schedule('report', 120_000, ({ scheduledFor }) => {
+      if (times.push(scheduledFor.getTime()) === 1) throw new Error('the disk is full')
+    })
+    while (times.length === 0) await watch(2_000)
+    await watch(4_000)
+    expect(await shown()).toMatchObject({ retryableMs: times[0] })
+    expect(await retry()).toEqual({ isDone: true })
+    expect(await shown()).toMatchObject({ retryMs: times[0] })
+    await watch(30_000)
+    expect(times).toEqual([times[0], times[0]])
+    expect(await shown()).toMatchObject({ lastRun: { outcome: 'ok', isRetry: true } })
+    expect(await retry()).toEqual({ isDone: false })
   })
 
   it('an action concerns only the holder that the user saw, and never the record of a schedule', async () => {

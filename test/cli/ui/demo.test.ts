@@ -46,7 +46,8 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
 
   await tabTo(page, 'Schedules')
   await page.keyboard.press('Enter')
-  await page.getByRole('row', { name: /send-reminders worker-1:\d+ .* failed \d\d:\d\d:\d\d/ }).waitFor()
+  await page.getByRole('row', { name: /send-reminders every 3 s .* failed worker-1:\d+ .* \d\d:\d\d:\d\d/ }).waitFor()
+  await page.getByRole('columnheader', { name: 'Held by' }).waitFor({ state: 'detached' })
   await page.screenshot({ path: path('.cache/screenshots/schedules.png') })
   await page.getByRole('button', { name: 'All' }).click()
 
