@@ -1,8 +1,8 @@
 // The command under cron and in containers: no HOME, no writable folder, a full disk.
-import { chmodSync, existsSync, mkdirSync, readdirSync } from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { programPath, requires } from '../../servers/programs.js'
-import { MAIN, type Place, place } from '../harness.js'
+import { hold, MAIN, type Place, place } from '../harness.js'
 
 const NODE = process.execPath
 
@@ -37,16 +37,27 @@ it('without the right to write in the home directory it asks for a store', async
   })
 })
 
-it('a file that this user may only read can be listed, not written, and doctor says so', async () => {
+it('a read-only file that another process has open can be listed, not written, and doctor says so', async () => {
   const at = place()
-  await at.holdfast('run', 'k', '--', 'true')
+  await hold(at, 'k')
   const holdfast = (...args: string[]) => asReader(at, at.env, ...args)
   expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk /)
-  expect(await holdfast('run', 'k', '--', 'true')).toMatchObject({
+  expect(await holdfast('run', 'other', '--', 'true')).toMatchObject({
     code: 69,
     stderr: expect.stringMatching(/cannot be written/),
   })
   expect((await holdfast('doctor')).stdout).toMatch(/problem +rights of this user +not enough \(EACCES\)/)
+})
+
+it('a read-only file that no process has open cannot be listed, and the message says why', async () => {
+  const at = place()
+  await at.holdfast('run', 'k', '--', 'true')
+  // The driver of Node deletes these files when it closes the database. Other drivers leave them behind.
+  for (const ending of ['wal', 'shm']) rmSync(at.file(`leases.db-${ending}`), { force: true })
+  expect(await asReader(at, at.env, 'ls')).toMatchObject({
+    code: 69,
+    stderr: expect.stringMatching(/let this user write .* While no process has the file open, even reading it needs/),
+  })
 })
 
 it('a working directory that has been deleted does not matter', async () => {

@@ -70,7 +70,7 @@ const ADVICE: Record<Code, (path: string) => string> = {
   BUSY: (path) => `another process has locked ${path}: try again`,
   LOCKED: (path) => `another process has locked ${path}: try again`,
   READONLY: (path) =>
-    `${path} cannot be written: let this user write the file and its directory (SQLite keeps ${path}-wal and ${path}-shm beside it)`,
+    `${path} cannot be written: let this user write the file and its directory. While no process has the file open, even reading it needs this, because SQLite must create its -wal and -shm files`,
   IOERR: (path) => `reading or writing ${path} failed: check the disk, and that the file is on a local file system`,
   CORRUPT: (path) =>
     `${path} is damaged: stop all processes that use it, move it away with its -wal and -shm files, and restart them; tokens will keep increasing`,
