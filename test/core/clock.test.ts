@@ -31,9 +31,13 @@ describe('systemClock', () => {
     expect([fired, vi.getTimerCount()]).toEqual([0, 0])
   })
 
-  it('a negative delay counts as 0', async () => {
+  it('a negative delay reaches the platform as 0, since newer Nodes print a warning for it', async () => {
+    const set = vi.spyOn(globalThis, 'setTimeout')
     let fired = 0
     systemClock.setTimer(-5, () => fired++)
+    const delays = set.mock.calls.map(([, delayMs]) => delayMs)
+    set.mockRestore()
+    expect(delays).toEqual([0])
     await vi.advanceTimersByTimeAsync(1)
     expect(fired).toBe(1)
   })

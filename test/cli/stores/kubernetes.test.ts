@@ -85,7 +85,16 @@ describe.each([
     async () => {
       const { code, stdout } = await here().holdfast('demo', '--json', '--store')
       expect(code).toBe(0)
-      expect(stdout).toContain('"did":')
+      const steps: { register?: string }[] = stdout
+        .trim()
+        .split('\n')
+        .map((line) => JSON.parse(line))
+      const stepsOn = (name: string) => steps.filter(({ register }) => register === name)
+      expect(stepsOn('plain')).toMatchObject([
+        { who: 'b', did: 'wrote' },
+        { who: 'a', did: 'wrote' },
+      ])
+      expect(stepsOn('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
     },
     60_000,
   )

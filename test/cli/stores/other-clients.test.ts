@@ -105,7 +105,11 @@ describe('SQLite by', () => {
     ['@photostructure/sqlite', 'pg', 'node_modules', process.execPath],
     ['better-sqlite3', 'better-sqlite3', 'test/clients/node_modules', process.execPath],
     ['libsql', 'libsql', 'node_modules', process.execPath],
-  ])('%s', async (_, client, folder, node) => {
-    await useAll(project(client, '', folder), { node })
+  ])('%s', async (driver, client, folder, node) => {
+    const at = project(client, '', folder)
+    // The command prefers the driver of Node.
+    const hidesOwnDriver = driver !== 'node:sqlite' && !process.version.startsWith('v20.')
+    at.env.NODE_OPTIONS = hidesOwnDriver ? '--no-experimental-sqlite' : ''
+    await useAll(at, { node })
   })
 })

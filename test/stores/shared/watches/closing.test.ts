@@ -23,7 +23,8 @@ const stores = {
 
 it('the test helper counts listeners and derived signals', () => {
   const { signal } = new AbortController()
-  AbortSignal.any([signal, new AbortController().signal])
+  // Node 24 links a derived signal to its sources only once it has a listener.
+  AbortSignal.any([signal, new AbortController().signal]).addEventListener('abort', () => {})
   signal.addEventListener('abort', () => {})
   expect(waitingFor(signal)).toBe(2)
 })

@@ -1,7 +1,7 @@
 // Finds leaks on an AbortSignal.
 import { getEventListeners } from 'node:events'
 
-/** Counts the listeners of a signal, and the signals that are derived from it. */
+/** Counts the listeners of a signal, and the derived signals that it keeps. */
 export function waitingFor(signal: AbortSignal): number {
   const made = Object.getOwnPropertySymbols(signal).find(({ description }) => description === 'kDependantSignals')
   const { size = 0 } = (made === undefined ? undefined : (signal as never)[made]) ?? ({} as { size?: number })

@@ -15,17 +15,17 @@ const program = (entry: string) => `
   await store.close()
 `
 
-it('a newer Node needs no driver, and Node 20 says which one to install', () => {
+it('a newer Node needs no driver, and a Node without one says which one to install', () => {
   checkClients()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-own-driver-'))
-  const run = (node: string) =>
-    spawnSync(node, ['--input-type=module', '-e', program(import.meta.resolve('holdfast/sqlite'))], {
+  const run = (node: string, ...options: string[]) =>
+    spawnSync(node, [...options, '--input-type=module', '-e', program(import.meta.resolve('holdfast/sqlite'))], {
       cwd: folder,
       encoding: 'utf8',
     })
   expect(run(newerNode).stdout).toBe('granted\n')
-  if (process.version.startsWith('v20.')) {
-    expect(run(process.execPath).stderr).toMatch(/no built-in SQLite .* install @photostructure\/sqlite/)
-  }
+  expect(run(newerNode, '--no-experimental-sqlite').stderr).toMatch(
+    /no built-in SQLite .* install @photostructure\/sqlite/,
+  )
   rmSync(folder, { recursive: true, force: true })
 })
