@@ -1,6 +1,6 @@
 // Installs the programs that the tests lack, where this user can, and says how to get the others.
 import { spawnSync } from 'node:child_process'
-import { existsSync } from 'node:fs'
+import { existsSync, mkdirSync, rmSync, symlinkSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import {
   CONDA_FOLDER,
@@ -13,6 +13,11 @@ import {
 import type { Job } from './job.js'
 
 const MICROMAMBA = 'https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'
+
+const CACHE = dirname(CONDA_FOLDER)
+
+/** The major version of Node on which CI runs all that `npm test` leaves out. */
+export const CI_NODE = 24
 
 /** A failed installation fails no test: the tests that need the program are skipped, or fail with CI set. */
 export async function installPrograms(
@@ -30,16 +35,35 @@ export async function installPrograms(
   }
   const fromConda = missingPackages(wanted, 'conda')
   if (runs('micromamba') && fromConda.length > 0) {
-    const channel = ['--override-channels', '-c', 'conda-forge']
-    const folders = ['-p', CONDA_FOLDER, '-r', join(dirname(CONDA_FOLDER), 'micromamba')]
     job.print(`installing from conda-forge into ${CONDA_FOLDER}: ${fromConda.join(' ')}\n`)
-    await install(fromConda, (names) => {
-      const action = existsSync(join(CONDA_FOLDER, 'conda-meta')) ? 'install' : 'create'
-      return job.run(['micromamba', action, '-y', '-q', ...folders, ...channel, ...names])
-    })
+    await install(fromConda, (names) => job.run(micromamba(CONDA_FOLDER, names)))
   }
   const missing = missingPrograms(wanted)
   job.print(missing.length === 0 ? 'all programs are there\n' : `still missing: ${missing.join(', ')}\n`)
+}
+
+/**
+ * Installs Node, and links it as the only file of .cache/node. Its own folder also has openssl and other tools, which
+ * would hide those of the machine on the PATH.
+ */
+export async function installNode(job: Job): Promise<void> {
+  const folder = join(CACHE, `conda-node${CI_NODE}`)
+  const [node, link] = [join(folder, 'bin/node'), join(CACHE, 'node/node')]
+  if (!runs(node)) {
+    if (!runs('micromamba')) job.print(`this step needs micromamba on the PATH (${MICROMAMBA})\n`)
+    else await job.run(micromamba(folder, [`nodejs=${CI_NODE}`]))
+  }
+  mkdirSync(dirname(link), { recursive: true })
+  rmSync(link, { force: true })
+  symlinkSync(node, link)
+  await job.check([link, '--version'])
+}
+
+/** The command that installs packages of conda-forge into a folder. */
+function micromamba(folder: string, packages: readonly string[]): string[] {
+  const action = existsSync(join(folder, 'conda-meta')) ? 'install' : 'create'
+  const folders = ['-p', folder, '-r', join(CACHE, 'micromamba')]
+  return ['micromamba', action, '-y', '-q', ...folders, '--override-channels', '-c', 'conda-forge', ...packages]
 }
 
 /** Returns the command that brings a requirement to this machine, or else what it takes. */

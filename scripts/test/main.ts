@@ -1,6 +1,8 @@
 // Runs the steps of `npm test`. A failed step stops only the steps that need it. plan.ts has the usage.
+
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { COMPILE_CACHE } from '../../test/runner/fast-start.js'
 import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
 import { Job } from './job.js'
@@ -18,6 +20,7 @@ if (args.includes('--list') || args.includes('--help')) {
 }
 const plan = readPlan()
 if (args.includes('--soak')) process.env.HOLDFAST_SOAK = '1'
+process.env.NODE_COMPILE_CACHE ??= COMPILE_CACHE
 
 const total: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
 const unsuccessful = new Set<string>()

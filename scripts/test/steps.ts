@@ -1,11 +1,12 @@
 // The steps of `npm test`, and which of them run together.
+import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { ROOT } from '../../test/runner/projects.js'
 import type { Size } from '../../test/runner/sizes.js'
 import { ESSENTIAL_PROGRAMS } from '../../test/servers/programs.js'
-import { installPrograms } from './install.js'
+import { CI_NODE, installNode, installPrograms } from './install.js'
 import { isInstalled, NPM_CI } from './installed.mjs'
 import type { Job } from './job.js'
 
@@ -23,16 +24,13 @@ export interface Step {
 }
 
 /** The folders with a lock file whose packages only tests use. */
-const CLIENT_FOLDERS = ['test/clients', 'test/clients/orms']
+const CLIENT_FOLDERS = ['test/clients', 'test/clients/orms', 'test/clients/prisma7']
 
 /** Optimising SQLite takes the compiler minutes. Only the benchmarks need that, and CI does not measure them. */
 const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
 
 /** Tests that compute gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
-
-/** Leaves the processor to the tests beside this command, whose leases expire if they are kept waiting. */
-const IN_IDLE_TIME = ['nice', '-n', '19']
 
 /** The steps of `npm test -- quick`, which need no server. */
 export const QUICK: readonly string[] = ['lint', 'unit']
@@ -44,23 +42,12 @@ function tests(projects: string[], options: string[] = []): Pick<Step, 'projects
   return { projects, run: (job, files) => job.test([...args, ...files]) }
 }
 
+/** The type checker takes a whole core, so it runs beside tests in virtual time, where no lease expires by chance. */
 function typesOf(...projects: string[]): Pick<Step, 'run'> {
+  const options = ['--noEmit', '--incremental', 'false', '--tsBuildInfoFile', 'null']
   return {
     async run(job) {
-      for (const project of projects) {
-        await job.check([
-          ...IN_IDLE_TIME,
-          'npx',
-          'tsc',
-          '-p',
-          project,
-          '--noEmit',
-          '--incremental',
-          'false',
-          '--tsBuildInfoFile',
-          'null',
-        ])
-      }
+      for (const project of projects) await job.check(['npx', 'tsc', '-p', project, ...options])
     },
   }
 }
@@ -78,6 +65,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         run: (job) => installPrograms(job, ESSENTIAL_PROGRAMS),
       },
       { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
+      { name: 'node', about: `installs Node ${CI_NODE} from conda-forge, for .ci/run`, run: installNode },
     ],
     [
       { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
@@ -98,13 +86,6 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['build'],
         ...tests(['unit', 'unit-isolated'], [ONE_PER_CORE]),
       },
-      {
-        name: 'essentials',
-        about: 'every store and feature on a real server, and the command',
-        size: 'default',
-        needs: ['servers', 'build'],
-        ...tests(['essentials']),
-      },
     ],
     [
       {
@@ -112,6 +93,17 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'types of the library and the page',
         size: 'default',
         ...typesOf('tsconfig.build.json', 'page'),
+      },
+    ],
+  ],
+  [
+    [
+      {
+        name: 'essentials',
+        about: 'every store and feature on a real server, and the command',
+        size: 'default',
+        needs: ['servers', 'build'],
+        ...tests(['essentials']),
       },
     ],
   ],
@@ -128,9 +120,16 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
     [
       {
         name: 'clients',
-        about: 'installs clients that compile, ORMs, a newer Node and older TypeScripts',
+        about: 'installs clients that compile, ORMs, Node 22 and older TypeScripts',
         needs: ['programs'],
         run: installClients,
+      },
+      {
+        name: 'types',
+        about: 'types of tests, benchmarks and scripts',
+        size: 'full',
+        needs: ['build', 'clients'],
+        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
       },
     ],
   ],
@@ -181,15 +180,6 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         ...tests(['everyday'], [ONE_PER_CORE]),
       },
     ],
-    [
-      {
-        name: 'types',
-        about: 'types of tests, benchmarks and scripts',
-        size: 'full',
-        needs: ['build', 'clients'],
-        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
-      },
-    ],
   ],
   [[{ name: 'spec', about: 'the model of the cache', size: 'soak', ...tests(['spec'], [ONE_PER_CORE]) }]],
 ]
@@ -199,7 +189,7 @@ export const STEPS: readonly Step[] = STAGES.flat(2)
 async function installClients(job: Job): Promise<void> {
   for (const folder of CLIENT_FOLDERS) {
     const cwd = join(ROOT, folder)
-    if (!isInstalled(cwd)) {
+    if (!isInstalled(cwd) || (folder === 'test/clients' && !loadsAddon(cwd))) {
       job.print(`installing the packages of ${folder} with npm ci\n`)
       await job.check(['npm', ...NPM_CI], { cwd, env: { ...compileForThisNode(), ...(process.env.CI && UNOPTIMISED) } })
     }
@@ -207,7 +197,11 @@ async function installClients(job: Job): Promise<void> {
   }
 }
 
-/** test/clients installs a newer Node, which install scripts find first. Addons have to be built for this Node. */
+/** Whether better-sqlite3 was compiled for this Node. Each major version needs its own build. */
+const loadsAddon = (cwd: string): boolean =>
+  spawnSync(process.execPath, ['-e', "require('better-sqlite3')(':memory:')"], { cwd }).status === 0
+
+/** test/clients installs its own Node, which install scripts find first. Addons have to be built for this Node. */
 function compileForThisNode(): NodeJS.ProcessEnv {
   const prefix = dirname(dirname(process.execPath))
   const hasHeaders = existsSync(join(prefix, 'include/node/node.h'))

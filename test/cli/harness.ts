@@ -1,10 +1,12 @@
 // Runs the built command in a temporary folder, and kills the processes that a test leaves behind.
+
 import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach, type TestContext } from 'vitest'
+import { fastStart } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
 import { type Process, processesWith } from '../servers/ps.js'
 import { pauseAfterPoll } from '../servers/waiting.js'
@@ -97,6 +99,7 @@ export function place(onTestFinished?: OnTestFinished): Place {
   const file = (name: string) => join(folder, name)
   const read = (name: string) => (existsSync(file(name)) ? readFileSync(file(name), 'utf8') : '')
   const env: NodeJS.ProcessEnv = {
+    ...fastStart(),
     PATH: process.env.PATH,
     HOME: folder,
     HOLDFAST_TEST_FOLDER: folder,

@@ -1,5 +1,6 @@
 // Injects faults into real processes and servers. A test starts programs that take commands on stdin, kills or freezes
 // them, and reads their output. They are stopped by pid after each test, even a failed one.
+
 import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -7,6 +8,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
+import { fastStart } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
 import { threadStates } from '../servers/ps.js'
 
@@ -78,7 +80,7 @@ export class Program {
   constructor(command: string, args: readonly string[], { env, clock }: StartOptions = {}) {
     this.#child = spawn(command, args, {
       stdio: 'pipe',
-      env: { PATH: process.env.PATH, ...env, ...clock?.env },
+      env: { ...fastStart(), PATH: process.env.PATH, ...env, ...clock?.env },
     })
     this.pid = this.#child.pid ?? 0
     this.#child.stdin?.on('error', () => {}) // the program may have exited

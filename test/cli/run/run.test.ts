@@ -59,7 +59,13 @@ describe('run', () => {
 
   it('passes the environment on exactly, odd names included', async () => {
     const { spawn, env } = place()
-    const odd = { ...env, 'a.b-c': 'x y', HOLDFAST_KEY: 'not this' }
+    const odd = {
+      ...env,
+      NODE_OPTIONS: undefined,
+      NODE_COMPILE_CACHE: undefined,
+      'a.b-c': 'x y',
+      HOLDFAST_KEY: 'not this',
+    }
     const show =
       'JSON.stringify([process.env["a.b-c"], process.env.HOLDFAST_KEY, Object.keys(process.env).filter((name) => name.startsWith("NODE"))])'
     const { stdout } = await spawn(process.execPath, [MAIN, 'run', 'k', '--', process.execPath, '-p', show], odd).ended
