@@ -200,6 +200,15 @@ describe('files', () => {
     )
   })
 
+  it('the number of places where a test lets real time pass only falls', () => {
+    // Wait for a condition or move a clock instead. After removing a call, lower this number.
+    const CALLS_MAX = 99
+    const calls = tracked
+      .filter((path) => /^test\/.*\.ts$/.test(path) && /import \{[^}]*\bpass\b/.test(read(path)))
+      .flatMap((path) => codeOf(path).match(/(?<![.\w])pass\(|passMs: pass\b/g) ?? [])
+    expect(calls.length).toBeLessThanOrEqual(CALLS_MAX)
+  })
+
   it('nothing tells of the machine that it was written on', () => {
     const text = tracked.filter(
       (path) => /\.(ts|mjs|md|json|yml|sql)$|\.ci\/run$/.test(path) && path !== 'test/tidy.test.ts',

@@ -64,7 +64,7 @@ describe('a full disk', () => {
       const home = folder()
       const place = disk.make(home)
       const holder = await start('holder', [join(place, 'leases.db'), join(home, 'app.db'), 'holder'])
-      const kept = await holder.ask('acquire', { key: 'kept', ttlMs: TTL_MS })
+      const kept = await holder.ask('acquire', { key: 'kept', ttlMs: TTL_MS, waitMs: 20_000 })
       expect(kept.is).toBe('granted')
 
       disk.fill(place, holder.pid)
@@ -79,7 +79,7 @@ describe('a full disk', () => {
       expect(holder.exit).toBe(undefined)
 
       disk.free(place, holder.pid)
-      const again = await holder.ask('acquire', { key: 'kept', ttlMs: TTL_MS, waitMs: 20_000 })
+      const again = await holder.ask('acquire', { key: 'kept', ttlMs: 600_000, waitMs: 20_000 })
       expect(again.is).toBe('granted')
       expect(again.token).toBeGreaterThan(Number(kept.token))
       expect(holder.stderr).toBe('')

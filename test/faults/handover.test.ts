@@ -32,11 +32,11 @@ describe('a process that ends', () => {
   it('by SIGKILL: the next one gets the key only after the TTL has expired, with a higher token', async () => {
     const { first, second } = await two()
     const ttlMs = 2_000
-    const held = await first.ask('acquire', { key: KEY, ttlMs })
+    const held = await first.ask('acquire', { key: KEY, ttlMs, waitMs: 20_000 })
     const died = await first.ask('check', { key: KEY })
     await first.kill()
     // The wait ends before the default TTL of 30 s would, so a lease that ignored `ttlMs` is not granted in time.
-    const taken = await second.ask('acquire', { key: KEY, ttlMs, waitMs: ttlMs + 15_000 }, 60_000)
+    const taken = await second.ask('acquire', { key: KEY, ttlMs: 600_000, waitMs: ttlMs + 15_000 }, 60_000)
     expect(taken.is).toBe('granted')
     expect(taken.token).toBeGreaterThan(Number(held.token))
     const [grant] = grantsOf(second.said)

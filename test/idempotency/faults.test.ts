@@ -219,7 +219,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
       await opened.server.kill()
       return 'paid'
     }
-    const first = await errorOf(once(opened.records, { key, fingerprint, ttlMs: 1_000 }, pay))
+    const first = await errorOf(once(opened.records, { key, fingerprint, ttlMs: 1_000, waitMs: 30_000 }, pay))
     expect(first).toMatchObject({ code: 'NOT_RECORDED', outcome: { value: 'paid' } })
     await opened.server.start()
     await settled(key)
@@ -258,9 +258,9 @@ describe.each(Object.keys(stores))('on %s', (name) => {
     const names = Array.from({ length: 30 }, fresh)
     const effects = new Map<string, number>()
     let answered = 0
-    const pay = (key: string) =>
+    const pay = (key: string, ttlMs = 2_000) =>
       errorOf(
-        once(opened.records, { key, fingerprint, ttlMs: 2_000, waitMs: 20_000 }, ({ key: of }) => {
+        once(opened.records, { key, fingerprint, ttlMs, waitMs: 20_000 }, ({ key: of }) => {
           effects.set(of, (effects.get(of) ?? 0) + 1)
           return 'paid'
         }),
@@ -271,7 +271,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
     await Promise.all(asked)
     await settled('first')
     for (const key of names) {
-      const reported = await pay(key)
+      const reported = await pay(key, 600_000)
       const unknown = (reported as { code?: string }).code === 'UNKNOWN_OUTCOME'
       if (!unknown) expect(reported).toEqual({ value: 'paid' })
       expect(effects.get(key) ?? 0).toBeLessThanOrEqual(1)

@@ -8,7 +8,7 @@ export interface RecordsTarget {
   readonly records: Records
   /** Another handle, as another process has. */
   readonly other: Records
-  /** A short time: real servers let real time pass, and a loaded machine must manage a call within it. */
+  /** A time within which even a loaded machine manages a call. It must be short only if `passMs` really waits. */
   readonly unitMs: number
   /** Whether the server forgets by itself, so that there is nothing to prune. */
   readonly prunesItself?: boolean
@@ -23,8 +23,8 @@ export interface RecordCase {
   run(target: RecordsTarget): Promise<void>
 }
 
-const LONG_MS = 60_000
-const KEPT_MS = 120_000
+const LONG_MS = 3_600_000
+const KEPT_MS = 2 * LONG_MS
 
 let claims = 0
 export const asks = (more: Partial<BeginRequest> = {}): BeginRequest => ({
@@ -424,19 +424,19 @@ export const recordCases: readonly RecordCase[] = [
   {
     id: 'prune',
     about: 'pruning forgets what is past its retention, and nothing else',
-    async run({ records, passMs, unitMs, prunesItself }) {
+    async run({ records, other, passMs, unitMs, prunesItself }) {
       for (const [key, retentionMs] of [
         ['kept', KEPT_MS],
-        ['gone-1', 1],
-        ['gone-2', 1],
+        ['gone-1', unitMs],
+        ['gone-2', unitMs],
       ] as const) {
         const request = asks({ key, retentionMs })
-        await ran(records, request)
-        await records.finish(request, DONE, retentionMs)
-        // The first write starts a pass in the background, which must not delete the records that are counted below.
-        if (key === 'kept') await passMs(unitMs)
+        await ran(other, request)
+        await other.finish(request, DONE, retentionMs)
       }
-      await passMs(unitMs)
+      // The first write starts a pass in the background, which must not delete the records that are counted below.
+      if (other !== records) await other.close()
+      await passMs(2 * unitMs)
       expect(await records.prune()).toBe(prunesItself ? 0 : 2)
       expect(await records.begin(asks({ key: 'kept' }))).toMatchObject({ is: 'done' })
       expect(await records.inspect('gone-1')).toBe(null)

@@ -21,7 +21,7 @@ export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 
 const FOLDERS = ['test', 'bench/test', 'spec']
 /** The modules of test/servers, except those that start no server. */
-const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|ports)\.ts$)/
+const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|skipping-clock|ports)\.ts$)/
 /**
  * The files with servers or processes that `npm test` runs by default: the conformance suite of each store with one
  * client, each feature on a real server, and the command. They need no package of test/clients.

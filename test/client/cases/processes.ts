@@ -17,8 +17,8 @@ export interface ProcessCase {
 
 const DAY_MS = 86_400_000
 
-/** Loading takes time on a busy machine, work does not: what must come "at once" comes within this. */
-const SOON_MS = 4_000
+/** Longer than a test may take, so another process gets such a lease only by its release. */
+const LONG_MS = 600_000
 
 const LOSS_WARNINGS = /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING)\] .*|\(Use `node --trace-warnings .*)\n/gm
 
@@ -114,13 +114,11 @@ export const processCases: ProcessCase[] = [
     },
   },
   {
-    title: 'acquire, release, close: the process ends by itself, within a moment',
-    naive: /it lingered for/,
+    title: 'acquire, release, close: no timer is left, and the process ends by itself',
+    naive: /left 1 timers/,
     async run(kind) {
-      const program = start(kind, 'ending', 'release')
-      const { code, lingeredMs } = await program.ended
-      check(code === 0, `it ended with ${code}`)
-      check(lingeredMs < SOON_MS, `it lingered for ${lingeredMs} ms`)
+      const [said] = await quietly(start(kind, 'ending', 'release'))
+      check(said === 'timers 0', `left ${said?.split(' ')[1]} timers`)
     },
   },
   {
@@ -136,10 +134,9 @@ export const processCases: ProcessCase[] = [
     title: 'SIGTERM while work needs some time: the work ends under its lease before another process starts',
     naive: /overlapped with its work/,
     async run(kind) {
-      await shutDown(kind, 'slow', 20_000, 'SIGTERM', async (program, gotIn) => {
+      await shutDown(kind, 'slow', LONG_MS, 'SIGTERM', async (program, gotIn) => {
         const [inMs, endedMs] = await Promise.all([gotIn, program.said('work ended')])
         check(inMs >= endedMs, `another got in ${endedMs - inMs} ms before the end: it overlapped with its work`)
-        check(inMs - endedMs < SOON_MS, `another waited for ${inMs - endedMs} ms although the work had ended`)
         const { code, lines } = await program.ended
         check(code === 0 && lines.includes('closed'), `it ended with ${code}: ${lines.join()}`)
       })
@@ -163,8 +160,8 @@ export const processCases: ProcessCase[] = [
         const refusedMs = await program.said('not closed: DRAIN_TIMEOUT job')
         check(refusedMs - signalledMs >= 900, 'the drain was cut short')
         check(Number.isNaN(inMs), 'another got in during the drain')
-        // Renewed at the latest within the drain; its ttl then frees it.
-        check((await gotIn) - refusedMs < 6_000 + SOON_MS, 'it was not left to its ttl')
+        // The process lives on, so the wait fails if the lease is still renewed.
+        await gotIn
         check(inMs - refusedMs > 1_000, 'it was released')
         check(!program.hasSaid('work ended'), 'the work was to go on')
       })
@@ -191,11 +188,10 @@ export const alsoProcesses: Omit<ProcessCase, 'naive'>[] = [
     },
   },
   {
-    title: 'after SIGTERM of an idle holder, another process gets the key at once',
+    title: 'after SIGTERM of an idle holder, another process gets the key without waiting for the ttl',
     async run(kind) {
-      await shutDown(kind, 'idle', 20_000, 'SIGTERM', async (program, gotIn, signalledMs) => {
-        const inMs = await gotIn
-        check(inMs - signalledMs < SOON_MS, `another got in after ${inMs - signalledMs} ms`)
+      await shutDown(kind, 'idle', LONG_MS, 'SIGTERM', async (program, gotIn) => {
+        await gotIn
         check((await program.ended).code === 0, 'it did not end well')
       })
     },
@@ -203,11 +199,11 @@ export const alsoProcesses: Omit<ProcessCase, 'naive'>[] = [
   {
     title: 'SIGKILL: the lease is free after its ttl, not before',
     async run(kind) {
-      await shutDown(kind, 'idle', 3_000, 'SIGKILL', async (_, gotIn, killedMs) => {
+      await shutDown(kind, 'idle', 6_000, 'SIGKILL', async (_, gotIn, killedMs) => {
         const waitedMs = (await gotIn) - killedMs
-        // Renewed at half of the ttl at the latest, a good while before on a busy machine.
         check(waitedMs >= 500, `another got in ${waitedMs} ms after the kill`)
-        check(waitedMs < 3_000 + SOON_MS, `another got in only ${waitedMs} ms after the kill`)
+        // Catches a lease that got the default ttl of 30 s.
+        check(waitedMs < 25_000, `another got in only ${waitedMs} ms after the kill`)
       })
     },
   },

@@ -10,6 +10,7 @@ if (args[0] === 'release') {
   const lease = await leases.acquire('k')
   await lease.release()
   await leases.close()
+  say(`timers ${timers()}`)
 } else if (args[0] === 'many') {
   for (let i = 0; i < 10_000; i++) {
     const lease = await leases.acquire(`k${i}`, { ttlMs: 3_600_000 })
@@ -26,9 +27,11 @@ if (args[0] === 'release') {
   })
 } else if (args[0] === 'forget') {
   // The documented choice: a lease that is held keeps its process, and is renewed.
-  await leases.acquire('k', { ttlMs: 3_000, renewEveryMs: 200 })
-  setTimeout(async () => {
-    say(`holder ${(await store.inspect('k')).state}`)
-  }, 3_500).unref()
+  await leases.acquire('k', { ttlMs: 600_000, renewEveryMs: 200 })
+  setInterval(async () => {
+    const { state, heldMs, remainingMs, ttlMs } = await store.inspect('k')
+    const renewedAfterMs = heldMs + remainingMs - ttlMs
+    if (renewedAfterMs > 1_000) say(`holder ${state}`)
+  }, 100).unref()
 }
 say('done')

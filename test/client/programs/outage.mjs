@@ -18,11 +18,13 @@ lease.signal.addEventListener('abort', () => say('lost'))
 if (fault === 'store down') store.always('any', { fail: new Error('down') })
 if (fault === 'replies lost') store.always('renew', { dropAfter: 'error' })
 if (fault === 'key deleted' || listener !== undefined) await memory.revoke('k', { force: true })
-await pause(3 * TTL_MS)
+while (!lease.signal.aborted) await pause(50)
+// Failures of the requests that are still running must not end the process either.
+await pause(TTL_MS)
 store.heal()
-// With frequent renewals, this lease survives a stall of two seconds.
-const again = await leases.acquire('k', { ttlMs: 3_000, renewEveryMs: 200 })
-await pause(3_500)
+const again = await leases.acquire('k', { ttlMs: 600_000, renewEveryMs: 200, waitMs: 30_000 })
+const renewals = store.callsOf('renew').length
+while (store.callsOf('renew').length < renewals + 3) await pause(50)
 say(`again ${again.held}`)
 await again.release()
 await leases.close()

@@ -1,6 +1,8 @@
 // Starts a test program, collects its output, and waits for it to exit.
+
 import { spawn } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
+import { fastStart } from '../../runner/fast-start.js'
 
 export type Kind = 'holdfast' | 'naive'
 
@@ -18,8 +20,6 @@ export interface Ended {
   readonly stderr: string
   /** What it said, without the times. */
   readonly lines: readonly string[]
-  /** From its last line to its end. */
-  readonly lingeredMs: number
 }
 
 /** Nothing here takes longer, even on a machine with much else to do. */
@@ -28,7 +28,7 @@ const LONGEST_MS = 45_000
 export function start(kind: Kind, name: string, ...args: string[]): Program {
   const path = fileURLToPath(new URL(`./${name}.mjs`, import.meta.url))
   const loader = kind === 'naive' ? ['--import', 'tsx'] : []
-  const env = { PATH: process.env.PATH, HOME: process.env.HOME }
+  const env = { ...fastStart(), PATH: process.env.PATH, HOME: process.env.HOME }
   const child = spawn(process.execPath, [...loader, path, kind, ...args], { env })
   const heard: { atMs: number; text: string }[] = []
   let stderr = ''
@@ -56,8 +56,7 @@ export function start(kind: Kind, name: string, ...args: string[]): Program {
       clearTimeout(limit)
       over = true
       tell()
-      const lastMs = heard.at(-1)?.atMs ?? Date.now()
-      resolve({ code, stderr, lines: heard.map(({ text }) => text), lingeredMs: Date.now() - lastMs })
+      resolve({ code, stderr, lines: heard.map(({ text }) => text) })
     })
   })
   const find = (text: string) => heard.find((line) => line.text.startsWith(text))

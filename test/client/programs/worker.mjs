@@ -25,4 +25,6 @@ const work = async ({ signal }) => {
   clearInterval(alive)
   say('work ended')
 }
-await leases.hold('job', { ttlMs: Number(ttlMs) }, work).catch((error) => say(`hold: ${error.code ?? error.message}`))
+await leases
+  .hold('job', { ttlMs: Number(ttlMs), renewEveryMs: 100 }, work)
+  .catch((error) => say(`hold: ${error.code ?? error.message}`))

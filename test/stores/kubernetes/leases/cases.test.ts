@@ -13,7 +13,7 @@ import { NaiveElector } from './naive.js'
 vi.setConfig({ maxConcurrency: 5 })
 
 /** For tests that look at requests or failures, to which a timeout would add. */
-const PATIENT_MS = 10_000
+const PATIENT_MS = 30_000
 
 let server: KubernetesServer
 beforeAll(async () => {
@@ -40,10 +40,9 @@ class Stage {
     const events: LeaseEvent[] = []
     const client = (options: Partial<Parameters<typeof createLeases>[0]> = {}) => {
       const store = kubernetesStore(mounted.api, { namespace: this.namespace.name })
-      // The timeout of a call follows the ttl, and must suffice on a busy machine.
       const made = createLeases({
         store,
-        ttlMs: 40_000,
+        ttlMs: 600_000,
         waitMs: 30_000,
         onEvent: (event) => events.push(event),
         ...options,
@@ -102,7 +101,7 @@ it.concurrent(
   on(async ({ proxy, pod }) => {
     const key = fresh()
     const { client, events, api } = pod()
-    const lease = await client({ ttlMs: 10_000, renewEveryMs: 100, callTimeoutMs: 5_000 }).acquire(key)
+    const lease = await client({ renewEveryMs: 100, callTimeoutMs: PATIENT_MS }).acquire(key)
     proxy.fault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('renewals', () => events.filter(({ type }) => type === 'renewed').length >= 5)

@@ -330,6 +330,7 @@ describe('answers of the API server', () => {
     await store.acquire(mine)
     proxy.fault({ verb: 'update', is: 'hang' })
     await expect(store.renew([mine], { timeoutMs: 300 })).rejects.toMatchObject({ outcome: 'unknown' })
+    proxy.heal() // A slow request may have been given up before it reached the fault.
   })
 
   it('429 is asked again after the time that the server names', async () => {

@@ -98,5 +98,5 @@ describe('the MySQL driver', () => {
     hurried.mockRestore()
     expect(await opening).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no free connection/) })
     taken.release()
-  }, 10_000)
+  })
 })

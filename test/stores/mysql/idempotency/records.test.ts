@@ -1,6 +1,6 @@
-// Records in MariaDB under all cases, on a real server's clock; and what only MySQL and MariaDB can do to them.
+// Records in MariaDB under all cases, on a real server; and what only MySQL and MariaDB can do to them.
 import type { Pool, PoolConnection } from 'mysql2/promise'
-import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlRecords, mysqlRecordsSchema } from '../../../../src/stores/mysql/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
@@ -8,10 +8,8 @@ import { sameAsProtocol } from '../../../idempotency/histories.js'
 import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
-import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
+import { MysqlServer } from '../../../servers/mysql.js'
 import { lenientClock } from '../../shared/sql/timing.js'
-
-vi.setConfig({ maxConcurrency: 40 })
 
 let server: MysqlServer
 let pool: Pool
@@ -26,18 +24,15 @@ afterAll(async () => {
   await server?.stop()
 })
 
-runRecordCases(
-  'mysql',
-  async () => {
-    const table = `case ${cases++} of \`records\``
-    // With a shared pool, a case that measures time would queue behind the statements of all others.
-    const own = server.pool({ connectionLimit: 4 })
-    const open = () => mysqlRecords(own, { table })
-    await open().install() // not within the times that a case measures
-    return { records: open(), other: open(), unitMs: isMysql ? 4_000 : 2_500, passMs: pass, close: () => own.end() }
-  },
-  { concurrent: true },
-)
+runRecordCases('mysql', async () => {
+  const table = `case ${cases++} of \`records\``
+  const open = () => mysqlRecords(pool, { table, clock: lenientClock() })
+  await open().install()
+  const passMs = async (ms: number) => {
+    await pool.query('UPDATE ?? SET term_us = term_us - ?, keep_us = keep_us - ?', [table, ms * 1_000, ms * 1_000])
+  }
+  return { records: open(), other: open(), unitMs: 120_000, passMs, close: async () => {} }
+})
 
 runTransactionCases<PoolConnection>('mysql', async () => {
   await pool.query('CREATE TABLE account (balance INT) ENGINE = InnoDB')

@@ -1,5 +1,6 @@
 // Keys, claims, isolation, clocks and sessions that break locks people write by hand in MySQL. Each test also runs such
 // a lock, and shows it fail.
+
 import { crc32 } from 'node:zlib'
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { beforeAll, describe, expect, it } from 'vitest'
@@ -8,6 +9,7 @@ import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { pass, waitUntil } from '../../../servers/mysql.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { expire, lenientClock } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
 import { NaiveRowLock, NaiveSessionLock, naiveTransaction } from './naive.js'
@@ -112,7 +114,8 @@ describe('acquire', () => {
     const proxy = await bench.proxy()
     // On a second connection, the lost reply could be the one to the preparation of the statement.
     const pool = bench.pool({ port: proxy.port, connectionLimit: 1 })
-    const store = bench.store({}, pool)
+    const clock = skippingClock()
+    const store = bench.store({ clock }, pool)
     const [kept, given] = [fresh(), fresh()]
     for (const claim of ['warm', 'warmer', 'warmest']) {
       for (const key of [kept, given]) {
@@ -121,9 +124,10 @@ describe('acquire', () => {
       }
     }
     proxy.swallowReplies()
-    const error = await reasonOf(store.acquire(request(kept, 'a'), { timeoutMs: 300 }))
-    expect(error).toMatchObject({ outcome: 'unknown' })
+    const error = reasonOf(store.acquire(request(kept, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the acquire', async () => (await bench.store().inspect(kept))?.claim === 'a')
+    clock.skip(HOUR_MS)
+    expect(await error).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
     const token = await granted(store, kept, 'a')
     expect(await bench.store().inspect(kept)).toMatchObject({ token, changes: 4 })

@@ -105,7 +105,7 @@ describe.skipIf(isMysql)('the fast path', () => {
       store.acquire(request(key, 'claim', { holder: 'one', ...more }), { timeoutMs: 8_000 })
     const answers = await Promise.all([
       ...[plain, held, waited, ended, ahead, late].map((key) => ask(key)),
-      ask(another, { ttlMs: 1_000, holder: 'two' }),
+      ask(another, { ttlMs: 600_000, holder: 'two' }),
     ])
     expect(answers).toMatchObject([
       { is: 'granted' },
@@ -114,12 +114,12 @@ describe.skipIf(isMysql)('the fast path', () => {
       { because: 'ended' },
       { is: 'granted', token: 9e15 + 1 },
       { because: 'ended' },
-      { is: 'granted', ttlMs: 1_000 },
+      { is: 'granted', ttlMs: 600_000 },
     ])
     const record = await store.inspect(plain)
     expect(record).toMatchObject({ claim: 'claim', token: (answers[0] as { token: number }).token })
     expect(record?.token).toBeGreaterThan(before)
-    expect(await store.inspect(another)).toMatchObject({ holder: 'two', ttlMs: 1_000 })
+    expect(await store.inspect(another)).toMatchObject({ holder: 'two', ttlMs: 600_000 })
   })
 
   it('a locked row does not delay the other keys of its batch', async () => {

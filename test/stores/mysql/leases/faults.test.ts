@@ -1,11 +1,13 @@
 // Faults of server, sessions, network and pool, with real servers: crashes, killed sessions, rows that other
 // transactions have locked, exhausted pools, lost replies, a clock that is changed, binary log formats.
+
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, pass, waitUntil } from '../../../servers/mysql.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
 
@@ -29,7 +31,7 @@ class Writers {
     this.#key = key
     this.#pools = Array.from({ length: count }, () => bench.pool({ connectionLimit: 3 }))
     // Without a fence, the order holds only if no holder stalls for a whole ttl.
-    this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: 6_000 }))
+    this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: HOUR_MS }))
   }
 
   static async install(pool: Pool): Promise<void> {
@@ -300,10 +302,11 @@ describe('a lost reply', () => {
 
   it('the repeated renewal or release succeeds', async () => {
     const proxy = await bench.proxy()
-    const near = bench.store({}, bench.pool({ port: proxy.port, connectionLimit: 1 }))
+    const clock = skippingClock()
+    const near = bench.store({ clock }, bench.pool({ port: proxy.port, connectionLimit: 1 }))
     const far = bench.store()
     const key = fresh()
-    const token = await granted(near, key, 'a', { ttlMs: 60_000 })
+    const token = await granted(near, key, 'a', { ttlMs: 600_000 })
     const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
     /**
      * Runs each operation twice on the connection, so that its statement is prepared: otherwise that reply would be
@@ -319,17 +322,19 @@ describe('a lost reply', () => {
     }
     await warmUp()
     proxy.swallowReplies()
-    expect(await reasonOf(renew(HOUR_MS, 500))).toMatchObject({ outcome: 'unknown' })
+    const renewal = reasonOf(renew(HOUR_MS, HOUR_MS))
+    await waitUntil('the change', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 600_000)
+    clock.skip(HOUR_MS)
+    expect(await renewal).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
-    await waitUntil('the change', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 60_000)
     expect(await renew()).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
     await warmUp()
     proxy.swallowReplies()
-    expect(await reasonOf(near.release(grantOf(key, 'a', token), { timeoutMs: 500 }))).toMatchObject({
-      outcome: 'unknown',
-    })
-    proxy.heal()
+    const release = reasonOf(near.release(grantOf(key, 'a', token), { timeoutMs: HOUR_MS }))
     await waitUntil('the change', async () => (await far.inspect(key))?.state === 'free')
+    clock.skip(HOUR_MS)
+    expect(await release).toMatchObject({ outcome: 'unknown' })
+    proxy.heal()
     expect(await near.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
   })
 })

@@ -68,7 +68,7 @@ describe.concurrent('between a server and its clients', () => {
   it('renewals that take longer than their interval never overlap: no conflict, no loss', async () => {
     const proxy = await bench.proxy()
     const { kv, asked } = counted(await bench.bucket(fresh(), {}, proxy.port))
-    const { leases, count } = client(natsStore(kv), { renewEveryMs: 100, callTimeoutMs: 5_000 })
+    const { leases, count } = client(natsStore(kv), { renewEveryMs: 100, callTimeoutMs: 30_000 })
     const lease = await leases.acquire('k')
     const naive = naiveElector(await bench.bucket(fresh()), 'naive', TTL_MS)
     await naive.turn()

@@ -1,10 +1,12 @@
 // Faults of NATS and its network: lost responses, a server that hangs or restarts, and holders that die.
+
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type NatsKv, natsStore } from '../../../../src/stores/nats/index.js'
-import { pass, waitUntil } from '../../../servers/redis.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
+import { waitUntil } from '../../../servers/redis.js'
 import { counted, NatsBench } from '../harness.js'
 import { naiveLock } from './naive.js'
 
@@ -22,7 +24,8 @@ afterAll(() => bench?.stop())
 const name = () => `b${++buckets}`
 const ask = (claim = systemRandom.claim(), holder = claim.slice(0, 4)) => ({ key: 'k', claim, holder, ttlMs: LONG_MS })
 const client = (store: LeaseStore): Leases => createLeases({ store, ttlMs: LONG_MS, callTimeoutMs: 10_000 })
-const hastyClient = (store: LeaseStore): Leases => createLeases({ store, ttlMs: TTL_MS, callTimeoutMs: 300 })
+const hastyClient = (store: LeaseStore): Leases =>
+  createLeases({ store, ttlMs: TTL_MS, callTimeoutMs: 300, waitMs: 30_000 })
 const token = (answer: unknown) => (answer as { token: number }).token
 
 describe('the network', () => {
@@ -182,7 +185,7 @@ describe('the server', () => {
     const bucket = name()
     const kv = await bench.bucket(bucket)
     const store = await bench.store(bucket)
-    const long = { ...ask(), ttlMs: 60_000 }
+    const long = ask()
     const granted = await store.acquire(long)
     const before = (await kv.get('k'))?.revision ?? 0
     await store.renew([long])
@@ -253,12 +256,12 @@ describe('the server', () => {
 describe('holders', () => {
   it('a process that has just started waits for a whole ttl, by its own clock, whatever the dead holder wrote', async () => {
     const bucket = name()
-    await (await bench.store(bucket)).acquire({ ...ask(), ttlMs: 4 * TTL_MS })
-    await pass(TTL_MS)
-    const fresh = await bench.store(bucket)
-    const first = await fresh.acquire(ask())
+    await (await bench.store(bucket)).acquire(ask())
+    // By the time of day of the new process, the lease has expired long ago.
+    const clock = new VirtualClock({ wallMs: Date.now() + 2 * LONG_MS })
+    const first = await natsStore(await bench.bucket(bucket), { clock }).acquire(ask())
     expect(first).toMatchObject({ is: 'held' })
-    expect((first as { remainingMs: number }).remainingMs).toBeGreaterThan(3.5 * TTL_MS)
+    expect((first as { remainingMs: number }).remainingMs).toBeGreaterThanOrEqual(LONG_MS)
 
     // A lock that trusts the writer's clock takes the key from a live holder whose clock is behind.
     const plain = await bench.bucket(name())

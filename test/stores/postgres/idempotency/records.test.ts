@@ -1,4 +1,4 @@
-// Records in Postgres under all cases, on a real server's clock, with each client and behind PgBouncer; and what only
+// Records in Postgres under all cases, on a real server, with each client and behind PgBouncer; and what only
 // Postgres can do.
 import type pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
@@ -12,8 +12,6 @@ import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
 import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
 import { lenientClock } from '../../shared/sql/timing.js'
 import { type Connected, clientKind, clientKinds, pgPool } from '../clients.js'
-
-vi.setConfig({ maxConcurrency: 40 })
 
 const PATIENT = { timeoutMs: 30_000 }
 
@@ -40,16 +38,15 @@ function withCases(name: string, connect: () => Connected): void {
       connected = connect()
     })
     afterAll(() => connected?.close())
-    runRecordCases(
-      name,
-      async () => {
-        const table = `${name} case ${cases++}`
-        const open = () => postgresRecords(connected.client, { table })
-        await open().install() // not within the times that a case measures
-        return { records: open(), other: open(), unitMs: 2_500, passMs: pass, close: async () => {} }
-      },
-      { concurrent: true },
-    )
+    runRecordCases(name, async () => {
+      const table = `${name} case ${cases++}`
+      const open = () => postgresRecords(connected.client, { table, clock: lenientClock() })
+      await open().install()
+      const passMs = async (ms: number) => {
+        await pool.query(`update "${table}" set term_us = term_us - $1, keep_us = keep_us - $1`, [ms * 1_000])
+      }
+      return { records: open(), other: open(), unitMs: 120_000, passMs, close: async () => {} }
+    })
   })
 }
 
@@ -182,7 +179,7 @@ describe('postgres records', () => {
     const locker = await pool.connect()
     await locker.query('begin')
     await locker.query(`select * from locked where key = 'a' for update`)
-    const waiting = records.begin(asks({ key: 'a', ttlMs: 700 }))
+    const waiting = records.begin(asks({ key: 'a', ttlMs: 700 }), PATIENT)
     await ran(records, asks({ key: 'b' }))
     await pass(800)
     const { rows } = await locker.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')

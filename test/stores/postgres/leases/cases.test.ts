@@ -128,12 +128,13 @@ describe('claims', () => {
     const raw = await bench.session()
     await raw.query('begin')
     await raw.query('select from holdfast_lease where key = $1 for update', [key])
-    const leases = createLeases({ store: bench.store({ listen: false }, pool), ttlMs: 60_000, callTimeoutMs: 150 })
+    const leases = createLeases({ store: bench.store({ listen: false }, pool), ttlMs: 600_000, callTimeoutMs: 150 })
     expect(await errorOf(leases.acquire(key, { waitMs: 200 }))).toMatchObject({ code: 'STORE_ERROR' })
     await raw.query('rollback')
     await leases.close()
     await waitUntil('its connection is back', () => pool.idleCount === pool.totalCount)
-    await granted(bench.store(), key, 'next') // long before the requested ttl of 60 s is over
+    const next = bench.store()
+    await waitUntil('a grant long before the ttl is over', () => granted(next, key, 'next').catch(() => 0))
 
     const naive = new NaiveSessionLock(bench.pool({ max: 1 }))
     await raw.query('select pg_advisory_lock(hashtext($1))', [key])

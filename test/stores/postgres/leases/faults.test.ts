@@ -1,11 +1,13 @@
 // Faults of server, sessions, network and pool, with real servers: lost replies, crashes, terminated sessions, rows
 // that other transactions have locked, exhausted pools. Negative controls show how simpler locks fail.
+
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { pass, waitUntil } from '../../../servers/postgres.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
 import { clientKinds, pgPool } from '../clients.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
@@ -45,7 +47,8 @@ describe('a lost reply', () => {
   it.concurrent.each(clientKinds)('$name: the repeated acquire, renewal or release succeeds', async (kind) => {
     const proxy = await bench.proxy()
     const connected = kind.open(bench.by(proxy), 1)
-    const near = postgresStore(connected.client, { listen: false })
+    const clock = skippingClock()
+    const near = postgresStore(connected.client, { listen: false, clock })
     const far = bench.store()
     const key = fresh()
     /** Runs each operation once on the connection, since postgres.js first asks for the types of a new statement. */
@@ -57,11 +60,12 @@ describe('a lost reply', () => {
       return true
     }
     await warmUp()
-    const brief = { timeoutMs: 700 }
+    const call = { timeoutMs: HOUR_MS }
 
     proxy.swallowReplies()
-    const lost = errorOf(near.acquire(request(key, 'a'), brief))
+    const lost = errorOf(near.acquire(request(key, 'a'), call))
     const token = await waitUntil('the grant', async () => (await far.inspect(key))?.token)
+    clock.skip(HOUR_MS)
     expect(await lost).toMatchObject({ outcome: 'unknown' })
     proxy.cut()
     proxy.heal()
@@ -69,8 +73,9 @@ describe('a lost reply', () => {
     expect(await granted(near, key, 'a')).toBe(token)
 
     proxy.swallowReplies()
-    const renewal = errorOf(near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }], brief))
+    const renewal = errorOf(near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }], call))
     await waitUntil('the renewal', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 1.5 * HOUR_MS)
+    clock.skip(HOUR_MS)
     expect(await renewal).toMatchObject({ outcome: 'unknown' })
     proxy.cut()
     proxy.heal()
@@ -78,8 +83,9 @@ describe('a lost reply', () => {
     expect(await near.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 
     proxy.swallowReplies()
-    const release = errorOf(near.release(grantOf(key, 'a'), brief))
+    const release = errorOf(near.release(grantOf(key, 'a'), call))
     await waitUntil('the release', async () => (await far.inspect(key))?.state === 'free')
+    clock.skip(HOUR_MS)
     expect(await release).toMatchObject({ outcome: 'unknown' })
     proxy.cut()
     proxy.heal()
@@ -92,15 +98,17 @@ describe('a lost reply', () => {
   it.concurrent('negative control: a client that takes a timeout for "not acquired" leaves an orphaned lease', async () => {
     const proxy = await bench.proxy()
     const pool = bench.pool({}, bench.by(proxy))
-    const near = bench.store({ listen: false }, pool)
+    const clock = skippingClock()
+    const near = bench.store({ listen: false, clock }, pool)
     const key = fresh()
     await granted(near, fresh(), 'warm')
     await untilIdle(pool)
     proxy.swallowReplies()
-    const naive = await near.acquire(request(key, 'a'), { timeoutMs: 500 }).catch(() => ({ is: 'held' }))
-    expect(naive.is).toBe('held')
+    const naive = near.acquire(request(key, 'a'), { timeoutMs: HOUR_MS }).catch(() => ({ is: 'held' }))
     const far = bench.store()
     await waitUntil('the grant', () => far.inspect(key))
+    clock.skip(HOUR_MS)
+    expect((await naive).is).toBe('held')
     proxy.heal()
     expect(await far.acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
   })
@@ -123,10 +131,12 @@ describe('a lost reply', () => {
 
   it.concurrent('when the server hangs, the lease signal aborts before the ttl is over (G5)', async () => {
     const proxy = await bench.proxy()
-    const client = createLeases({ store: bench.store({}, bench.pool({}, bench.by(proxy))), closeStore: false })
-    const lease = await client.acquire(fresh(), { ttlMs: 1_500, marginMs: 300, waitMs: 30_000 })
+    const clock = skippingClock()
+    const client = createLeases({ store: bench.store({}, bench.pool({}, bench.by(proxy))), closeStore: false, clock })
+    const lease = await client.acquire(fresh(), { ttlMs: HOUR_MS, marginMs: 300_000, waitMs: 30_000 })
     proxy.hang()
-    await waitUntil('the loss', () => lease.signal.aborted, 10_000)
+    clock.skip(HOUR_MS - 300_000)
+    await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     proxy.heal()
     await shut(client)
@@ -155,14 +165,17 @@ describe('commits to disk', () => {
     expect(await waitsForDisk(() => Promise.all(keys.map((key) => granted(store, key, 'a'))))).toBe(true)
     const renewal = { key: keys[0] ?? '', claim: 'a', ttlMs: HOUR_MS }
     expect(await waitsForDisk(() => store.renew([renewal]))).toBe(true)
-    for (const [some, claim] of [
-      [keys, 'a'],
-      [keys.slice(0, 1), 'b'],
-    ] as const) {
-      await Promise.all(some.map((key) => store.release(grantOf(key, claim))))
-      const released = await logAt()
-      expect(await isOnDisk(released)).toBe(false)
-      await Promise.all(some.map((key) => granted(store, key, claim === 'a' ? 'b' : 'c')))
+    for (const count of [2, 1]) {
+      const some = Array.from({ length: count }, () => fresh())
+      // A background process may flush the log at any moment. A release that waits is on disk at every attempt.
+      const released = await waitUntil('a release that is not on disk', async () => {
+        const claim = fresh('claim')
+        await Promise.all(some.map((key) => granted(store, key, claim)))
+        await Promise.all(some.map((key) => store.release(grantOf(key, claim))))
+        const at = await logAt()
+        return (await isOnDisk(at)) ? undefined : at
+      })
+      await Promise.all(some.map((key) => granted(store, key, 'next')))
       expect(await isOnDisk(released)).toBe(true)
     }
     await pool.end()
@@ -229,12 +242,7 @@ describe('a server that crashes', () => {
     const lease = await client.acquire(key, { ttlMs: 120_000, renewEveryMs: 300 })
     await bench.server.kill()
     await bench.server.start()
-    await waitUntil('a renewal', () =>
-      lease.renew().then(
-        () => true,
-        () => false,
-      ),
-    )
+    await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
     expect(lease.held).toBe(true)
     const other = bench.store()
     expect(await other.acquire(request(key, 'b'))).toMatchObject({ is: 'held', token: lease.token })
@@ -254,15 +262,10 @@ describe('terminated sessions', () => {
   it('a lease survives when all sessions are terminated', async () => {
     const client = createLeases({ store: bench.store(), closeStore: false })
     const key = fresh()
-    const lease = await client.acquire(key, { ttlMs: 30_000 })
+    const lease = await client.acquire(key, { ttlMs: HOUR_MS })
     for (let i = 0; i < 3; i++) {
       await endAll()
-      await waitUntil('a renewal', () =>
-        lease.renew().then(
-          () => true,
-          () => false,
-        ),
-      )
+      await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
       expect(await bench.store().acquire(request(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
     expect(lease.held).toBe(true)
@@ -326,13 +329,18 @@ describe('rows that another transaction has locked', () => {
   }
 
   it.concurrent('a long transaction on one row costs a process no other lease', async () => {
-    const client = createLeases({ store: bench.store(), closeStore: false })
+    const clock = skippingClock()
+    const client = createLeases({ store: bench.store(), closeStore: false, clock })
     const keys = Array.from({ length: 50 }, () => fresh())
-    const times = { ttlMs: 6_000, renewEveryMs: 500, waitMs: 30_000 }
+    const times = { ttlMs: 600_000, renewEveryMs: 100_000, waitMs: 30_000 }
     const leases = await Promise.all(keys.map((key) => client.acquire(key, times)))
     const lock = await lockRow(keys[7] ?? '')
-    await waitUntil('its loss', () => leases[7]?.signal.aborted)
-    await pass(1_500)
+    for (let step = 0; step < 3; step++) {
+      clock.skip(250_000)
+      await waitUntil('the other renewals', () =>
+        leases.every(({ remainingMs }, i) => i === 7 || remainingMs > 450_000),
+      )
+    }
     expect(leases.map(({ held }) => held)).toEqual(leases.map((_, i) => i !== 7))
     expect(leases[7]?.signal.reason).toBeInstanceOf(LeaseLostError)
     await lock.end()
@@ -350,7 +358,8 @@ describe('rows that another transaction has locked', () => {
       const [key, ...others] = Array.from({ length: 8 }, () => fresh()) as [string, ...string[]]
       if (what !== 'inserts') await granted(store, key, 'a', { ttlMs: 1 })
       await Promise.all(others.slice(0, 3).map((other) => granted(store, other, 'a', { ttlMs: 1 })))
-      await pass(5)
+      const isOver = async (one: string) => (await store.inspect(one))?.state !== 'held'
+      for (const one of [key, ...others]) await waitUntil('the expiry', () => isOver(one))
       const lock = await lockRow(key, text)
       const call = { timeoutMs: 3_000 }
       const alone = store.acquire(request(key, 'b'), call)
@@ -481,13 +490,12 @@ describe('rows that another transaction has locked', () => {
     await granted(store, key, 'a')
     const lock = await lockRow(key)
     const busy = await pool.connect()
-    const askedMs = performance.now()
     const refused = errorOf(store.release(grantOf(key, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the wait for a connection', () => pool.waitingCount > 0)
     clock.skip(HOUR_MS - 500)
     busy.release()
+    // A timeout that starts anew would keep this test waiting for an hour.
     expect(await refused).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
-    expect(performance.now() - askedMs).toBeLessThan(20_000)
     await lock.end()
   })
 

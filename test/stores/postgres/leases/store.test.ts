@@ -1,5 +1,6 @@
 // The Postgres store and its server: names of tables, clients, defaults of the session, creation of tables and rights,
 // errors, tokens and pruning, batches.
+
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
@@ -11,6 +12,7 @@ import {
   postgresSchema,
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
 import { freePort, waitUntil } from '../../../servers/postgres.js'
 import { lateClock } from '../../../servers/waiting.js'
 import { lenientClock } from '../../shared/sql/timing.js'
@@ -115,13 +117,12 @@ describe('the client', () => {
 
   it('a client that is closed after its pool ends at once, though it cannot release its leases', async () => {
     const pool = pgPool(bench.server.url)
-    const leases = createLeases({ store: postgresStore(pool) })
+    // Time stands still, so a `close` that waits for a timeout or a retry never ends.
+    const leases = createLeases({ store: postgresStore(pool), clock: new VirtualClock() })
     const lease = await leases.acquire(fresh())
     lease.signal.addEventListener('abort', () => void lease.release())
     await pool.end()
-    const startMs = performance.now()
-    await leases.close()
-    expect(performance.now() - startMs).toBeLessThan(3_000)
+    await expect(leases.close()).resolves.toBeUndefined()
   })
 
   it('the pool stays open when the store is closed', async () => {

@@ -37,8 +37,8 @@ describe.each(clientKinds)('$name', (kind) => {
   it('del, set with a ttl, and run refuse an old token', async () => {
     const key = fresh()
     const grant = grantOf(key, 'a', base)
-    await fence.set(grant, key, 1, { ttlMs: 60_000 })
-    expect(Number(await on('pttl', key))).toBeGreaterThan(50_000)
+    await fence.set(grant, key, 1, { ttlMs: 600_000 })
+    expect(Number(await on('pttl', key))).toBeGreaterThan(500_000)
     expect(
       await fence.run(grant, { script: "return redis.call('INCRBY', KEYS[1], ARGV[1])", keys: [key], args: [41] }),
     ).toBe(42)

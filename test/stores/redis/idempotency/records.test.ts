@@ -170,13 +170,13 @@ describe('redis records', () => {
 
   it('go by themselves when their retention is over, and not before', async () => {
     const records = redisRecords(connected.client)
-    const request = asks({ key: 'kept', ttlMs: 1_000, retentionMs: 50_000 })
+    const request = asks({ key: 'kept', ttlMs: 100_000, retentionMs: 5_000_000 })
     await ran(records, request)
     const running = Number(await cli(server.port, 'pttl', 'holdfast-record:kept'))
-    expect(running).toBeGreaterThan(40_000)
-    expect(running).toBeLessThanOrEqual(51_000)
-    await records.finish(request, { is: 'returned', text: '1' }, 90_000)
-    expect(Number(await cli(server.port, 'pttl', 'holdfast-record:kept'))).toBeGreaterThan(80_000)
+    expect(running).toBeGreaterThan(5_000_000)
+    expect(running).toBeLessThanOrEqual(5_100_000)
+    await records.finish(request, { is: 'returned', text: '1' }, 9_000_000)
+    expect(Number(await cli(server.port, 'pttl', 'holdfast-record:kept'))).toBeGreaterThan(8_900_000)
   })
 
   it('say when too few replicas have confirmed', async () => {

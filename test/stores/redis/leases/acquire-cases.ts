@@ -31,9 +31,9 @@ export const acquireCases: ServerCase[] = [
       await (await near.acquire('warm')).release()
       proxy.swallowReplies()
       await outcome(near.acquire('k', { ttlMs: 60_000, waitMs: 0 }))
-      check((await stage.inspect('k')).held, 'the acquire never arrived')
+      await comes('the acquire never arrived', async () => (await stage.inspect('k')).held)
       proxy.heal()
-      const next = await outcome((await stage.client()).acquire('k', { waitMs: 8_000 }), 20_000)
+      const next = await outcome((await stage.client()).acquire('k', { waitMs: stage.soonMs }), 40_000)
       check(next.error === undefined, `the key stays locked without a holder until its ttl is over: ${next.error}`)
     },
   },
@@ -45,7 +45,7 @@ export const acquireCases: ServerCase[] = [
       const near = await stage.client({ port: proxy.port, callTimeoutMs: 1_000 })
       await (await near.acquire('warm')).release()
       proxy.swallowReplies()
-      const asked = outcome(near.acquire('k', { ttlMs: 60_000, waitMs: 8_000 }), 20_000)
+      const asked = outcome(near.acquire('k', { ttlMs: 60_000, waitMs: stage.soonMs }), 40_000)
       await comes('the acquire never arrived', async () => (await stage.inspect('k')).held)
       await pass(1_200) // the timeout is over
       proxy.heal()
@@ -73,7 +73,7 @@ export const acquireCases: ServerCase[] = [
       await comes(
         'the key was locked by an acquire that was given up',
         async () => !(await stage.inspect('k')).held,
-        5_000,
+        stage.soonMs,
       )
     },
   },
@@ -123,7 +123,7 @@ export const acquireCases: ServerCase[] = [
       controller.abort()
       await aborted
       proxy.hang() // as when its machine has crashed
-      const living = outcome((await stage.client()).acquire('k', { waitMs: 9_000, wait }), 30_000)
+      const living = outcome((await stage.client()).acquire('k', { waitMs: stage.soonMs, wait }), 40_000)
       await lease.release()
       const { error } = await living
       check(error === undefined, `the key is free, and no client gets it: ${error}`)
@@ -138,10 +138,10 @@ export const acquireCases: ServerCase[] = [
       messages.slow(500)
       const lease = await (await stage.client()).acquire('k', { ttlMs: 60_000 })
       const client = await stage.client({ listenPort: messages.port })
-      const waiting = client.acquire('k', { waitMs: 30_000, wait: 'for a message' })
+      const waiting = client.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await comes('the waiter never subscribed', () => messages.counts.accepted > 0)
       await lease.release()
-      await outcome(waiting, 8_000, 'went on sleeping after the release')
+      await outcome(waiting, stage.soonMs, 'went on sleeping after the release')
     },
   },
   {
@@ -152,11 +152,11 @@ export const acquireCases: ServerCase[] = [
       const messages = await stage.proxy()
       const lease = await (await stage.client()).acquire('k', { ttlMs: 60_000 })
       const client = await stage.client({ listenPort: messages.port })
-      const waiting = client.acquire('k', { waitMs: 30_000, wait: 'for a message' })
+      const waiting = client.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await comes('the waiter never subscribed', () => messages.counts.bytesToClient > 0)
       await cli(stage.server.port, 'del', stage.keyOf('k'))
       await outcome(lease.release())
-      await outcome(waiting, 8_000, 'went on sleeping while the key was free')
+      await outcome(waiting, stage.soonMs, 'went on sleeping while the key was free')
     },
   },
   {
@@ -166,13 +166,13 @@ export const acquireCases: ServerCase[] = [
       const messages = await stage.proxy()
       const lease = await (await stage.client()).acquire('k', { ttlMs: 60_000 })
       const client = await stage.client({ listenPort: messages.port })
-      const waiting = client.acquire('k', { waitMs: 30_000, wait: 'for a message' })
+      const waiting = client.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await comes('the waiter never subscribed', () => messages.counts.bytesToClient > 0)
       messages.refuse()
       messages.cut()
       await lease.release()
       messages.heal()
-      await outcome(waiting, 8_000, 'the message was lost, and the waiter sleeps')
+      await outcome(waiting, stage.soonMs, 'the message was lost, and the waiter sleeps')
     },
   },
   {
@@ -191,7 +191,7 @@ export const acquireCases: ServerCase[] = [
       )
       await comes('the first was never taken', async () => (await stage.inspect('a')).held)
       controller.abort(new Error('enough'))
-      await comes('the first of two keys stays locked', async () => !(await stage.inspect('a')).held, 5_000)
+      await comes('the first of two keys stays locked', async () => !(await stage.inspect('a')).held, stage.soonMs)
       check((await both).error?.message === 'enough', 'the reason of the abort was lost')
       await other.release()
       check(!(await stage.inspect('b')).held, 'the second was taken by a caller that has left')

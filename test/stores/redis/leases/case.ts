@@ -7,6 +7,9 @@ import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { pass, type RedisCluster, RedisServer } from '../../../servers/redis.js'
 import type { ClientKind } from '../clients.js'
 
+/** Enough for a step on a busy machine, and less than the ttls that a case must not wait for. */
+const PATIENT_MS = 30_000
+
 export interface CaseLease {
   readonly token: number
   readonly held: boolean
@@ -50,6 +53,11 @@ export interface KeyState {
 /** Makes clients of one library. */
 export interface Maker {
   readonly name: string
+  /**
+   * How long a case waits for what must happen long before a ttl is over. It never happens with the naive client, so a
+   * short wait is enough there.
+   */
+  readonly soonMs: number
   /** The key in Redis. */
   keyOf(key: string): string
   client(address: Address): Promise<CaseClient>
@@ -109,6 +117,22 @@ export class Stage {
     return this.#maker.inspect({ port: this.server.port }, key)
   }
 
+  get soonMs(): number {
+    return this.#maker.soonMs
+  }
+
+  /** Waits until the server shows that the key has been renewed. `why`: the error when it does not. */
+  async renewal(key: string, why: string): Promise<void> {
+    let beforeMs = Number.POSITIVE_INFINITY
+    const isRenewed = async () => {
+      const { remainingMs } = await this.inspect(key)
+      const hasRisen = remainingMs > beforeMs
+      beforeMs = remainingMs
+      return hasRisen
+    }
+    await comes(why, isRenewed, this.soonMs)
+  }
+
   keyOf(key: string): string {
     return this.#maker.keyOf(key)
   }
@@ -119,6 +143,7 @@ export function holdfast(kind: ClientKind): Maker {
   const make = (client: RedisClient, close: () => unknown, callTimeoutMs?: number): CaseClient => {
     const leases = createLeases({
       store: redisStore(client),
+      waitMs: PATIENT_MS,
       ...(callTimeoutMs === undefined ? undefined : { callTimeoutMs }),
     })
     const plain = ({ wait: _, ...options }: CaseOptions = {}) => options
@@ -133,6 +158,7 @@ export function holdfast(kind: ClientKind): Maker {
   }
   return {
     name: `Holdfast, ${kind.name}`,
+    soonMs: PATIENT_MS,
     keyOf: (key) => `holdfast:${key}`,
     async client({ port, listenPort, callTimeoutMs }) {
       const { client, close } = await kind.standalone(port)
@@ -164,7 +190,7 @@ export function check(condition: unknown, why: string): asserts condition {
 /** The outcome of a promise that must settle within `withinMs`. */
 export async function outcome<T>(
   promise: PromiseLike<T>,
-  withinMs = 10_000,
+  withinMs = PATIENT_MS,
   late = `no answer within ${withinMs} ms`,
 ): Promise<Outcome<T>> {
   const settled = Promise.resolve(promise).then(
@@ -178,7 +204,7 @@ export async function outcome<T>(
 export async function comes(
   why: string,
   condition: () => Promise<boolean> | boolean,
-  withinMs = 10_000,
+  withinMs = PATIENT_MS,
 ): Promise<void> {
   const untilMs = performance.now() + withinMs
   while (!(await condition())) {

@@ -1,11 +1,13 @@
 // Faults of one server and of the network, on real servers behind a proxy: a kill, a server that hangs, lost replies,
 // lost records, lost scripts.
+
 import { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseHeldError, LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { clientKinds } from '../clients.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
 
@@ -108,10 +110,12 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('when the server hangs during a hold, the signal aborts at the deadline', async () => {
     const { proxy, near } = await through()
-    const client = createLeases({ store: near, closeStore: false })
-    const lease = await client.acquire(fresh(), { ttlMs: 1_500, marginMs: 300 })
+    const clock = skippingClock()
+    const client = createLeases({ store: near, closeStore: false, clock })
+    const lease = await client.acquire(fresh(), { ttlMs: HOUR_MS, marginMs: 300_000 })
     proxy.hang()
-    await waitUntil('the loss', () => lease.signal.aborted, 10_000)
+    clock.skip(HOUR_MS - 300_000)
+    await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     expect(lease.held).toBe(false)
     proxy.heal()
@@ -149,7 +153,7 @@ describe('one server', () => {
     const store = redisStore(client)
     const leases = createLeases({ store })
     const key = fresh()
-    const lease = await leases.acquire(key, { ttlMs: 20_000, renewEveryMs: 300 })
+    const lease = await leases.acquire(key, { ttlMs: HOUR_MS, renewEveryMs: 300 })
     await server.kill()
     await server.start()
     await waitUntil('the loss', () => lease.signal.aborted)
@@ -167,7 +171,7 @@ describe('one server', () => {
     const client = new Redis({ port: server.port, maxRetriesPerRequest: 0 })
     client.on('error', () => {})
     const leases = createLeases({ store: redisStore(client) })
-    const lease = await leases.acquire('a', { ttlMs: 20_000 })
+    const lease = await leases.acquire('a', { ttlMs: HOUR_MS })
     await server.kill()
     const error = await leases.acquire('b', { waitMs: 300 }).catch((thrown: unknown) => thrown)
     expect(error).toBeInstanceOf(StoreError)

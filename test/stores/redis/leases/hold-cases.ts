@@ -24,13 +24,7 @@ export const holdCases: ServerCase[] = [
       for (let round = 0; round < 5; round++) {
         const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
         leases.push(lease)
-        let before = await stage.inspect('k')
-        await comes('no renewal was sent', async () => {
-          const now = await stage.inspect('k')
-          const renewed = now.remainingMs > before.remainingMs
-          before = now
-          return renewed
-        })
+        await stage.renewal('k', 'no renewal was sent')
         await lease.release()
       }
       await cli(stage.server.port, 'config', 'resetstat')
@@ -62,7 +56,7 @@ export const holdCases: ServerCase[] = [
       await comes(
         'the key stays locked, and is renewed, without a holder',
         async () => !(await stage.inspect('k')).held,
-        5_000,
+        stage.soonMs,
       )
     },
   },
@@ -72,9 +66,9 @@ export const holdCases: ServerCase[] = [
     async run(stage) {
       const proxy = await stage.proxy()
       const client = await stage.client({ port: proxy.port, callTimeoutMs: 1_000 })
-      const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 500 })
+      const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
       proxy.swallowReplies()
-      const { error } = await outcome(lease.release(), 5_000)
+      const { error } = await outcome(lease.release())
       proxy.heal()
       check(error === undefined, `the release failed: ${error}`)
       check(lossOf(lease) === undefined, `it was reported as a loss: ${lossOf(lease)}`)
@@ -83,12 +77,12 @@ export const holdCases: ServerCase[] = [
   },
   ...(['hangs', 'resets', 'loses replies'] as const).map(
     (what): ServerCase => ({
-      title: `a lease of 10 s is kept when the network ${what} for 2 s`,
+      title: `a lease is kept when the network ${what} for 2 s`,
       naive: /the lease was lost by a short outage/,
       async run(stage) {
         const proxy = await stage.proxy()
         const client = await stage.client({ port: proxy.port, callTimeoutMs: 500 })
-        const lease = await client.acquire('k', { ttlMs: 10_000, renewEveryMs: 400 })
+        const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 400 })
         if (what === 'hangs') proxy.hang()
         else if (what === 'loses replies') proxy.swallowReplies()
         else {
@@ -97,13 +91,7 @@ export const holdCases: ServerCase[] = [
         }
         await pass(2_000)
         proxy.heal()
-        let before = (await stage.inspect('k')).remainingMs
-        await comes('the lease was lost by a short outage', async () => {
-          const { remainingMs } = await stage.inspect('k')
-          const renewed = remainingMs > before
-          before = remainingMs
-          return renewed
-        })
+        await stage.renewal('k', 'the lease was lost by a short outage')
         check(lease.held && !lease.signal.aborted, 'the lease was lost by a short outage')
       },
     }),
@@ -123,10 +111,10 @@ export const holdCases: ServerCase[] = [
       const afterMs = Math.round(performance.now() - startedMs)
       check(afterMs > 5_000, `lost by an outage that lasted ${afterMs} ms, before its ttl was over`)
       proxy.heal()
-      const again = await client.acquire('k', { ttlMs: 4_000, renewEveryMs: 500 })
-      await pass(4_500)
+      const again = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
+      await stage.renewal('k', 'the next lease of that key was not renewed')
       check(aborts === 1 && !lease.held, `the loss was reported ${aborts} times`)
-      check(again.held && (await stage.inspect('k')).held, 'the next lease of that key was not renewed')
+      check(again.held, 'the next lease of that key was lost')
       check(again.token > lease.token, 'its token did not rise')
     },
   },
@@ -136,12 +124,11 @@ export const holdCases: ServerCase[] = [
     async run(stage) {
       const late = await (await stage.client()).acquire('k', { ttlMs: 500, renew: false })
       await comes('it never expired', async () => !(await stage.inspect('k')).held)
-      const next = await (await stage.client()).acquire('k', { ttlMs: 30_000, renew: false })
-      await pass(50)
+      const next = await (await stage.client()).acquire('k', { ttlMs: 600_000, renew: false })
       const before = await stage.inspect('k')
       const { error } = await outcome(late.renew())
       const after = await stage.inspect('k')
-      check(after.remainingMs <= before.remainingMs && after.remainingMs > 20_000, 'renewed the lease of the next')
+      check(after.remainingMs <= before.remainingMs && after.remainingMs > 300_000, 'renewed the lease of the next')
       check((error as { code?: string } | undefined)?.code === 'LEASE_LOST', `did not learn of its loss: ${error}`)
       await outcome(late.release())
       check((await stage.inspect('k')).held, 'released the lease of the next')
@@ -164,16 +151,17 @@ export const holdCases: ServerCase[] = [
     },
   },
   {
-    title: 'when the work throws while the server is down, its own error reaches the caller within seconds',
+    title:
+      'when the work throws while the server is down, its own error reaches the caller long before the ttl is over',
     naive: /the caller got another error/,
     async run(stage) {
       const client = await stage.client({ callTimeoutMs: 1_000 })
       const mine = new Error('mine')
-      const held = client.hold('k', { ttlMs: 30_000, waitMs: 30_000 }, async () => {
+      const held = client.hold('k', { ttlMs: 600_000, waitMs: 30_000 }, async () => {
         await stage.server.kill()
         throw mine
       })
-      const { error } = await outcome(held, 5_000)
+      const { error } = await outcome(held)
       check(error === mine, `the caller got another error: ${error}`)
     },
   },

@@ -175,6 +175,7 @@ const quiet = <R extends Redis | Cluster>(redis: R): R => redis.on('error', () =
 
 export const naive: Maker = {
   name: 'a naive client',
+  soonMs: 5_000,
   keyOf: (key) => `lock:${key}`,
   async client({ port, listenPort = port, callTimeoutMs }) {
     const commandTimeout = Math.max(callTimeoutMs ?? 0, TIMEOUT_MS_MIN)

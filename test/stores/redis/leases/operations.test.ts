@@ -1,5 +1,6 @@
 // The operations of Redis lock libraries, by the names in docs/stores/redis.md, on a real server with ioredis and
 // node-redis.
+
 import { describe, expect, it } from 'vitest'
 import {
   type ClientOptions,
@@ -19,20 +20,16 @@ import {
 } from '../../../../src/index.js'
 import { redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, pass, waitUntil } from '../../../servers/redis.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { clientKind } from '../clients.js'
-import { Bench, fresh } from '../harness.js'
+import { Bench, fresh, HOUR_MS } from '../harness.js'
 
-/** A store that records when each operation was sent, and when it was answered. */
+/** A store that records each operation that is sent. */
 function noting(store: LeaseStore) {
-  const calls: { operation: string; key: string | undefined; sentMs: number; answeredMs: number }[] = []
-  const note = async <T>(operation: string, send: () => Promise<T>, key?: string): Promise<T> => {
-    const call = { operation, key, sentMs: performance.now(), answeredMs: Number.NaN }
-    calls.push(call)
-    try {
-      return await send()
-    } finally {
-      call.answeredMs = performance.now()
-    }
+  const calls: { operation: string; key: string | undefined }[] = []
+  const note = <T>(operation: string, send: () => Promise<T>, key?: string): Promise<T> => {
+    calls.push({ operation, key })
+    return send()
   }
   const noted: LeaseStore = {
     ...store,
@@ -63,7 +60,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   }
 
   /** A key that another process holds. */
-  async function taken(ttlMs = 60_000) {
+  async function taken(ttlMs = HOUR_MS) {
     const { leases } = await process()
     return leases.acquire(fresh(), { ttlMs })
   }
@@ -126,12 +123,14 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('an acquire that timed out is repeated, and finds its own lease', async () => {
-    const { leases, proxy, calls } = await process({ callTimeoutMs: 600 })
+    const clock = skippingClock()
+    const { leases, proxy, calls } = await process({ clock })
     const look = await bench.store()
     const key = fresh()
     proxy.swallowReplies()
-    const asked = leases.acquire(key, { ttlMs: 60_000, waitMs: 30_000 })
+    const asked = leases.acquire(key, { ttlMs: HOUR_MS, callTimeoutMs: 60_000, waitMs: HOUR_MS })
     const token = await waitUntil('the grant', async () => (await look.inspect(key))?.token)
+    clock.skip(60_000)
     await waitUntil('the next attempt', () => calls.of('acquire').length > 2)
     proxy.heal()
     const lease = await asked
@@ -174,23 +173,32 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('automatic refresh: at an interval, with a timeout, repeated at once after a timeout; renew: false turns it off', async () => {
-    const { leases, proxy, calls } = await process()
-    const lease = await leases.acquire(fresh(), { ttlMs: 60_000, renewEveryMs: 5_000, callTimeoutMs: 400 })
+    const clock = skippingClock()
+    const { leases, proxy, calls } = await process({ clock })
+    const lease = await leases.acquire(fresh(), { ttlMs: HOUR_MS, renewEveryMs: 600_000, callTimeoutMs: 120_000 })
+    /** Skips, and counts the renewals after a round trip, by which time the timers that were due have fired. */
+    const renewalsAfter = async (ms: number) => {
+      clock.skip(ms)
+      await on('ping')
+      return calls.of('renew').length
+    }
     proxy.swallowReplies()
-    await waitUntil('a renewal that times out, and its repeat', () => calls.of('renew').length >= 2)
+    expect(await renewalsAfter(300_000)).toBe(0)
+    clock.skip(300_000)
+    await waitUntil('a renewal', () => calls.of('renew').length > 0)
+    expect(await renewalsAfter(60_000)).toBe(1)
+    clock.skip(60_000)
+    await waitUntil('its repeat, long before the next interval', () => calls.of('renew').length > 1)
     const leftMs = lease.remainingMs
     proxy.heal()
-    const [firstMs = 0, secondMs = 0] = calls.of('renew').map(({ sentMs }) => sentMs)
-    expect(firstMs - (calls.of('acquire').at(-1)?.sentMs ?? 0)).toBeGreaterThan(2_000)
-    expect(secondMs - firstMs).toBeGreaterThan(300) // the timeout
-    expect(secondMs - firstMs).toBeLessThan(4_000) // not the next interval
     await waitUntil('a renewal that is answered', () => lease.remainingMs > leftMs)
     expect(lease.held).toBe(true)
     await lease.release()
     const before = calls.of('renew').length
-    const manual = await leases.acquire(fresh(), { ttlMs: 1_000, renew: false })
-    await waitUntil('its end', () => !manual.held)
-    expect(calls.of('renew').length).toBe(before)
+    const manual = await leases.acquire(fresh(), { ttlMs: HOUR_MS, renew: false })
+    expect(await renewalsAfter(0.75 * HOUR_MS)).toBe(before)
+    expect(await renewalsAfter(0.25 * HOUR_MS)).toBe(before)
+    expect(manual.held).toBe(false)
   })
 
   it('when a lease is lost, its signal interrupts the work, and the fence refuses its late writes', async () => {

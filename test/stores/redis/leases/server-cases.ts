@@ -52,11 +52,11 @@ export const serverCases: ServerCase[] = [
     async run(stage) {
       const { port } = stage.server
       const client = await stage.client()
-      const lease = await (await stage.client()).acquire('held', { ttlMs: 20_000, renewEveryMs: 8_000 })
+      const lease = await (await stage.client()).acquire('held', { ttlMs: 600_000, renewEveryMs: 8_000 })
       await cli(port, 'replicaof', '127.0.0.1', '1')
       await cli(port, 'config', 'resetstat')
       const startedMs = performance.now()
-      const waiters = Array.from({ length: 30 }, (_, i) => outcome(client.acquire(`k${i}`, { waitMs: 20_000 }), 30_000))
+      const waiters = Array.from({ length: 30 }, (_, i) => outcome(client.acquire(`k${i}`, { waitMs: 40_000 }), 50_000))
       await pass(3_000)
       let asked = 0
       for (const [line] of (await cli(port, 'info', 'commandstats')).matchAll(/cmdstat_(?:set|evalsha|eval):.*/g)) {
@@ -77,7 +77,7 @@ export const serverCases: ServerCase[] = [
     title: 'after FLUSHALL the next holder gets a bigger token, and the old one learns of its loss at the next renewal',
     naive: /the next token is not bigger/,
     async run(stage) {
-      const lease = await (await stage.client()).acquire('k', { ttlMs: 30_000, renewEveryMs: 1_000 })
+      const lease = await (await stage.client()).acquire('k', { ttlMs: 600_000, renewEveryMs: 1_000 })
       await cli(stage.server.port, 'flushall')
       const next = await (await stage.client()).acquire('k', { ttlMs: 30_000 })
       check(next.token > lease.token, `the next token is not bigger: ${next.token} after ${lease.token}`)

@@ -145,19 +145,19 @@ describe('commands', () => {
 
 describe('keys in Redis', () => {
   it('each lease has one key, which Redis deletes when the retention is over', async () => {
-    const store = await bench.store({ retentionMs: 50_000 })
+    const store = await bench.store({ retentionMs: 500_000 })
     const key = fresh('a {b} c')
     await granted(store, fresh(), 'creates the token floor')
     const before = Number(await on('dbsize'))
-    await granted(store, key, 'a', { ttlMs: 10_000, queue: { pollMs: 100 } })
-    expect(Number(await on('pttl', `holdfast:${key}`))).toBeGreaterThan(55_000)
+    await granted(store, key, 'a', { ttlMs: 100_000, queue: { pollMs: 100 } })
+    expect(Number(await on('pttl', `holdfast:${key}`))).toBeGreaterThan(550_000)
     await store.acquire(request(key, 'b', { queue: { pollMs: 100 } }))
     await store.withdraw(key, 'c')
     expect(Number(await on('dbsize')) - before).toBe(1)
     await store.release(grantOf(key, 'a'))
     const left = Number(await on('pttl', `holdfast:${key}`))
-    expect(left).toBeLessThanOrEqual(60_000)
-    expect(left).toBeGreaterThan(40_000)
+    expect(left).toBeLessThanOrEqual(600_000)
+    expect(left).toBeGreaterThan(400_000)
   })
 
   it('a withdrawn claim is refused for a minute, also when the retention is shorter', async () => {
@@ -182,15 +182,15 @@ describe('keys in Redis', () => {
     const key = fresh()
     const [seconds] = (await on('time')).split('\n')
     const ahead = (Number(seconds) + 3_600) * 1_000_000
-    expect(await granted(store, key, 'a', { ttlMs: 1_000, tokenFloor: ahead })).toBe(ahead)
+    expect(await granted(store, key, 'a', { ttlMs: 100_000, tokenFloor: ahead })).toBe(ahead)
     const left = async () => Number(await on('pttl', `ahead:${key}`))
     expect(await left()).toBeGreaterThan(3_600_000)
-    await store.renew([{ key, claim: 'a', ttlMs: 2_000 }])
+    await store.renew([{ key, claim: 'a', ttlMs: 200_000 }])
     expect(await left()).toBeGreaterThan(3_600_000)
     await store.release(grantOf(key, 'a', ahead))
     expect(await left()).toBeGreaterThan(3_600_000)
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
-    expect(await granted(store, key, 'b', { ttlMs: 1_000 })).toBe(ahead + 2) // one is skipped for a local handover
+    expect(await granted(store, key, 'b', { ttlMs: 100_000 })).toBe(ahead + 2) // one is skipped for a local handover
     await store.release(grantOf(key, 'b', ahead + 2))
     expect(await left()).toBeGreaterThan(3_600_000)
   })
