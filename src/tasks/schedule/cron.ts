@@ -24,6 +24,17 @@ export function parseCron(when: string | CronSchedule): ParsedCron {
 
 /** Like `parseCron`, but accepts a pattern that other dialects read differently. */
 export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
+  const parsed = splitCron(when)
+  if (!isTimezone(parsed.timezone))
+    throw new InvalidArgumentError('timezone', parsed.timezone, 'must be a name such as Europe/Berlin or UTC')
+  const problem = syntaxProblem(parsed.pattern)
+  if (problem !== undefined)
+    throw new InvalidArgumentError('cron', typeof when === 'string' ? when : when.cron, problem)
+  return parsed
+}
+
+/** Separates the pattern from the time zone, without the slow checks of either. */
+export function splitCron(when: string | CronSchedule): ParsedCron {
   const given: CronSchedule = typeof when === 'string' ? { cron: when } : when
   checkOptions(given, ['cron', 'timezone'])
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
@@ -31,10 +42,6 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const { timezone = prefixed ?? 'UTC' } = given
   if (prefixed !== undefined && prefixed !== timezone)
     throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
-  if (!isTimezone(timezone))
-    throw new InvalidArgumentError('timezone', timezone, 'must be a name such as Europe/Berlin or UTC')
-  const problem = syntaxProblem(pattern.trim())
-  if (problem !== undefined) throw new InvalidArgumentError('cron', given.cron, problem)
   return { pattern: pattern.trim(), timezone }
 }
 
@@ -66,7 +73,7 @@ export interface CronObject extends Partial<Timetable> {
 
 /** Lists the reasons why a valid schedule may not run as intended. */
 export function problemsOf(when: Schedule): string[] {
-  const timezone = isCron(when) ? parseCronSyntax(when).timezone : (Object(when) as CronObject).options?.timezone
+  const timezone = isCron(when) ? splitCron(when).timezone : (Object(when) as CronObject).options?.timezone
   const problem = timezoneProblem(timezone)
   return [...problemsOfCronObject(when), ...(problem === undefined ? [] : [problem])]
 }
@@ -103,6 +110,15 @@ function problemsOfCronObject(when: Schedule): string[] {
   ].filter((problem) => typeof problem === 'string')
 }
 
-/** Croner reuses one `Intl.DateTimeFormat` for each zone, which is slow to create. It takes '' for the local zone. */
-const isTimezone = (timezone: string): boolean =>
-  typeof timezone === 'string' && timezone !== '' && Cron.validate('@daily', { timezone }).valid
+/** An `Intl.DateTimeFormat` is slow to create, so each name is checked once. */
+const knownZones = new Set<string>()
+
+function isTimezone(timeZone: string): boolean {
+  if (typeof timeZone !== 'string') return false
+  try {
+    if (!knownZones.has(timeZone) && new Intl.DateTimeFormat('en', { timeZone })) knownZones.add(timeZone)
+    return true
+  } catch {
+    return false
+  }
+}

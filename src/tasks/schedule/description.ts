@@ -1,6 +1,6 @@
 // Describes a schedule for its stored record, so that the page and the command can show it.
 import { shortened } from '../health/stored-text.js'
-import { type CronObject, isCron, type ParsedCron, parseCronSyntax } from './cron.js'
+import { type CronObject, isCron, type ParsedCron, splitCron } from './cron.js'
 import type { Progress } from './progress.js'
 import type { Schedule } from './times.js'
 
@@ -15,7 +15,7 @@ export function descriptionOf(when: Schedule): Description {
     const [unit, ms] = Object.entries(UNITS).find(([, unitMs]) => when % unitMs === 0) ?? ['ms', 1]
     return { pattern: `every ${when / ms} ${unit}` }
   }
-  const cron: CronObject & Partial<ParsedCron> = isCron(when) ? parseCronSyntax(when) : when
+  const cron: CronObject & Partial<ParsedCron> = isCron(when) ? splitCron(when) : when
   const { pattern = cron.getPattern?.(), timezone = cron.options?.timezone } = cron
   return {
     ...(typeof pattern === 'string' && { pattern: shortened(pattern, TEXT_BYTES_MAX) }),
