@@ -1,0 +1,61 @@
+// Three processes have the same cron schedules: their cost at rest, and how late the runs start if all are due together.
+import { setTimeout } from 'node:timers/promises'
+import { postgresStore } from 'holdfast/postgres'
+import { bundled } from '../../test/bundled.js'
+import { Remote } from '../../test/cache/remote.js'
+import type { Defer, Sample, Samples } from '../harness/benchmark.js'
+import { percentile, sum } from '../harness/statistics.js'
+import { emptyPostgres, postgresServer } from '../measure/postgres.js'
+import type { Scheduler } from '../workers/scheduler.js'
+
+const TENANTS = 10_000
+const PROCESSES = 3
+/** For the processes to add the schedules, and to store the record of each. */
+const SETUP_MS = 55_000
+/** The measurement of the heap must be over before the runs are due. */
+const HEAP_MS = 3_000
+const LATE_MS_MAX = 90_000
+/** A process that was refused a job's lease checks again within this time, and could then start a second run. */
+const RECHECK_MS = 6_000
+
+async function run(seconds: number, defer: Defer): Promise<Sample> {
+  const pool = await emptyPostgres(defer)
+  await postgresStore(pool).install()
+  const program = await bundled(new URL('../workers/scheduler.ts', import.meta.url))
+  const { url } = await postgresServer()
+  const workers = Array.from({ length: PROCESSES }, () => new Remote<Scheduler>(program, [url]))
+  for (const worker of workers) defer(() => worker.kill())
+  const each = (name: 'heapBytes' | 'queries' | 'runCount') => Promise.all(workers.map((worker) => worker.call(name)))
+
+  const idleFromMs = Date.now() + SETUP_MS
+  const dueMs = idleFromMs + 1_000 * seconds + HEAP_MS
+  await Promise.all(workers.map((worker) => worker.call('add', TENANTS, dueMs)))
+  await setTimeout(idleFromMs - Date.now())
+  const { rowCount } = await pool.query("select from holdfast_lease where key like '%#last'")
+  if (rowCount !== TENANTS) throw new Error(`only ${rowCount} schedules were stored after ${SETUP_MS} ms`)
+  const before = sum(await each('queries'))
+  await setTimeout(1_000 * seconds)
+  const idleQueries = sum(await each('queries')) - before
+  const heaps = await each('heapBytes')
+
+  while (sum(await each('runCount')) < TENANTS && Date.now() < dueMs + LATE_MS_MAX) await setTimeout(1_000)
+  await setTimeout(RECHECK_MS)
+  const runs = (await Promise.all(workers.map((worker) => worker.call('runs')))).flat()
+  const served = new Set(runs.map(([tenant]) => tenant)).size
+  const lateSeconds = runs.map(([, lateMs]) => lateMs / 1_000)
+  return {
+    'heap of a process, MB': Math.max(...heaps) / 1e6,
+    'idle queries/s': idleQueries / seconds,
+    'median delay, s': percentile(lateSeconds, 0.5),
+    'longest delay, s': Math.max(...lateSeconds),
+    missed: TENANTS - served,
+    repeated: runs.length - served,
+  }
+}
+
+export default {
+  title: 'Three processes with the same cron schedules, all due in the same second',
+  seconds: 25, // At rest, each process reads each schedule's pause once in this time.
+  isSingle: true,
+  subjects: [{ name: `Postgres, ${TENANTS.toLocaleString('en-US')}`, run }],
+} satisfies Samples
