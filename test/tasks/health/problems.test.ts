@@ -105,6 +105,10 @@ describe('a schedule', () => {
     await world.advance(2 * MINUTE)
     await world.act('runNow')
     await world.advance(1.1 * HOUR)
+    expect(await world.task('schedule')).toMatchObject({
+      requestedMs: expect.any(Number),
+      runs: [{ outcome: 'running' }],
+    })
     expect(await world.problems()).toEqual([])
     await close(node)
     expect(await world.problems()).toEqual([])
