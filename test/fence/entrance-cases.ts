@@ -41,6 +41,10 @@ export interface Engine {
   readonly limits: readonly (readonly [sql: string, message: RegExp])[]
   /** A query for the limit of lock waits. */
   readonly limit: string
+  /** Set if a check that begins during the holder's first commit can lock exclusively. Awaits so many lock waits. */
+  untilWaiting?(count: number): Promise<unknown>
+  /** Whether `admit` outside a transaction may raise the token before it rejects. */
+  readonly raisesOutside?: boolean
   /** Set if only the server ends a frozen `fence.transaction`. Returns a statement that shortens its idle limit. */
   serverIdleLimit?(ms: number): string
 }
@@ -146,7 +150,7 @@ export function entranceCases(
       // The first to get in raises the token and commits. The other three then meet.
       const meet = async () => {
         if (++open === 4) all.send()
-        if (open > 1) await all
+        await (open > 1 ? all : isAdmit && engine.untilWaiting?.(3))
       }
       await Promise.all([1, 2, 3, 4].map(() => fenced(1, meet)))
       await fenced(1, () => fenced(1))
@@ -186,16 +190,17 @@ export function entranceCases(
     ])
   }
 
-  it('admit rejects an object that opens a transaction for each statement, and raises no token', async () => {
+  it('admit rejects an object that opens a transaction for each statement', async () => {
     const client = driver()
     const { fence, fenced, grant } = scene(engine, client)
     const query = (...values: unknown[]) =>
       client.transaction((tx) => (tx as { query(...values: unknown[]): Promise<unknown> }).query(...values))
-    for (const n of [2, 3]) {
+    // A new resource, a new token, and a stale token.
+    for (const n of [3, 4, 1]) {
       const error = await fence.admit({ query } as never, grant(n)).catch((reason: unknown) => reason)
       expect(error).toBeInstanceOf(InvalidArgumentError)
       expect((error as Error).message).toContain('pass a tx of the unwrapped client')
-      await fenced(1)
+      if (!engine.raisesOutside) await fenced(2)
     }
   })
 

@@ -39,13 +39,15 @@ export interface Guarded extends Executor {
    * its client, but postgres.js gives its name to the server.
    */
   readonly isSafe: string
+  /** Whether the server's last response showed an open transaction. Only pg 8.21 and later can tell. */
+  isOpen?(): boolean
 }
 
 const listenedClients = new WeakSet<object>()
 
 /**
- * Returns an executor for `tx`, and guards `tx` against the loss of its connection. The caller must compare the
- * `TRANSACTION_ID` of two statements, because `tx` may be outside a transaction.
+ * Returns an executor for `tx`, and guards `tx` against the loss of its connection. `tx` may be outside a
+ * transaction, so the caller must ask `isOpen`, or compare the `TRANSACTION_ID` of two statements.
  */
 export async function guard(tx: unknown): Promise<Guarded> {
   const orm = ormOfTransaction(tx)
@@ -61,7 +63,8 @@ export async function guard(tx: unknown): Promise<Guarded> {
     listenedClients.add(client)
     client.on('error', () => {})
   }
-  return { ...executor, isSafe: "current_setting('application_name') <> 'postgres.js'" }
+  const isOpen = () => client.getTransactionStatus?.() === 'T'
+  return { ...executor, isOpen, isSafe: "current_setting('application_name') <> 'postgres.js'" }
 }
 
 /** Like `guard`, but rejects with InvalidArgumentError unless the statements of `tx` share one transaction. */

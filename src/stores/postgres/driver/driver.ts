@@ -62,7 +62,7 @@ export class PostgresDriver implements Driver {
 
   /** Runs `use` in a new transaction, and commits if it resolves. Errors of the client library pass through. */
   transaction<T>(use: (tx: PostgresTransaction) => Promise<T>, signal?: AbortSignal): Promise<T> {
-    return inTransaction(this.#client, use, signal)
+    return inTransaction(this.#client, { signal }, use)
   }
 
   /**

@@ -2,13 +2,15 @@
 // Otherwise a frozen process would keep its locks.
 import { StoreError } from '../../../core/errors.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
-import type { PostgresTransaction } from './application.js'
+import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
 import { connected, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
 import { guarded, isStatement, pendingIfAborted } from './postgres-js-guard.js'
 
 const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
+/** The same as an SQL expression. Sending `begin; set local …` as one string would break savepoints in Pgpool-II. */
+export const SET_IDLE_LIMIT = "set_config('idle_in_transaction_session_timeout', '30s', true)"
 
 /** The argument of the callback of `fence.transaction`: a client of pg, or the `tx` of postgres.js. */
 export type PostgresTransactionOf<Client> = Client extends {
@@ -26,13 +28,21 @@ export type PostgresTransactionOf<Client> = Client extends {
  * Runs `use` in a new transaction, and commits if `use` resolves. A caller may stop waiting for work that is still
  * running inside `use`, for example after a timeout. The caller must then abort `signal` and make `use` reject. The
  * abandoned work cannot send further statements after that.
+ *
+ * With `setsLimit`, the first statement of `use` must evaluate `SET_IDLE_LIMIT`, which saves a round trip.
  */
 export function inTransaction<T>(
   client: PostgresClient,
+  { signal, setsLimit }: { readonly signal?: AbortSignal | undefined; readonly setsLimit?: boolean },
   use: (tx: PostgresTransaction) => Promise<T>,
-  signal?: AbortSignal,
 ): Promise<T> {
-  return typeof client === 'function' ? withPostgresJs(client, use) : withPg(client, use, signal)
+  const limited = setsLimit
+    ? use
+    : (tx: PostgresTransaction) =>
+        executorOf(tx)
+          .query(IDLE_LIMIT)
+          .then(() => use(tx))
+  return typeof client === 'function' ? withPostgresJs(client, limited) : withPg(client, limited, signal)
 }
 
 /**
@@ -43,22 +53,23 @@ export function inTransaction<T>(
  */
 async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
   const ended = new AbortController()
-  const returned = new AbortController()
+  // The first reason wins. With `AbortSignal.any`, Node 24 can report the reason of the later signal.
+  const refusing = new AbortController()
   let working: Promise<T> | undefined
   try {
     await sql.begin('', (tx) => {
-      working = Promise.resolve(tx.unsafe(IDLE_LIMIT))
-        .then(async () => {
-          const result = await use(guarded(tx, AbortSignal.any([ended.signal, returned.signal])))
+      working = use(guarded(tx, refusing.signal))
+        .then(async (result) => {
           // postgres.js sends a statement only when the statement is awaited. With a plain `sql.begin`, a callback may
           // return an array of statements, and postgres.js awaits them. `use` may return such an array too.
           if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
           return result
         })
-        .finally(() => returned.abort(transactionEnded()))
+        .finally(() => refusing.abort(transactionEnded()))
       return pendingIfAborted(working, ended.signal).then(() => [])
     })
   } catch (error) {
+    refusing.abort(error)
     ended.abort(error)
     await working?.catch(() => {})
     throw error
@@ -79,7 +90,6 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
   signal?.addEventListener('abort', destroy)
   try {
     await connection.query('begin')
-    await connection.query(IDLE_LIMIT)
     const result = await use(connection as PostgresTransaction)
     const { command } = (await connection.query('commit')) as { command?: string }
     if (command === 'ROLLBACK') {

@@ -4,19 +4,21 @@ import type { FenceLock } from '../../../fence/transactions.js'
 import type { Blocker, FenceWaits, SlicedLock } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import type { Cells } from '../../shared/sql/driver.js'
-import { type Guarded, warnIfUnsafe } from '../driver/application.js'
-import { endSql, type FenceSql, fenceSql, READ_ENDED } from './sql.js'
+import { type Guarded, TRANSACTION_ID, warnIfUnsafe } from '../driver/application.js'
+import { endSql, type FenceSql, fenceSql, READ_ENDED, READ_ID } from './sql.js'
 
 export interface Check {
   readonly grant: Grant
   readonly resource: string
   /** Whether the lock is shared if the fence already has this token. */
   readonly isConcurrent: boolean
+  /** Whether `fence.transaction` has opened the transaction. The check then sets its idle limit. */
+  readonly isOwn: boolean
 }
 
 export interface Checked {
-  /** The rows for `verify`. There are none if the statements did not run in one transaction. */
-  readonly rows: readonly Cells[]
+  /** The rows for `verify`, unless the first step has admitted the grant. Empty outside a transaction. */
+  readonly rows: readonly Cells[] | undefined
   readonly lock: FenceLock
   /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
   readonly missesCommits: boolean
@@ -29,6 +31,8 @@ interface Attempt {
   readonly isSafe: unknown
   /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
   readonly isHandover: boolean
+  /** Whether this statement or the first step, which may have taken the snapshot, did not get the locks. */
+  readonly wasBlocked: boolean
   readonly limits: { readonly lockMs: number; readonly statementMs: number }
 }
 
@@ -46,6 +50,14 @@ export class FenceChecks {
   run(tx: Guarded, check: Check): Promise<Checked> {
     const { grant, resource } = check
     return this.#waits.watch(resource, async (acquire) => {
+      const asked = [resource, grant.token, grant.claim]
+      const wasOpen = tx.isOpen?.()
+      const firstStep = this.sql.uncontended(tx.isSafe, check, wasOpen ? "''" : TRANSACTION_ID)
+      const [raised] = (await tx.query(firstStep, asked)).rows
+      if (raised !== undefined) {
+        const isOpen = wasOpen ? tx.isOpen?.() : raised[0] === (await tx.query(READ_ID)).rows[0]?.[0]
+        return { rows: isOpen ? undefined : [], lock: 'exclusive', missesCommits: false }
+      }
       const first = await this.#attempt(tx, check)
       const { transaction } = first
       let last = first
@@ -59,20 +71,21 @@ export class FenceChecks {
         this.#turns.set(transaction, turn)
         await turn.finally(() => this.#turns.get(transaction) === turn && this.#turns.delete(transaction))
       }
-      const values = [resource, grant.token, grant.claim, transaction]
+      const values = [...asked, transaction]
       const shared = last.lock === 'shared' ? (await tx.query(this.sql.shared, values)).rows : []
       const rows = shared.length > 0 ? shared : (await tx.query(this.sql.raise, values)).rows
       if (rows.length > 0) warnIfUnsafe(first.isSafe)
-      return { rows, lock: last.lock, missesCommits: first.isHandover && first.state !== 'locked' }
+      return { rows, lock: last.lock, missesCommits: first.isHandover && first.wasBlocked }
     })
   }
 
   async #attempt(tx: Guarded, { grant, resource, isConcurrent }: Check): Promise<Attempt> {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
     const row = (await tx.query(this.sql.attempt(tx.isSafe), values)).rows[0] ?? []
-    const [transaction, state, lock, isSafe, lockMs, statementMs] = row
+    const [transaction, state, lock, isSafe, lockMs, statementMs, firstStepFailed] = row
+    const [wasBlocked, isHandover] = [firstStepFailed === 'true' || state !== 'locked', row.at(-1) === 'true']
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
-    return { transaction, state, lock, isSafe, isHandover: row.at(-1) === 'true', limits } as Attempt
+    return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as Attempt
   }
 
   #lockOf(tx: Guarded, check: Check, { limits }: Attempt, isDone: () => Promise<boolean>): SlicedLock<Backend> {

@@ -32,7 +32,7 @@ import { classify, codeOf } from '../driver/failure.js'
 import { denyApiRolesSql } from '../driver/http-api.js'
 import { identifier, literal, NOW, namesOf, type PostgresNames } from '../driver/names.js'
 import { activity } from '../driver/restore.js'
-import type { PostgresTransactionOf } from '../driver/transaction.js'
+import { inTransaction, type PostgresTransactionOf } from '../driver/transaction.js'
 import { type Checked, FenceChecks } from './check.js'
 import { FAIL_AS_OUTDATED } from './sql.js'
 
@@ -89,7 +89,7 @@ export interface PostgresFence {
   /**
    * Opens a transaction, checks the grant against the fence, runs `work`, and commits. Rolls back and rejects with
    * StaleTokenError when a later holder has written. If `work` fails, rolls back and rejects with that error. Creates
-   * the fence's table if it is missing. `grant` may be a list of grants.
+   * the fence's table if it is missing. `grant` may be a list of grants. `tx` rejects statements after `work`.
    *
    * A holder's first transaction can block that holder's other transactions until it ends. After that, the holder's
    * transactions run concurrently. The server aborts a transaction that is idle for 30 seconds.
@@ -106,6 +106,8 @@ export interface PostgresFence {
    *
    * Other checks of the same resource wait until `tx` ends, unless the fence is `concurrent`. If `tx` is idle for 30
    * seconds while a newer holder waits, that holder terminates the connection of `tx`.
+   *
+   * Await one statement at a time in `tx`. A statement that runs after a rollback can commit without the fence.
    */
   admit(tx: PostgresTransaction | OrmObject, grant: Grant | readonly Grant[], options?: AdmitOptions): Promise<void>
   /** The same check as a statement. Run it in the transaction of the writes, and pass its rows to `verify`. */
@@ -221,14 +223,15 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
   }, new WeakMap())
 
   /** Checks the grants in order, and returns the kind of lock that each took. */
-  async function check(tx: unknown, grants: readonly Grant[], isConcurrent: boolean, options?: AdmitOptions) {
-    const list = grants.map((grant) => ({ grant, resource: resourceOf(grant, options), isConcurrent }))
+  async function check(tx: unknown, grants: readonly Grant[], isOwn: boolean, options?: AdmitOptions) {
+    const isConcurrent = isOwn || concurrent
+    const list = grants.map((grant) => ({ grant, resource: resourceOf(grant, options), isConcurrent, isOwn }))
     const guarded = await guard(tx)
     const results: Checked[] = []
     for (const one of list) {
       const checked = await checks.run(guarded, one)
-      if (checked.rows.length === 0) throw outsideTransaction(tx)
-      verify(checked.rows)
+      if (checked.rows?.length === 0) throw outsideTransaction(tx)
+      if (checked.rows !== undefined) verify(checked.rows)
       results.push(checked)
     }
     return results
@@ -256,7 +259,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const result = await transactions.run(
         {
           transact: (grants, use) =>
-            driver.transaction(async (tx) => {
+            inTransaction(client, { setsLimit: true }, async (tx) => {
               const locks = (await check(tx, grants, true)).map(({ lock }) => lock)
               return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
@@ -276,7 +279,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     },
 
     async admit(tx, grant, admit) {
-      const results = await check(tx, inKeyOrder(grant, admit), concurrent, admit).catch(advise(noFence))
+      const results = await check(tx, inKeyOrder(grant, admit), false, admit).catch(advise(noFence))
       // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
       if (results.some(({ missesCommits }) => missesCommits)) await executorOf(tx).query(FAIL_AS_OUTDATED)
     },

@@ -8,6 +8,7 @@
 // - Two marks, with the halves of the transaction's token. They allow a later holder to end the transaction.
 import { TRANSACTION_ID } from '../driver/application.js'
 import { literal } from '../driver/names.js'
+import { SET_IDLE_LIMIT } from '../driver/transaction.js'
 
 /** The server's lock table is small. So a transaction's further resources get only the row lock. */
 const ADVISORY_RESOURCES_MAX = 64
@@ -15,8 +16,15 @@ const ADVISORY_RESOURCES_MAX = 64
 const HALF = 2 ** 31 - 1
 
 /** The ids of the resources whose advisory lock this transaction has. */
-const HELD = "string_to_array(coalesce(current_setting('holdfast.fences', true), ''), ' ')"
-const hold = (id: string) => `set_config('holdfast.fences', array_to_string(${HELD} || ${id}::text, ' '), true)`
+const HELD_TEXT = "current_setting('holdfast.fences', true)"
+const HELD = `string_to_array(coalesce(${HELD_TEXT}, ''), ' ')`
+/** `HOLD` and `MARK` read the resource's `id`. `MARK` also reads the token in the second parameter. */
+const HOLD = `set_config('holdfast.fences', concat_ws(' ', nullif(${HELD_TEXT}, ''), id), true)`
+const MARK = `pg_try_advisory_xact_lock_shared(((id >> 32) & ${HALF})::int, ($2::bigint >> 31)::int)
+    and pg_try_advisory_xact_lock_shared((id & ${HALF})::int, ($2::bigint & ${HALF})::int)`
+
+const CAN_WAIT = "has_language_privilege('plpgsql', 'usage')"
+const IS_READ_COMMITTED = "current_setting('transaction_isolation') = 'read committed'"
 
 /** Tests a gate without keeping a lock. A lock of the transaction could not be released again. */
 const isOpen = (gate: string) =>
@@ -38,8 +46,16 @@ export interface FenceSql {
   /** Like `raise`, but writes nothing. It returns no row if the stored token is missing or lower than the grant's. */
   readonly shared: string
   /**
+   * Parameters: resource, token, claim. The check's first step, which the server plans much faster than `attempt`. It
+   * takes the exclusive locks if the check needs them and they are free. At READ COMMITTED, it then raises the token,
+   * and returns the expression `result` if the grant is admitted. It can wait only for a new, uncommitted row whose
+   * transaction has no advisory lock.
+   */
+  uncontended(isSafe: string, how: { isConcurrent: boolean; isOwn: boolean }, result: string): string
+  /**
    * Parameters: resource, token, and `shared` or `exclusive`. Takes the locks that are free, and never waits. It
-   * leaves its parameters in a setting for `wait`.
+   * leaves its parameters in a setting for `wait`. With `shared`, it leaves the exclusive lock to `wait`, which can
+   * release that lock again if the holder's first transaction has just committed.
    */
   attempt(isSafe: string): string
   /**
@@ -71,12 +87,26 @@ from admitted f, asked`
     shared: `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
 from ${table} where resource = $1 and token >= $2::bigint and ${IS_SAME} for share`,
 
+    // Only `case` fixes the order of evaluation. Its `else` is for a new resource. `offset 0` computes the id once.
+    uncontended: (isSafe, { isConcurrent, isOwn }, result) => `insert into ${table} as f (resource, token, claim)
+select $1::text, $2::bigint, $3::text from (select ${ID} as id${isOwn ? `, ${SET_IDLE_LIMIT}` : ''} offset 0) asked
+where case when cardinality(${HELD}) >= ${ADVISORY_RESOURCES_MAX} or strpos(${HELD_TEXT}, id::text) > 0 then false
+  when case (select ${isConcurrent ? 'token >= $2' : 'false'} from ${table} where resource = $1)
+    when true then false
+    when false then case when pg_try_advisory_xact_lock(id)
+      then exists (select from ${table} where resource = $1 for no key update skip locked) end
+    else pg_try_advisory_xact_lock(id) end
+  then case when ${HOLD} is not null then case when ${IS_READ_COMMITTED} and ${isSafe} then ${MARK} end end end
+on conflict (resource) do update set token = $2, claim = $3 where f.token < $2 or f.token = $2 and f.claim = $3
+returning ${result} as result`,
+
     attempt: (isSafe) => `with asked as materialized (
   select ${ID} as id, $2::bigint as token, ${isSafe} as is_safe,
     $3::text = 'shared' and exists (select from ${table} where resource = $1::text and token >= $2::bigint) as is_shared,
     ${ID}::text = any(${HELD}) as is_held, cardinality(${HELD}) < ${ADVISORY_RESOURCES_MAX} as has_room
 ), tried as materialized (
   select *, case when not (is_held or has_room) then true
+    when not (is_shared or is_held) and $3::text = 'shared' and ${CAN_WAIT} then false
     when not is_shared then pg_try_advisory_xact_lock(id)
     when is_held or ${isOpen('id # token')} then pg_try_advisory_xact_lock_shared(id)
     else false end as is_taken
@@ -86,17 +116,15 @@ select ${TRANSACTION_ID} as id,
   case when not is_taken then 'blocked'
     when case when is_shared then exists (select from ${table} where resource = $1::text for share skip locked)
       else exists (select from ${table} where resource = $1::text for no key update skip locked) end then 'locked'
-    when has_language_privilege('plpgsql', 'usage') then 'row' else 'locked' end as state,
-  case when is_shared then 'shared'
-    when current_setting('transaction_isolation') = 'read committed' then 'exclusive' else 'outdated' end as kind,
+    when ${CAN_WAIT} then 'row' else 'locked' end as state,
+  case when is_shared then 'shared' when ${IS_READ_COMMITTED} then 'exclusive' else 'outdated' end as kind,
   is_safe::text as is_safe, ${msOf('lock_timeout')} as lock_ms, ${msOf('statement_timeout')} as statement_ms,
-  case when is_safe and (is_held or has_room) then
-    pg_try_advisory_xact_lock_shared(((id >> 32) & ${HALF})::int, (token >> 31)::int)::text
-    || pg_try_advisory_xact_lock_shared((id & ${HALF})::int, (token & ${HALF})::int)::text end as marks,
-  case when is_taken and has_room and not is_held then length(${hold('id')}) end as held,
+  (has_room and not is_held)::text as first_step_failed,
+  case when is_safe and (is_held or has_room) then ${MARK} end::text as marks,
+  case when is_taken and has_room and not is_held then length(${HOLD}) end as held,
   length(set_config('holdfast.request',
     array[$1::text, token::text, $3::text, case when is_held or has_room then id::text end]::text, true)) as request,
-  case when current_setting('transaction_isolation') = 'read committed' then false
+  case when ${IS_READ_COMMITTED} then false
     else exists (select from ${table} f where f.resource = $1::text and f.token < tried.token) end::text as is_handover
 from tried`,
 
@@ -127,7 +155,7 @@ begin
       insert into ${table} (resource, token, claim) values (asked[1], 0, '') on conflict do nothing;
       perform from ${table} f where f.resource = asked[1] for no key update;
     end if;
-    if not id::text = any(${HELD}) then perform ${hold('id')}; end if;
+    if not id::text = any(${HELD}) then perform ${HOLD}; end if;
     perform set_config('lock_timeout', own_limit, true);
   exception
     when sqlstate 'HF002' then null;
@@ -179,6 +207,7 @@ exception when insufficient_privilege then
   perform set_config('holdfast.ended', 'denied', true);
 end`)
 
+export const READ_ID = `select ${TRANSACTION_ID} as id`
 export const READ_ENDED = "select current_setting('holdfast.ended') as outcome"
 
 /** Fails as Postgres does when a snapshot is too old for a write, so that the application's retry applies. */

@@ -4,7 +4,7 @@ import postgres from 'postgres'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { pass, waitUntil } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/postgres.js'
 import { expire, lenientClock } from '../../shared/sql/timing.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
 
@@ -127,7 +127,7 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
     await end()
   })
 
-  it('rejects outside a transaction, on a pool, and for an invalid grant, and changes nothing', async () => {
+  it('rejects outside a transaction, on a pool, and for an invalid grant, which changes nothing', async () => {
     const key = fresh()
     const pool = bench.pool()
     const sql = postgres(bench.server.url, { max: 1, onnotice: () => {} })
@@ -135,7 +135,7 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
     const outside =
       way === 'postgres.js' ? [sql] : way === 'pg' ? [pool, session] : [queryOnly(pool), queryOnly(session)]
     for (const db of outside) {
-      await expect(fence.admit(db as never, grantOf(key, 'a', 5))).rejects.toThrow(InvalidArgumentError)
+      await expect(fence.admit(db as never, grantOf(fresh(), 'a', 5))).rejects.toThrow(InvalidArgumentError)
       await expect(fence.whileHeld(db as never, grantOf(key, 'a', 5))).rejects.toThrow(/transaction/)
     }
     for (const invalid of [undefined, {}, 'x', () => {}]) {
@@ -305,7 +305,7 @@ describe('whileHeld', () => {
     void next.then(() => {
       done = true
     })
-    await pass(500)
+    await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
     expect(done).toBe(false)
     await pool.query("insert into register values ('tied', 'written in time')")
     const { rows } = await pool.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
@@ -410,12 +410,12 @@ describe('whileHeld', () => {
   it('negative control: a SELECT of the lease in the transaction does not keep others out', async () => {
     const store = bench.store()
     const key = fresh()
-    const token = await granted(store, key, 'a', { ttlMs: 300 })
+    const token = await granted(store, key, 'a')
     const pool = await bench.session()
     await pool.query('begin')
     const { rows } = await pool.query('select from holdfast_lease where key = $1 and token = $2', [key, token])
     expect(rows).toHaveLength(1)
-    await pass(600)
+    await expire(store, key, 'a')
     expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'granted' })
     await pool.query('commit') // after another has been granted the lease
   })

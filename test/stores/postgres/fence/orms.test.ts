@@ -90,6 +90,12 @@ describe('every entrance', () => {
     },
     has,
     driver,
+    raisesOutside: true,
+    untilWaiting: (count) =>
+      waitUntil(
+        'lock waits',
+        async () => (await bench.server.sql('select from pg_locks where not granted')).length >= count,
+      ),
     async admitAsBefore(tx, grant) {
       const fence = postgresFence()
       const { sql, params } = fence.statement(grant)

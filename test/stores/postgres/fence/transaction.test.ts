@@ -40,8 +40,12 @@ describe.each(['read committed', 'repeatable read'])('with pg, at %s', (isolatio
   it('the server would end it after 30 s without a statement, and the setting ends with it', async () => {
     const pool = bench.pool({ max: 1 })
     const setting = 'show idle_in_transaction_session_timeout'
-    const within = await fence.transaction(pool, grantOf(fresh(), 'a'), (tx) => tx.query(setting))
-    expect(within.rows).toEqual([{ idle_in_transaction_session_timeout: '30s' }])
+    const key = fresh()
+    // A new key, a repeated token, and a new token.
+    for (const token of [1, 1, 2]) {
+      const within = await fence.transaction(pool, grantOf(key, 'a', token), (tx) => tx.query(setting))
+      expect(within.rows).toEqual([{ idle_in_transaction_session_timeout: '30s' }])
+    }
     expect((await pool.query(setting)).rows).toEqual([{ idle_in_transaction_session_timeout: '0' }])
   })
 })
@@ -62,6 +66,13 @@ describe('with postgres.js', () => {
     }
   })
   transactionCases(() => way)
+
+  it('the server would end it after 30 s without a statement', async () => {
+    const setting = await way.transaction(grantOf(fresh(), 'a'), (query) =>
+      query('show idle_in_transaction_session_timeout'),
+    )
+    expect(setting).toEqual([{ idle_in_transaction_session_timeout: '30s' }])
+  })
 
   type Tx = postgres.TransactionSql
   const insert = (tx: Tx, name: string) => tx`insert into register values (${name}, 'written') returning name`

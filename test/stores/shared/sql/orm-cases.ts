@@ -105,7 +105,9 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
     it(`a transaction of ${name} that has ended admits nothing`, async () => {
       const { ended } = await orm.transaction(async (tx) => ({ ended: tx }))
       await reasonOf(() => fence.admit(ended, grant('f', 'second', 2)))
-      await writeUnder(grant('f', 'first', 1), 'after the end')
+      // Outside a transaction, the check on Postgres may raise the token before it rejects.
+      const mayRaise = subject.place().engine === 'postgres'
+      await writeUnder(mayRaise ? grant('f', 'second', 2) : grant('f', 'first', 1), 'after the end')
     })
 
     it(`without the fence's table, the error names fence.install and ${name} commits nothing`, async () => {
