@@ -197,7 +197,7 @@ export class Session {
       await this.#tx.query(`KILL IF(UNIX_TIMESTAMP() <= ${Number(now) + 1}, ${id}, 0)`)
       return 'ended'
     } catch (error) {
-      return orElse(errnoOf(error) === NO_SUCH_THREAD ? 'changed' : 'denied')(error)
+      return errnoOf(error) === NO_SUCH_THREAD ? 'changed' : orElse('denied' as const)(error)
     }
   }
 }
