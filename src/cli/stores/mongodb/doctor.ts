@@ -91,7 +91,7 @@ async function collectionFinding(db: Db, role: string, name: string, indexed: st
       validator !== undefined && warning("a validator can reject Holdfast's documents: remove it with collMod"),
       !indexes.some(({ key }) => Object.keys(key)[0] === indexed) &&
         note(
-          `pruning scans it until Holdfast restores the index: db.getCollection("${name}").createIndex({ ${indexed}: 1 })`,
+          `pruning scans it, because its index is missing: db.getCollection("${name}").createIndex({ ${indexed}: 1 })`,
         ),
     )
   } catch (error) {

@@ -6,7 +6,7 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { StaleTokenError } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
-import { pass, waitUntil } from '../../../servers/waiting.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { failCommand, fresh, grantOf, type Harness, named } from '../harness.js'
 
 export function fenceCases(h: Harness): void {
@@ -77,7 +77,6 @@ export function fenceCases(h: Harness): void {
         let next: Promise<unknown> | undefined
         const own = old.transaction(grantOf(key, 1), async () => {
           entered()
-          await pass(10)
           await new Promise<void>((resolve) => {
             next = chain(resolve)
           })
