@@ -1,8 +1,11 @@
 // A replica is promoted while the old primary still runs. For a while, processes write to both servers.
+// The primary of MongoDB steps down first, so there every guarantee holds throughout.
+import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { cli, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
-import { everyday, type Stage } from './stage.js'
+import { everyday, ON_REPLICA_SET, type Stage } from './stage.js'
+import { storesOf } from './stores.js'
 
 async function startReplica({ scene, servers }: Stage) {
   if (scene.store === 'postgres') {
@@ -14,7 +17,7 @@ async function startReplica({ scene, servers }: Stage) {
   return { replica, url: undefined, promote: () => cli(replica.port, 'replicaof', 'no', 'one') }
 }
 
-everyday('planned-failover', 'work goes on at the new primary', ['postgres', 'redis'], async (stage) => {
+everyday('planned-failover', 'work goes on at the new primary', storesOf(['postgres', 'redis'], []), async (stage) => {
   const [early, late] = await stage.startTwo()
   const { replica, url, promote } = await startReplica(stage)
   await stage.adopt(replica, url)
@@ -24,4 +27,15 @@ everyday('planned-failover', 'work goes on at the new primary', ['postgres', 're
     await Promise.all([stage.worksIn(early), stage.worksIn(late)])
     await late.redirect(stage.server, replica)
   })
+})
+
+everyday('planned-failover', 'work goes on after each of two stepdowns', storesOf([], ['mongodb']), async (stage) => {
+  const members = stage.servers.members as MongodbServer[]
+  await stage.startTwo(ON_REPLICA_SET)
+  for (const _ of [1, 2]) {
+    const primary = await primaryOf(members)
+    await waitUntil('a stepdown', () => primary.admin({ replSetStepDown: 60 }).catch(() => false), 60_000)
+    await elect(members.filter((member) => member !== primary))
+    await stage.goesOn()
+  }
 })

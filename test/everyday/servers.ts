@@ -55,7 +55,11 @@ async function startOtherStore({ store, event }: Scene): Promise<readonly Server
   if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
   if (store === 'nats') return hasSeveral ? NatsServer.cluster() : [await NatsServer.start()]
   if (store === 'kubernetes') return [await startKubernetes()]
-  if (store === 'mongodb') return [await MongodbServer.start()]
+  if (store === 'mongodb') {
+    // The tests start each election themselves, so that a stalled machine starts none.
+    const members = hasSeveral || event === 'planned-failover' ? [{}, {}, {}] : [{}]
+    return MongodbServer.replicaSet(members, { electionTimeoutMs: 120_000 })
+  }
   if (store !== 'mysql') return undefined
   const server = await MysqlServer.start()
   const pool = server.pool()

@@ -24,6 +24,9 @@ const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
   'wrong-clock': 10_000,
 }
 
+/** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
+export const ON_REPLICA_SET = { ttlMs: 16_000 }
+
 const DEFAULTS: Omit<Settings, 'ttlMs'> = {
   tenant: 'shop',
   release: 1,

@@ -158,3 +158,10 @@ export function primaryOf(servers: readonly MongodbServer[]): Promise<MongodbSer
   }
   return waitUntil('a primary', find, 90_000)
 }
+
+/** Makes one of the candidates the primary, without the wait for an election timeout. */
+export async function elect(candidates: readonly MongodbServer[]): Promise<void> {
+  let turn = 0
+  await waitUntil('an election', () => candidates[turn++ % candidates.length]?.stepUp(), 90_000)
+  await primaryOf(candidates)
+}

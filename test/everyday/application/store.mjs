@@ -21,7 +21,9 @@ const OPENERS = {
     const pool = (await import('mysql2/promise')).createPool(url)
     return { store: (await import('holdfast/mysql')).mysqlStore(pool), end: () => pool.end().catch(ignore) }
   },
-  async mongodb([url]) {
+  async mongodb(urls) {
+    // The driver learns the members' own addresses from any of them, and then bypasses the proxies.
+    const url = urls.length > 1 ? `mongodb://${urls.map((one) => new URL(one).host)}/app?replicaSet=rs` : urls[0]
     const client = new (await import('mongodb')).MongoClient(url)
     const mongodb = client.db()
     return { store: (await import('holdfast/mongodb')).mongodbStore(mongodb), mongodb, end: () => client.close() }

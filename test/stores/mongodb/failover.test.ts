@@ -4,7 +4,7 @@ import { createLeases, systemClock } from '../../../src/index.js'
 import { mongodbFence, mongodbRecords, mongodbStore } from '../../../src/stores/mongodb/index.js'
 import { asks } from '../../idempotency/record-cases.js'
 import { SOAK } from '../../runner/soak.js'
-import { MongodbServer, primaryOf } from '../../servers/mongodb.js'
+import { elect, MongodbServer, primaryOf } from '../../servers/mongodb.js'
 import { pass, waitUntil } from '../../servers/waiting.js'
 import { asking, granted, named, useMongodb } from './harness.js'
 
@@ -13,12 +13,6 @@ const h = useMongodb(() => MongodbServer.replicaSet(undefined, { electionTimeout
 
 /** The application's own write concern is too weak to survive a failover. */
 const WEAK = { w: 1, readPreference: 'secondaryPreferred', heartbeatFrequencyMS: 500 } as const
-
-async function elect(candidates: readonly MongodbServer[]): Promise<void> {
-  let turn = 0
-  await waitUntil('an election', () => candidates[turn++ % candidates.length]?.stepUp(), 90_000)
-  await primaryOf(candidates)
-}
 
 const othersThan = (primary: MongodbServer) => h.members.filter((member) => member !== primary)
 
