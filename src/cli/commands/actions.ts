@@ -7,7 +7,10 @@ import { checkKey } from './key.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 
 const NO_SCHEDULE = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
-const RETRIED = 'has a retry requested; check its time and progress with holdfast show'
+const RETRY = {
+  done: 'has a retry requested; check its time and progress with holdfast show',
+  unchanged: 'already has a run requested, so no retry was added; repeat this command after that run',
+}
 
 /** `done` follows the name in the output. `unchanged` does if there was nothing to do. */
 const ACTIONS = [
@@ -70,7 +73,9 @@ export function addActions(program: Command): void {
         throw error instanceof InvalidArgumentError && error.option === 'name' ? unknown('schedule') : error
       })
       if (!hasChanged && unchanged === undefined) throw unknown('schedule, election or partition set named')
-      process.stdout.write(`${shownName(key)} ${hasChanged ? (options.retry ? RETRIED : done) : unchanged}\n`)
+      process.stdout.write(
+        `${shownName(key)} ${(options.retry ? RETRY : { done, unchanged })[hasChanged ? 'done' : 'unchanged']}\n`,
+      )
     })
   }
 }

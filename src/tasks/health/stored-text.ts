@@ -59,7 +59,8 @@ function lineOf(thrown: unknown): string {
   if (/^[[{][\r\n]/.test(text)) return text.replace(/\s+/g, ' ')
   const [first = '', ...rest] = text.split(/[\r\n]/)
   // Knex and Prisma put the database's reason after the query, which can have several lines.
-  return rest.length > 0 && DATABASE_CODE.test(Object(thrown).code) ? `${first} ... ${rest.at(-1)?.trim()}` : first
+  const hasReasonLast = first.endsWith(':') || DATABASE_CODE.test(Object(thrown).code)
+  return rest.length > 0 && hasReasonLast ? `${first} ... ${rest.at(-1)?.trim()}` : first
 }
 
 function fieldsOf(thrown: unknown): string {

@@ -48,7 +48,7 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
 
   const retry = () => at.holdfast('run-now', 'job', '--retry')
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('has a retry requested') })
-  expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('already has a run requested') })
+  expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('no retry was added') })
   await shows(/; a retry of \S+Z has waited/)
   schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs')
   await shows(/\(retry\) +ok/)

@@ -43,3 +43,10 @@ it.each([
   expect(summary).not.toContain('private')
   expect(Buffer.byteLength(JSON.stringify(summary))).toBeLessThanOrEqual(162)
 })
+
+it('a first line that ends with a colon is followed by the last line, also without a database code', () => {
+  const thrown = new Error(
+    '\nInvalid `prisma.user.create()` invocation:\n\n{ data: {} }\n\nArgument `name` is missing.',
+  )
+  expect(errorSummary(thrown)).toBe('Error: Invalid `prisma.user.create()` invocation: ... Argument `name` is missing.')
+})
