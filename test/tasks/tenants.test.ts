@@ -35,6 +35,8 @@ async function startTwo() {
     await pool.end().finally(() => postgres.stop())
   })
   await Promise.all([a.call('sent'), b.call('sent')])
+  // Each process has to follow the valid rows behind this one.
+  await pool.query("insert into digests values ('invalid', '61 * * * *', true)")
   return { a, b, reader: new FactsReader(new Context({ store: postgresStore(pool), onEvent() {} })) }
 }
 
