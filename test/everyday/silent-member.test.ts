@@ -1,11 +1,12 @@
 // One server of several accepts connections and never answers.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
+import { type MongodbServer, primaryOf } from '../servers/mongodb.js'
 import { cli, RedisCluster, type RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { WITHIN_MS } from './process.js'
-import { everyday, everydayOf } from './stage.js'
+import { everyday, everydayOf, ON_REPLICA_SET } from './stage.js'
 
 everyday('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (stage) => {
   const [old] = await stage.startTwo()
@@ -13,6 +14,18 @@ everyday('silent-member', 'a healthy majority serves old and new processes', ['q
   await stage.worksIn(await stage.start())
   await stage.goesOn(undefined, now() + stage.ttlMs)
   await old.stop()
+})
+
+everyday('silent-member', 'a silent secondary disturbs neither old nor new processes', ['mongodb'], async (stage) => {
+  const members = stage.servers.members as MongodbServer[]
+  await stage.startTwo(ON_REPLICA_SET)
+  const primary = await primaryOf(members)
+  // A secondary that copies from the frozen one would stall too, and with it every majority.
+  const statuses = await Promise.all(members.map((member) => member.admin({ replSetGetStatus: 1 })))
+  const sources = [primary.host, ...statuses.map(({ syncSourceHost }) => syncSourceHost)]
+  await (members.find(({ host }) => !sources.includes(host)) as MongodbServer).freeze()
+  await stage.worksIn(await stage.start(ON_REPLICA_SET))
+  await stage.goesOn(undefined, now() + ON_REPLICA_SET.ttlMs)
 })
 
 everydayOf(
