@@ -18,6 +18,11 @@ export const isTimeExpired = (error: unknown): boolean =>
 export const hasLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
 
+/** If the driver's own retry of a commit fails while it connects, the error has no label. */
+export const isUnknownCommit = (error: unknown): boolean =>
+  /^Mongo(Network|PoolCleared|ServerSelection)/.test(Object(error).name) ||
+  (hasLabel(error, 'UnknownTransactionCommitResult') && !isTimeExpired(error))
+
 const NOT_OURS = 'set `collection` to one that only Holdfast uses'
 
 /** The errors that last until a setting is changed, by code or by name. The server has applied nothing. */

@@ -6,7 +6,7 @@ import { StoreError } from '../../../core/errors.js'
 import { sleep } from '../../../core/sleep.js'
 import { isMongoose, type Session } from '../driver/client.js'
 import { MAJORITY, type MongodbDriver } from '../driver/driver.js'
-import { failure, hasLabel, isTimeExpired } from '../driver/failure.js'
+import { failure, hasLabel, isUnknownCommit } from '../driver/failure.js'
 
 const OPTIONS = { ...MAJORITY, readConcern: { level: 'snapshot' }, readPreference: 'primary' }
 
@@ -60,8 +60,7 @@ async function commit(session: Session, clock: Clock): Promise<void> {
       await session.commitTransaction()
       return
     } catch (cause) {
-      const isUnknown = hasLabel(cause, 'UnknownTransactionCommitResult') && !isTimeExpired(cause)
-      if (!isUnknown || clock.monoMs() >= untilMs) throw commitError(cause, attempt > 1)
+      if (!isUnknownCommit(cause) || clock.monoMs() >= untilMs) throw commitError(cause, attempt > 1)
     }
     // The driver considers the transaction ended, and would send a late write of the function without it.
     Object.assign(session.transaction ?? {}, open)

@@ -159,6 +159,17 @@ export function fenceCases(h: Harness): void {
     await expect(ending).rejects.toThrow('ended the fenced transaction itself')
   })
 
+  it('a commit is repeated while new connections fail too, as after a crash of the primary', async () => {
+    const appName = fresh()
+    const failCommands = ['commitTransaction', 'hello', 'isMaster', 'ismaster']
+    let runs = 0
+    const committing = mongodbFence(h.connect({ appName })).transaction(grantOf(fresh(), 1), async () => {
+      h.defer(await failCommand(h.server, { times: 4 }, { appName, failCommands, closeConnection: true }))
+      return ++runs
+    })
+    expect(await committing).toBe(1)
+  })
+
   it('the check and the commit are repeated after lost connections, and the work runs once', async () => {
     const appName = fresh()
     const fence = mongodbFence(h.connect({ appName }))
