@@ -29,7 +29,7 @@ import { type Context, etcdLeaseFor, forgetClaim, forgetWaiter, retentionOf, ret
 import { asHeld, read, type Snapshot, snapshotOf, snapshotReads, wasReleasedBy } from './key.js'
 import { type EtcdLease, isConfirmed, LONG_TTL_MS } from './lease-pool.js'
 import { type Names, namesOf } from './names.js'
-import { joinQueue, reserve } from './queue.js'
+import { joinQueue, reserve, startExpiry, stopExpiry } from './queue.js'
 import { releaseIfHeld } from './release.js'
 import { renewOne } from './renew.js'
 import { leave, retire } from './shared-leases.js'
@@ -43,11 +43,14 @@ export async function acquire(
   deadline: Deadline,
 ): Promise<Granted | Refused> {
   const acquisition = new Acquisition(context, request, deadline)
+  stopExpiry(context, request)
   try {
     return await acquisition.ask()
   } catch (error) {
     acquisition.recycleLease()
     throw acquisition.hasWritten ? withOutcome(error, 'unknown') : error
+  } finally {
+    startExpiry(context, request)
   }
 }
 

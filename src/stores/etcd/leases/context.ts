@@ -30,7 +30,7 @@ export interface Context {
   /** The create revision of each waiting claim's queue entry. */
   readonly places: ClaimCache<string>
   /** The etcd lease of each waiting claim's queue entry, and the timer that deletes the entry if polls stop. */
-  readonly queued: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry: Timer }>
+  readonly queued: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry?: Timer }>
   /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
   readonly refused: ClaimCache<true>
   /** The longest ttl requested through this store. */
@@ -63,7 +63,7 @@ export function forgetClaim(
 /** Forgets a claim whose queue entry has certainly been deleted. */
 export function forgetWaiter({ places, queued }: Context, key: string, claim: string): void {
   const entry = queued.get(key, claim)
-  entry?.expiry.cancel()
+  entry?.expiry?.cancel()
   if (entry !== undefined) leave(entry.etcdLease, key, claim)
   queued.delete(key, claim)
   places.delete(key, claim)

@@ -14,8 +14,8 @@ import { del, get, isAbsent, isCreatedAt, isModifiedAt, isOnLease, put } from '.
 import type { Context } from './context.js'
 import { type QueueEntry, run } from './key.js'
 import { secondsOf } from './lease-pool.js'
-import type { Names, WaiterValue } from './names.js'
-import { leave, retire, type SharedLease } from './shared-leases.js'
+import { type Names, namesOf, type WaiterValue } from './names.js'
+import { leave, retire } from './shared-leases.js'
 
 /** Queues the claim, or keeps its entry alive. Returns `again` if the key may have become free meanwhile. */
 export async function joinQueue(
@@ -31,11 +31,11 @@ export async function joinQueue(
   const { queueLeases, queued } = context
   const known = queued.get(key, claim)?.etcdLease
   if (known !== undefined && own?.kv.lease === known.id && own.value.pollMs >= pollMs) {
-    track(context, names, request, known)
     if (await queueLeases.extend(known, 2 * pollMs, key, claim, deadline)) return 'waiting'
   }
   const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
-  track(context, names, request, etcdLease)
+  stopExpiry(context, request)
+  queued.set(key, claim, { etcdLease })
   const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
   const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
@@ -56,15 +56,24 @@ export async function joinQueue(
   return (answer.responses?.[1]?.response_range?.kvs ?? []).length > 0 || own !== undefined ? 'waiting' : 'again'
 }
 
+/** Called when a poll begins. A poll can wait for seconds while etcd elects a leader, and must not cost the place. */
+export function stopExpiry({ queued }: Context, { key, claim }: AcquireRequest): void {
+  queued.get(key, claim)?.expiry?.cancel()
+}
+
 /**
- * Notes a poll. If the waiter stops polling, the other waiters of this process still keep its etcd lease alive. So a
+ * Called when a poll ends. If the waiter stops polling, the other waiters of this process still keep its etcd lease alive. So a
  * timer deletes the entry when an etcd lease of its own would have expired. If the deletion fails, the entry expires
  * later, because a claim without polls retires the etcd lease.
  */
-function track(context: Context, names: Names, { key, claim }: AcquireRequest, etcdLease: SharedLease): void {
+export function startExpiry(context: Context, { key, claim }: AcquireRequest): void {
   const { queued, clock, batcher, gateway } = context
-  queued.get(key, claim)?.expiry.cancel()
+  const entry = queued.get(key, claim)
+  if (entry === undefined) return
+  entry.expiry?.cancel()
+  const { etcdLease } = entry
   const expiry = clock.setTimer(etcdLease.seconds * 1_000, () => {
+    const names = namesOf(context.prefix, key)
     const name = names.waiting(claim)
     const txn = { compare: [isOnLease(name, etcdLease.id)], success: [del({ key: name })] }
     if (!gateway.closed) batcher.ask('an expiry', names.held, txn, gateway.deadline(undefined)).catch(() => {})

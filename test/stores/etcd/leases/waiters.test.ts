@@ -143,6 +143,22 @@ it('the entry of an etcd waiter is deleted two poll intervals after its last pol
   expect(await etcdLeaseOf('k0')).toBeDefined()
 }, 60_000)
 
+it.each(['succeeds', 'fails'])(
+  'the entry of an etcd waiter does not expire while its poll waits for an election, and then %s',
+  async (outcome) => {
+    const { poll, expiries, on } = await queued(1)
+    const pendingExpiries = new Set<number>()
+    on((send) => {
+      pendingExpiries.add(expiries.size)
+      return outcome === 'fails' ? Promise.reject(new Error('no leader')) : send()
+    })
+    await poll('k0').catch(() => {})
+    expect([...pendingExpiries]).toEqual([0])
+    expect(expiries.size).toBe(1)
+  },
+  60_000,
+)
+
 it('an etcd waiter that stops polling is left behind on its etcd lease, while the others keep their order', async () => {
   const { poll, skip, etcdLeaseOf, store } = await queued(2)
   await poll('k0', 'c')
