@@ -22,6 +22,9 @@ const WATCH_POLL_MS = 1_000
 
 type Result = Acquired | Refused | Failure
 
+const isEnded = (result: Result): result is Refused & { because: 'ended' } =>
+  result.is === 'held' && result.because === 'ended'
+
 export class AcquireLoop {
   readonly waiter: Waiter
   /** The result of the latest attempt. */
@@ -108,12 +111,7 @@ export class AcquireLoop {
       const isLost = result.is === 'failed' && mayHaveBeenApplied(result.error) && this.#claim.pendingAcquires > 0
       if (isLost) result = await this.#request()
       if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
-      // `ended` means that the store will never grant this claim. For example, a quorum ends a claim that failed to win
-      // a majority. The key may still be free, so ask again with the new claim that `#receive` has made.
-      if (result.is === 'held' && result.because === 'ended') {
-        result = await this.#request()
-        if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
-      }
+      if (isEnded(result)) result = await this.#askWithNewClaims(result)
       if (result.is === 'failed') return this.#attemptFailed(result.error)
       if (result.is === 'granted' || result.because !== 'new' || waits === NEW_RECORD_WAITS_MAX) return result
       await this.#pause(result.remainingMs)
@@ -121,12 +119,38 @@ export class AcquireLoop {
   }
 
   /**
+   * `ended` means that the store will never grant the claim. For example, a quorum ends a claim that loses a split vote.
+   * The key may still be free, so this method asks again with the new claim that `#receive` has made.
+   *
+   * If all callers with a single attempt gave up here, none would get the free key. So they ask until the result is
+   * certain, or until one rival has kept its votes for longer than a call lasts. That rival has probably crashed.
+   */
+  async #askWithNewClaims(first: Refused): Promise<Result> {
+    const { timeline } = this.#context
+    const { callTimeoutMs } = this.waiter.settings
+    let rival = { token: first.token, sinceMs: timeline.now() }
+    for (;;) {
+      let result = await this.#request()
+      if (this.#awaitsLateAnswer(result)) result = await this.#receive(this.#repeats.late(result.error))
+      if (!isEnded(result) || !this.#hasSingleAttempt()) return result
+      if (result.token !== rival.token) rival = { token: result.token, sinceMs: timeline.now() }
+      const blockedMs = timeline.now() - rival.sinceMs
+      if (blockedMs >= callTimeoutMs) return result
+      await this.#pause(Math.max(1, Math.min(blockedMs, callTimeoutMs - blockedMs)))
+    }
+  }
+
+  #hasSingleAttempt(): boolean {
+    const { waitMs, retry } = this.waiter.settings
+    return waitMs === 0 || retry === noRetry
+  }
+
+  /**
    * A request that has timed out may still be answered. A caller that retries receives the late answer during its next
    * attempt. A caller with a single attempt has to wait for the late answer instead. Returns true in that case.
    */
   #awaitsLateAnswer(result: Result): result is Failure {
-    const { waitMs, retry } = this.waiter.settings
-    return result.is === 'failed' && (waitMs === 0 || retry === noRetry) && !isPermanent(result.error)
+    return result.is === 'failed' && this.#hasSingleAttempt() && !isPermanent(result.error)
   }
 
   /**

@@ -7,7 +7,7 @@
 // - Another claim has a majority. The attempt is refused, and gives back any votes that it has received.
 // - The votes are split among several claims. The claim with the smallest token keeps its votes, and the other claims
 //   withdraw. The remaining claim asks the refusing nodes again. It also joins their queues, so that new claims cannot
-//   take the freed votes first.
+//   take the freed votes first. A claim that withdraws is refused with `ended`, so that its caller asks again.
 // - In any other case, the attempt is refused or fails, and the claim is withdrawn.
 //
 // A vote can arrive after the decision. If the lease was not granted, that vote is given back too.
@@ -20,6 +20,7 @@ import { checkCall, extensionOf, nodeMs, noMajority, type Quorum } from './quoru
 import { Undo } from './undo.js'
 import {
   count,
+  countRefusals,
   isFirst,
   isHeldByAnother,
   isSplit,
@@ -35,8 +36,6 @@ import {
  * a repeat after a split vote.
  */
 const ROUNDS = 3
-/** After a split vote, the claim with the smallest token asks again up to this many times. */
-const TRIES = 3
 /**
  * Copying a new lease to the nodes that lack it (healing) starts after this delay, so that short leases cause no
  * further requests.
@@ -76,7 +75,6 @@ export class Attempt {
   readonly #extension: Extension | undefined
   readonly #state: ClaimState
   readonly #undo: Undo
-  #tries = 0
   /** Requests that have neither been answered nor timed out. */
   #requestsInFlight = 0
   #answered = false
@@ -191,7 +189,7 @@ export class Attempt {
     const decision = judge(this.#votes, this.#quorum.majority)
     if (decision.is === 'open') this.#breakTieEarly()
     else if (decision.is === 'impossible') this.#endWithoutMajority(decision.refused)
-    else if (this.#tieBreak === 'lost') this.#end({ ...this.#refusal(), because: 'ended' })
+    else if (this.#tieBreak === 'lost') this.#end({ ...this.#refusal(), because: 'ended' }, this.#yield())
     else if (decision.is === 'granted') this.#grant(decision.token)
     else this.#raise(decision.token)
   }
@@ -267,15 +265,13 @@ export class Attempt {
   }
 
   #endWithoutMajority(refused: boolean): void {
-    const { nodes, majority } = this.#quorum
+    const { nodes, majority, clock } = this.#quorum
     if (this.#asksAgain()) return
     const votes = this.#votes
     const granted = count(votes, 'granted')
-    const heldBecause = (because: Refused['because']) =>
-      votes.filter((vote) => vote.is === 'held' && vote.held.because === because).length
-    const ended = heldBecause('ended')
+    const ended = countRefusals(votes, 'ended')
     const rivals = count(votes, 'held') - ended
-    const isRevoked = heldBecause('revoked') > 0
+    const isRevoked = countRefusals(votes, 'revoked') > 0
     const isTaken = granted === 0 || (!isRevoked && isHeldByAnother(votes, majority))
     if (refused && (isTaken || isRevoked)) {
       this.#undoesLateVotes = isTaken
@@ -289,7 +285,10 @@ export class Attempt {
     }
     if (refused || (ended > 0 && granted + ended >= majority)) {
       this.#withdraw()
-      this.#end({ ...this.#refusal(), because: 'ended' }, this.#yieldMs())
+      // A new claim would wait for the hung node a second time.
+      const hasHung = count(votes, 'failed') > 0 && clock.monoMs() - this.#startedMs > this.#nodeMs / 2
+      if (hasHung && ended === 0) this.#end(this.#refusal())
+      else this.#end({ ...this.#refusal(), because: 'ended' }, this.#yield())
       return
     }
     const errors = votes.flatMap((vote) => (vote.is === 'failed' ? [vote.error] : []))
@@ -301,16 +300,18 @@ export class Attempt {
     if (!mayHold || rivals > 0) this.#withdraw()
     const detail = `${granted} granted, ${rivals} held by others`
     const error = noMajority(this.#quorum, 'an acquire', errors, mayHold ? 'unknown' : 'none', detail)
-    this.#end(error, granted > 0 && rivals > 0 ? this.#yieldMs() : 0)
+    this.#end(error, granted > 0 && rivals > 0 ? this.#yield() : undefined)
   }
 
-  /** After a split vote, the claim with the smallest token asks the refusing nodes again, after a random pause. */
+  /**
+   * After a split vote, the claim with the smallest token asks the refusing nodes again, after a random pause. It goes
+   * on until the call's timeout, because its rivals are withdrawing in its favour.
+   */
   #asksAgain(): boolean {
     const { clock, majority } = this.#quorum
-    if (this.#tries >= TRIES || this.#tieBreak === 'lost' || !isFirst(this.#votes, majority)) return false
+    if (this.#tieBreak === 'lost' || !isFirst(this.#votes, majority)) return false
     const delayMs = this.#pauseMs()
     if (clock.monoMs() + delayMs >= this.#endsMs) return false
-    this.#tries++
     const again = refusingNodes(this.#votes)
     for (const index of again) this.#votes[index] = PENDING
     clock.setTimer(delayMs, () => {
@@ -366,21 +367,22 @@ export class Attempt {
   }
 
   /**
-   * How long the loser of a split vote delays its answer. The loser's caller tries again at once. Without the delay,
-   * that caller would always retake the nearest nodes before the winner's request reaches them.
+   * Delays the answer for the loser of a split vote, whose caller tries again at once. Without the delay, that caller
+   * would always retake the nearest nodes before the winner's request reaches them.
    */
-  #yieldMs(): number {
-    if (this.#tieBreak === 'lost') return 0 // the caller has already waited for the silent nodes
+  #yield(): Promise<void> {
     const nowMs = this.#quorum.clock.monoMs()
-    return Math.max(0, Math.min(YIELD_ROUND_TRIPS * (nowMs - this.#startedMs), (this.#endsMs - nowMs) / 2))
+    const yieldMs = Math.min(YIELD_ROUND_TRIPS * (nowMs - this.#startedMs), (this.#endsMs - nowMs) / 2)
+    // After a lost tie-break, the caller has already waited for the silent nodes.
+    return this.#undo.confirmed(this.#tieBreak === 'lost' ? 0 : yieldMs, this.#nodeMs)
   }
 
-  #end(answer: Granted | Refused | Error, afterMs = 0): void {
+  #end(answer: Granted | Refused | Error, delay?: Promise<void>): void {
     this.#answered = true
     this.#cleanUp()
     const settle = () => (answer instanceof Error ? this.#caller.reject(answer) : this.#caller.resolve(answer))
-    if (afterMs > 0) this.#quorum.clock.setTimer(afterMs, settle)
-    else settle()
+    if (delay === undefined) settle()
+    else void delay.then(settle)
   }
 
   /** After the last reply, removes the attempt, and also the claim's state if the claim left nothing on any node. */

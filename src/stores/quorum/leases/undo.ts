@@ -1,8 +1,12 @@
 // Takes back the votes of an acquire that was not granted, so that other claims can use those nodes.
+import { sleep } from '../../../core/sleep.js'
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import { type ClaimState, idOf } from './claims.js'
 import type { Quorum } from './quorum.js'
 import type { Vote } from './vote.js'
+
+/** How often `confirmed` checks for confirmations. Most have arrived before its first check. */
+const CHECK_EVERY_MS = 5
 
 export class Undo {
   readonly #quorum: Quorum
@@ -53,6 +57,20 @@ export class Undo {
     for (const { index } of this.#quorum.nodes)
       if (this.#request.replaces !== undefined || !this.#hasRefused(index)) this.#endOn(index)
     return true
+  }
+
+  /**
+   * Resolves after `minMs`, once the responding nodes have confirmed the end of the claim, or `timeoutMs` has passed. An
+   * earlier request of the caller's next claim could be refused because of this claim's votes.
+   */
+  async confirmed(minMs: number, timeoutMs: number): Promise<void> {
+    const { clock, withdrawals } = this.#quorum
+    const id = idOf(this.#request.key, this.#request.claim)
+    const untilMs = clock.monoMs() + timeoutMs
+    const hasVoted = (index: number) => this.#votes[index]?.is === 'granted' || this.#votes[index]?.is === 'held'
+    if (minMs > 0) await sleep(clock, minMs)
+    while (clock.monoMs() < untilMs && [...(withdrawals.of(id) ?? [])].some(hasVoted))
+      await sleep(clock, CHECK_EVERY_MS)
   }
 
   #isHeld(): boolean {

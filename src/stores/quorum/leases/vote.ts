@@ -36,8 +36,10 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
     const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
     // The claim cannot win. It remains to decide whether the caller gets a refusal or an error (G13). A node that is
     // down often fails before the healthy nodes answer. So if the pending nodes can still show that the key is held,
-    // the decision waits for them.
-    return refusals < enough && refusals + pending >= enough ? OPEN : { is: 'impossible', refused: refusals >= enough }
+    // the decision waits for them. Refusals in favour of different claims do not show that: a pending vote may be this
+    // claim's, and the rivals may be withdrawing in its favour.
+    const mustWait = pending > 0 && refusals + pending >= enough && !isHeldByAnother(votes, majority)
+    return mustWait ? OPEN : { is: 'impossible', refused: refusals >= enough }
   }
   if (count(votes, 'granted') < majority) return OPEN
   let greatest = 0
@@ -80,11 +82,11 @@ function tokenOf(vote: Vote): number {
 export function isSplit(votes: readonly Vote[], majority: number): boolean {
   const mine = count(votes, 'granted')
   if (mine === 0 || mine >= majority) return false
-  return mine + rivalTokens(votes).length >= majority && !isHeldByAnother(votes, majority)
+  return mine + rivalsOf(votes).length >= majority && !isHeldByAnother(votes, majority)
 }
 
-const rivalTokens = (votes: readonly Vote[]): number[] =>
-  votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held.token] : []))
+const rivalsOf = (votes: readonly Vote[]): Refused[] =>
+  votes.flatMap((vote) => (vote.is === 'held' && isRival(vote.held) ? [vote.held] : []))
 
 /** The indexes of the nodes that have refused a claim, and may still grant it. */
 export const refusingNodes = (votes: readonly Vote[]): number[] =>
@@ -92,10 +94,13 @@ export const refusingNodes = (votes: readonly Vote[]): number[] =>
 
 const isRival = ({ because }: Refused) => because === 'held' || because === 'reserved'
 
-/** Whether a majority has refused with the same token, which means that one other claim holds the key. */
+/** Whether one other claim has a majority. Rivals can draw the same token, so their holders are compared too. */
 export function isHeldByAnother(votes: readonly Vote[], majority: number): boolean {
-  const tokens = rivalTokens(votes)
-  return tokens.some((token) => tokens.filter((other) => other === token).length >= majority)
+  const rivals = rivalsOf(votes)
+  return rivals.some(
+    ({ token, holder }) =>
+      rivals.filter((other) => other.token === token && other.holder === holder).length >= majority,
+  )
 }
 
 /** Merges the refusals of the nodes into one refusal. */
@@ -151,6 +156,10 @@ export function count(votes: readonly Vote[], is: Vote['is']): number {
   for (const vote of votes) if (vote.is === is) found++
   return found
 }
+
+/** How many nodes have refused for this reason. */
+export const countRefusals = (votes: readonly Vote[], because: Refused['because']): number =>
+  votes.filter((vote) => vote.is === 'held' && vote.held.because === because).length
 
 /** The most frequent value. A tie goes to the first value. */
 export function most<T>(values: readonly T[]): T | undefined {

@@ -34,6 +34,13 @@ describe('a majority', () => {
     ['the third agrees with the smaller', [yes(5), yes(7), yes(5)], { is: 'granted', token: 5 }],
     ['not enough yet', [yes(5), open, failed], { is: 'open' }],
     ['refusals alone decide', [no(5), open, no(5)], { is: 'impossible', refused: true }],
+    ['two claims refuse, and one vote is pending', [no(5), open, no(6)], { is: 'open' }],
+    [
+      'two holders with one token refuse, and one vote is pending',
+      [no(5), open, no(5, 1, 'held', 'y')],
+      { is: 'open' },
+    ],
+    ['two claims refuse, and no vote is pending', [no(5), failed, no(6)], { is: 'impossible', refused: true }],
     ['what fails is no refusal', [no(5), yes(6), failed], { is: 'impossible', refused: false }],
     ['a node is down, one refuses, and one may yet', [failed, no(5), open], { is: 'open' }],
     [

@@ -26,8 +26,28 @@ const ends: Scope = {
   clients: [{ asks: 1, repeats: 1 }, { asks: 1 }],
 }
 
-/** The scope with clocks and a loss of data takes twice as long as all others together, so only the soak explores it. */
+/** Three clients call `tryHold` at once, with equal tokens. */
+const split: Scope = {
+  nodes: 3,
+  ttl: 1,
+  responsive: true,
+  patient: true,
+  lateReplies: true,
+  clients: [{ asks: 1 }, { asks: 1 }, { asks: 1 }],
+}
+/** Two clients split two nodes, and ask anew while their withdrawals are delayed. */
+const splitAgain: Scope = {
+  ...split,
+  nodes: 2,
+  lateEnds: true,
+  clients: [
+    { asks: 2, repeats: 1 },
+    { asks: 2, repeats: 1 },
+  ],
+}
+
 const lossWithClocks: Scope = { ...loss, clocks: true }
+/** The scope with clocks and a loss of data takes longer than all others together, so only the soak explores it. */
 const isInThisRun = ([, scope]: readonly unknown[]) => scope !== lossWithClocks || process.env.HOLDFAST_SOAK === '1'
 
 const holds: [string, Scope, Rule[]?][] = [
@@ -46,6 +66,8 @@ const holds: [string, Scope, Rule[]?][] = [
   ['a withdrawal that is late for a claim that asks again', again],
   ['two nodes', { ...two, nodes: 2, lateReplies: true }],
   ['four nodes', { ...two, nodes: 4, ttl: 1 }],
+  ['all nodes respond to three clients that ask at once', split],
+  ['all nodes respond to two clients that ask again after a split vote', splitAgain],
   ['one node loses its data, and ballots rise like clocks', lossWithClocks],
 ]
 
@@ -63,6 +85,9 @@ const breaks: [Guard | string, Scope, Guard[], Rule][] = [
   ['neverRevives', twoLosses, ['waitsAfterLoss', 'neverRevives'], 'revived'],
   ['silentInRenewals', lossWithClocks, ['silentInRenewals'], 'two holders'],
   ['waitsAfterLoss', loss, ['waitsAfterLoss'], 'two holders'],
+  ['waitsForPendingVotes', split, ['waitsForPendingVotes'], 'all refused'],
+  ['comparesHolders', split, ['comparesHolders'], 'all refused'],
+  ['waitsForUndoing', splitAgain, ['waitsForUndoing'], 'all refused'],
   ['a majority of 2 of 4', { ...two, nodes: 4, majority: 2 }, [], 'two holders'],
   ['a majority of 1 of 2', { ...two, nodes: 2, majority: 1 }, [], 'two holders'],
   ['ballots that do not rise, and a loss of data', loss, [], 'token'],

@@ -6,6 +6,7 @@
 import type { Granted, RenewOutcome } from '../../../../src/protocol/contract.js'
 import * as protocol from '../../../../src/protocol/protocol.js'
 import {
+  count,
   isFirst,
   isHeldByAnother,
   judge,
@@ -29,7 +30,7 @@ const voteText = (vote: Vote): string =>
   vote.is === 'granted'
     ? `g${vote.granted.token}`
     : vote.is === 'held'
-      ? `h${vote.held.because[0]}${vote.held.token}`
+      ? `h${vote.held.because[0]}${vote.held.token}${vote.held.holder}`
       : vote.is
 
 export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
@@ -44,7 +45,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
         ? ''
         : answer.is === 'silent'
           ? 's'
-          : `${answer.is[0]}${answer.token}${answer.is === 'held' ? answer.because[0] : ''}`
+          : `${answer.is[0]}${answer.token}${answer.is === 'held' ? answer.because[0] + answer.holder : ''}`
     const renewal = outcome === undefined ? '' : outcome.is === 'lost' ? outcome.reason : outcome.is
     return { ...part, text: `${kind[0]}${kind[1]}${client}${claim}${n}.${floor}${said}${renewal}` }
   }
@@ -146,11 +147,13 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     const rest = { ...column, messages: column.messages.filter((other) => other !== one) }
     const { claim, client, n } = one
     if (one.kind === 'acquire' || one.kind === 'heal') {
+      // A claim begins with the name of its client. Naming holders would multiply the states of the other scopes.
+      const holder = scope.responsive === true && on('comparesHolders') ? column.node.claim.slice(0, 1) : ''
       const request = { key: 'k', claim, holder: '', ttlMs: ttl, tokenFloor: one.floor }
       const { state, answer } = protocol.acquire(column.node, request, NOW, rules)
       const said: Answer =
         answer.is === 'held'
-          ? { is: 'held', because: answer.because, token: answer.token }
+          ? { is: 'held', because: answer.because, token: answer.token, holder }
           : column.silent > 0 && one.kind === 'acquire'
             ? { is: 'silent' }
             : { is: 'granted', token: answer.token }
@@ -229,6 +232,8 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     const votes = state.columns.map((column) => column.votes[c] as Vote)
     let decision = judge(votes, majority)
     if (decision.is === 'raise' && !on('writesBack')) decision = { is: 'granted', token: decision.token }
+    if (!on('waitsForPendingVotes') && count(votes, 'held') > scope.nodes - majority)
+      decision = { is: 'impossible', refused: true }
     if (decision.is === 'open') return state
     if (decision.is === 'raise') {
       const { token } = decision
@@ -383,6 +388,8 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     check(state, broken) {
       const holders = state.clients.filter((client) => client.is === 'held' && client.left > 0)
       if (holders.length > 1) broken('two holders', holders.map(({ claim }) => claim).join(' and '))
+      if (scope.responsive === true && state.clients.every(({ is }) => is === 'refused'))
+        broken('all refused', 'the key is free, and every client was refused')
       // A node that lost its data may grant a withdrawn claim, which leaves an orphaned lease for one ttl.
       for (const { node, messages } of (scope.losses ?? 0) > 0 ? [] : state.columns) {
         if (!protocol.isHeld(node, NOW)) continue
@@ -398,6 +405,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     },
 
     next(state, come, broken) {
+      if (scope.responsive === true && state.greatest > 0) return // a client was granted the key
       const to = (what: string, next: State) => come(what, tidy(next))
       const seen = new Set<number>()
       for (const [index, column] of state.columns.entries()) {
@@ -435,7 +443,9 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
         const others = state.clients.filter((other) => other !== client)
         const busy =
           scope.settled === true && others.some(({ claim }) => state.columns.some((column) => isOpen(column, claim)))
-        if ((client.is === 'idle' || client.is === 'lost' || client.is === 'refused') && client.asks > 0 && !busy) {
+        const isUndoing = state.columns.some(({ messages }) => messages.some((one) => one.client === c))
+        const mayAsk = scope.responsive !== true || (client.is === 'idle' && !(isUndoing && on('waitsForUndoing')))
+        if (client.is !== 'asking' && client.is !== 'held' && client.asks > 0 && !busy && mayAsk) {
           const claim = `${'abc'[c]}${client.asks}`
           const asked = state.asked + 1
           const lapsed =
@@ -446,7 +456,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
             ask({ ...state, asked }, c, { ...rest, ...lapsed, asks: client.asks - 1, n: 1, ballot }, claim),
           )
         }
-        if ((client.is === 'asking' || client.is === 'refused') && client.repeats > 0) {
+        if ((client.is === 'asking' || client.is === 'refused') && client.repeats > 0 && scope.responsive !== true) {
           const next = { repeats: client.repeats - 1, n: client.n + 1 }
           to(`${name} asks again`, ask(state, c, next, client.claim))
         }
@@ -486,6 +496,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
           }
         }
       }
+      if (scope.responsive === true) return
       let later: State = {
         ...state,
         columns: state.columns.map((column) => ({
@@ -513,5 +524,5 @@ function voteOf(answer: Answer): Vote {
   if (answer.is === 'silent') return { is: 'failed', error: undefined as never, applied: 'yes' }
   if (answer.is === 'granted')
     return { is: 'granted', granted: { is: 'granted', token: answer.token, ttlMs: 0 } satisfies Granted }
-  return { is: 'held', held: { is: 'held', because: answer.because, holder: '', token: answer.token, remainingMs: 0 } }
+  return { is: 'held', held: { ...answer, remainingMs: 0 } }
 }

@@ -17,10 +17,13 @@ export const GUARDS = {
   neverRevives: 'a lease that a majority has lost is not restored',
   waitsAfterLoss: 'a node that lost its data has no vote in grants for one ttl',
   silentInRenewals: 'a node that lost its data has no vote in renewals for one ttl',
+  waitsForPendingVotes: 'a refusal waits for the pending votes, unless another claim shows a majority',
+  comparesHolders: 'rivals with the same token are told apart by their holders',
+  waitsForUndoing: 'the loser of a split vote asks again only when its votes are undone',
 } as const
 export type Guard = keyof typeof GUARDS
 
-export type Rule = 'two holders' | 'token' | 'orphaned lease' | 'revived'
+export type Rule = 'two holders' | 'token' | 'orphaned lease' | 'revived' | 'all refused'
 
 export interface Scope {
   readonly nodes: number
@@ -44,12 +47,17 @@ export interface Scope {
   readonly patient?: boolean
   /** All nodes answer an acquire before any other step happens. */
   readonly settled?: boolean
+  /**
+   * All nodes respond, so no time passes. Each client makes one attempt, like `tryHold`: it asks anew only after it has
+   * lost a split vote. At least one client must then escape a refusal.
+   */
+  readonly responsive?: boolean
 }
 
 export type Answer =
   | { readonly is: 'granted'; readonly token: number }
   | { readonly is: 'silent' }
-  | { readonly is: 'held'; readonly because: Refused['because']; readonly token: number }
+  | { readonly is: 'held'; readonly because: Refused['because']; readonly token: number; readonly holder: string }
 
 export interface Message {
   readonly kind: 'acquire' | 'heal' | 'renew' | 'release' | 'withdraw' | 'answer' | 'healed' | 'renewed'
