@@ -103,10 +103,18 @@ function scene(engine: Engine, client: Client, { concurrent = false, idleMs = un
       },
     }
   }
-  const reported = (because: string, afterMs = 0) =>
+  /** With `connection`, waits for a report that names it. An earlier report can precede the inspection that finds it. */
+  const reported = (because: string, afterMs = 0, connection?: number) =>
     waitUntil(
       `a report of ${because}`,
-      () => events.find((one) => one.type === 'fence-blocked' && one.because === because && one.blockedMs >= afterMs),
+      () =>
+        events.find(
+          (one) =>
+            one.type === 'fence-blocked' &&
+            one.because === because &&
+            one.blockedMs >= afterMs &&
+            (connection === undefined || one.connections.includes(connection)),
+        ),
       SLOW_MS,
     )
   return { events, fence, grant, row, fenced, stall, reported }
@@ -245,7 +253,7 @@ export function entranceCases(
           client.transaction((tx, write) => engine.admitAsBefore(tx, grant(1)).then(() => work(tx, write))),
         )
         const next = fenced(2)
-        expect(await reported('other-transaction', OVERDUE_MS)).toMatchObject({
+        expect(await reported('other-transaction', OVERDUE_MS, old.connection)).toMatchObject({
           connections: expect.arrayContaining([old.connection]),
         })
         // The waiter delays no other resource.

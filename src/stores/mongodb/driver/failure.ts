@@ -18,7 +18,7 @@ export const isTimeExpired = (error: unknown): boolean =>
 export const hasLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
 
-/** If the driver's own retry of a commit fails while it connects, the error has no label. */
+/** If the driver has used up its own attempts at a commit, as after a crash of the primary, its error has no label. */
 export const isUnknownCommit = (error: unknown): boolean =>
   /^Mongo(Network|PoolCleared|ServerSelection)/.test(Object(error).name) ||
   (hasLabel(error, 'UnknownTransactionCommitResult') && !isTimeExpired(error))

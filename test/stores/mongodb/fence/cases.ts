@@ -159,14 +159,17 @@ export function fenceCases(h: Harness): void {
     await expect(ending).rejects.toThrow('ended the fenced transaction itself')
   })
 
-  it('a commit is repeated while new connections fail too, as after a crash of the primary', async () => {
+  it('a commit is repeated if the driver has used up its attempts, and reports a network error without a label', async () => {
     const appName = fresh()
-    const failCommands = ['commitTransaction', 'hello', 'isMaster', 'ismaster']
+    const failCommands = ['commitTransaction']
     let runs = 0
-    const committing = mongodbFence(h.connect({ appName })).transaction(grantOf(fresh(), 1), async () => {
-      h.defer(await failCommand(h.server, { times: 4 }, { appName, failCommands, closeConnection: true }))
-      return ++runs
-    })
+    const committing = mongodbFence(h.connect({ appName, maxAdaptiveRetries: 0 })).transaction(
+      grantOf(fresh(), 1),
+      async () => {
+        h.defer(await failCommand(h.server, { times: 2 }, { appName, failCommands, closeConnection: true }))
+        return ++runs
+      },
+    )
     expect(await committing).toBe(1)
   })
 
